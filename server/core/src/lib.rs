@@ -3,10 +3,11 @@
 //! # Layout
 //! From the top down. A module uses only modules below it; the tidy check enforces this.
 //! - [`dispatch`] runs commands, and [`core`] the event loop's turn. Read `core::turn` first.
+//! - `routes`: a folder for each way in which an operation reaches other cores, threads or nodes.
 //! - [`admin`]: the handlers of server commands.
-//! - The parts of a core: [`tunnel`], [`script`], [`jobs`], [`pubsub`], [`crossing`], [`clients`],
-//!   `searches`, `standby`, [`replica`] with its [`links`], [`checkpoint`], [`eviction`],
-//!   [`store`], and the [`context`].
+//! - The parts of a core: the `state` of each route, [`script`], [`pubsub`], [`clients`],
+//!   `standby`, [`replica`] with its [`links`], [`checkpoint`], [`eviction`], [`store`], and the
+//!   [`context`].
 //! - Plain data: [`mesh`] messages between cores, [`metrics`], a client's [`connection`], and the
 //!   [`completion`] of background work.
 //! - `compat`: deprecated exports of earlier releases.
@@ -21,17 +22,17 @@ pub mod completion;
 pub mod connection;
 pub mod context;
 pub mod core;
-pub mod crossing;
 pub mod dispatch;
 pub mod eviction;
-pub mod jobs;
 pub mod links;
 pub mod mesh;
 pub mod metrics;
 pub mod pubsub;
 pub mod replica;
+mod routes;
 pub mod script;
-mod searches;
 mod standby;
 pub mod store;
-pub mod tunnel;
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

@@ -1,7 +1,7 @@
 //! A core's state in a standby: a read-only database that replays another database's archive.
 //! `core/standby.rs` drives it.
 //!
-//! The coordinator (core 0) alternates between a round, in which all cores apply their batches and
+//! The coordinator (core 0) alternates between a cycle, in which all cores apply their batches and
 //! report their positions, and a step, in which a background thread reads the next batches.
 
 use std::collections::VecDeque;
@@ -30,7 +30,7 @@ pub struct Standby {
     pub is_sealed: bool,
     /// Whether the database was read-only at the last check.
     pub was_read_only: bool,
-    /// In a round: the shards that have yet to report, with their batches.
+    /// In a cycle: the shards that have yet to report, with their batches.
     pub queues: Vec<(u16, VecDeque<Batch>)>,
     pub report: Option<Report>,
     /// Batches that threads are applying.
@@ -43,9 +43,9 @@ pub struct Standby {
     pub is_source_checked: bool,
     /// Archive cuts (consistent points across shards) forced to speed up a demotion.
     pub forced_cuts: u64,
-    pub next_round_ns: u64,
-    /// The role at the start of the round, the cores that have yet to report, and the reports.
-    round: Option<(Role, usize, Report)>,
+    pub next_cycle_ns: u64,
+    /// The role at the start of the cycle, the cores that have yet to report, and the reports.
+    cycle: Option<(Role, usize, Report)>,
     next_step_ns: u64,
     is_step_running: bool,
     last_step: Option<Box<StandbyStep>>,
@@ -61,11 +61,11 @@ impl Standby {
     }
 
     pub fn is_busy(&self) -> bool {
-        self.is_step_running || self.round.is_some()
+        self.is_step_running || self.cycle.is_some()
     }
 
     pub fn on_role_changed(&mut self) {
-        (self.due_ns, self.next_round_ns, self.next_step_ns, self.forced_cuts) = (0, 0, 0, 0);
+        (self.due_ns, self.next_cycle_ns, self.next_step_ns, self.forced_cuts) = (0, 0, 0, 0);
         self.stats.is_source_replica = false;
     }
 
@@ -75,8 +75,8 @@ impl Standby {
     }
 
     /// Returns the batches by core.
-    pub fn begin_round(&mut self, context: &Context) -> Vec<Vec<Batch>> {
-        self.round = Some((context.system.role.clone(), context.config.cores, Report::default()));
+    pub fn begin_cycle(&mut self, context: &Context) -> Vec<Vec<Batch>> {
+        self.cycle = Some((context.system.role.clone(), context.config.cores, Report::default()));
         let mut by_core: Vec<_> = (0..context.config.cores).map(|_| Vec::new()).collect();
         for batch in std::mem::take(&mut self.batches) {
             by_core[usize::from(context.owner_of(batch.shard))].push(batch);
@@ -85,7 +85,7 @@ impl Standby {
     }
 
     pub fn on_report(&mut self, context: &mut Context, report: Report) {
-        let Some((role, _, mut merged)) = self.round.take_if(|(_, pending_cores, merged)| {
+        let Some((role, _, mut merged)) = self.cycle.take_if(|(_, pending_cores, merged)| {
             merged.note_version(report.cluster_version);
             merged.leader_shards.extend(report.leader_shards);
             merged.follower_shards.extend(report.follower_shards);
@@ -105,7 +105,7 @@ impl Standby {
             self.start_step(context, merged);
         }
         let pause_end_ns = if is_current { now_ns + step_interval_ns(context) } else { 0 };
-        self.next_round_ns = if is_ready { self.next_step_ns } else { pause_end_ns };
+        self.next_cycle_ns = if is_ready { self.next_step_ns } else { pause_end_ns };
         self.due_ns = 0;
     }
 
@@ -196,7 +196,7 @@ impl Standby {
         {
             self.next_step_ns = 0;
         }
-        self.next_round_ns = if output.batches.is_empty() { self.next_step_ns } else { 0 };
+        self.next_cycle_ns = if output.batches.is_empty() { self.next_step_ns } else { 0 };
         // A step that only found a gap in the archive must not clear a missing-base-backup error.
         if !(output.has_more && output.batches.is_empty()) {
             self.record_error(output.error);

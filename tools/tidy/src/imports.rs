@@ -26,7 +26,7 @@ const BASE: Layers = &[
     ("directory", "config limits machine"),
 ];
 
-/// The parts of a core never use `core`.
+/// The parts of a core never use `core`. See [`layered_path`] for the folders of `routes`.
 const CORE: Layers = &[
     ("connection", ""),
     ("metrics", "connection"),
@@ -38,29 +38,38 @@ const CORE: Layers = &[
     ("eviction", "context mesh metrics::defrag store"),
     ("checkpoint", "context mesh metrics store"),
     ("replica", "checkpoint connection context links mesh metrics store"),
-    ("clients", "connection context mesh metrics store"),
-    ("crossing", "clients connection context mesh"),
-    ("pubsub", "clients connection context crossing::fan_outs mesh metrics::redact store"),
-    ("jobs", "connection context mesh metrics"),
-    ("script", "connection context crossing jobs mesh metrics"),
+    ("clients", "connection context mesh metrics state::forward store"),
+    ("state", "clients connection context mesh metrics replica"),
+    ("pubsub", "clients connection context mesh metrics::redact state::fan_out store"),
+    ("script", "connection context mesh metrics state::fan_out state::job"),
     ("standby", "context mesh metrics"),
-    ("searches", "context mesh replica::shard"),
-    ("tunnel", "clients connection context replica"),
     (
         "admin",
-        "checkpoint clients connection context crossing mesh metrics pubsub replica script store",
+        "checkpoint clients connection context mesh metrics pubsub replica script state::fan_out \
+         store",
     ),
     (
         "core",
-        "admin checkpoint clients completion connection context crossing eviction jobs links \
-         mesh pubsub replica script searches standby store tunnel",
+        "admin checkpoint clients completion connection context eviction links mesh pubsub \
+         replica routes script standby state store",
     ),
-    (
-        "dispatch",
-        "admin clients connection context core crossing eviction jobs mesh metrics pubsub replica \
-         script searches standby store tunnel",
-    ),
+    ("dispatch", FLOWS),
+    ("routes", FLOWS),
 ];
+
+const FLOWS: &str = "admin clients connection context core dispatch eviction mesh metrics pubsub \
+                     replica routes script standby state store";
+
+/// A route's messages are in the layer `mesh`, and its state is in the layer `state`.
+fn layered_path(path: &str) -> String {
+    match path.split("::").collect::<Vec<_>>()[..] {
+        ["routes", route, "messages", ..] => format!("mesh::{route}"),
+        ["routes", route, "state" | "split", ..] | ["routes", route @ "tunnel", _, ..] => {
+            format!("state::{route}")
+        }
+        _ => path.to_owned(),
+    }
+}
 
 /// Checks the files of a crate, given by their paths below its source folder and their texts.
 pub fn check(
@@ -74,11 +83,12 @@ pub fn check(
     for (file, text) in files.iter().filter(|(file, _)| !is_compat(file)) {
         let module = module_of(file);
         let paths = used_paths(&module, text, &modules);
-        let layer = module.split("::").next().unwrap_or_default();
+        let layered = layered_path(&module);
+        let layer = layered.split("::").next().unwrap_or_default();
         let allowed = layers.iter().find(|(name, _)| *name == layer).map_or("", |(_, to)| to);
         for path in paths.iter().filter(|path| !is_within(path, "compat")) {
             let mut allowed = allowed.split(' ').chain([layer]);
-            if !layers.is_empty() && !allowed.any(|outer| is_within(path, outer)) {
+            if !layers.is_empty() && !allowed.any(|outer| is_within(&layered_path(path), outer)) {
                 out.push(format!("{folder}{file}: {layer} must not use {path}"));
             }
         }
@@ -193,6 +203,13 @@ mod tests {
             assert_eq!(findings(&[("store/gate.rs", text)]), [expected]);
         }
         assert!(findings(&[("store/gate.rs", "use crate::mesh::M; // crate::core")]).is_empty());
+    }
+
+    #[test]
+    fn only_the_steps_of_a_route_may_name_core() {
+        let count = |file| findings(&[(file, "use crate::core::Core;")]).len();
+        let files = ["routes/trip/mod.rs", "routes/trip/state.rs", "routes/trip/messages.rs"];
+        assert_eq!(files.map(count), [0, 1, 1]);
     }
 
     #[test]

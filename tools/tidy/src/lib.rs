@@ -60,6 +60,9 @@ const FORBIDDEN: &[(&str, &str)] = &[
 /// Standard library items that the deterministic core must not use.
 const IMPURE: &[&str] = &["std::fs", "std::thread", "TcpStream", "Instant::", "SystemTime"];
 
+/// Calls that move a shard into or out of a core's store.
+const SHARD_MOVES: &[&str] = &[".shards.put(", ".shards.take("];
+
 /// Runs every check below `root`, the repository.
 pub fn run(root: &Path) -> Result<Vec<String>> {
     let mut findings = Vec::new();
@@ -154,6 +157,13 @@ fn check_file(path: &str, text: &str, out: &mut Vec<String>) {
         && let Some(name) = IMPURE.iter().find(|name| text.contains(*name))
     {
         out.push(format!("{path}: the core is deterministic, and must not use {name}"));
+    }
+    let code = text.split("#[cfg(test)]").next().unwrap_or_default();
+    if path.starts_with("server/core/")
+        && !path.ends_with("store/custody.rs")
+        && let Some(call) = SHARD_MOVES.iter().find(|call| code.contains(*call))
+    {
+        out.push(format!("{path}: only store/custody.rs moves shards, as with {call}"));
     }
     check_unsafe(path, text, out);
     imports::check_compat(path, text, out);

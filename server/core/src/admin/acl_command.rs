@@ -23,9 +23,9 @@ use super::command_command::shown_subcommands;
 use super::tokens::warn_if_unknown_issuer;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::fan_outs::{FanOuts, ReplyKind};
-use crate::mesh::core_request::{CoreRequest, CoreResponse};
 use crate::metrics::stats::CoreStats;
+use crate::routes::fan_out::messages::{CoreRequest, CoreResponse};
+use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 /// The subcommands that change no user.
 pub(crate) fn acl_command(

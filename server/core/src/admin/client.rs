@@ -14,9 +14,9 @@ use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode, Transaction};
 use crate::context::Context;
-use crate::crossing::fan_outs::{FanOuts, ReplyKind};
-use crate::mesh::core_request::{CoreRequest, CoreResponse, Requester};
 use crate::replica::leadership::Leadership;
+use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
+use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 pub(crate) fn client_command(
     context: &Context,

@@ -10,8 +10,6 @@ use super::save::info_checkpoints;
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 use crate::context::Context;
-use crate::crossing::fan_outs::{FanOuts, ReplyKind};
-use crate::mesh::core_request::CoreRequest;
 use crate::metrics::calls::info_commandstats;
 use crate::metrics::histogram::info_latencystats;
 use crate::metrics::memory_stats::MemoryStats;
@@ -20,6 +18,8 @@ use crate::metrics::snapshot::Snapshot;
 use crate::pubsub::Pubsub;
 use crate::pubsub::directory::Directory;
 use crate::replica::Replication;
+use crate::routes::fan_out::messages::CoreRequest;
+use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 use crate::store::Store;
 
 /// In the order in which they are shown.

@@ -10,10 +10,10 @@ use replication::link::proof::Key;
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::fan_outs::{FanOuts, ReplyKind};
-use crate::mesh::core_request::{CoreRequest, CoreResponse, TokenRotationStep};
 use crate::mesh::events::EventKind;
 use crate::replica::Replication;
+use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, TokenRotationStep};
+use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 pub(crate) fn token_command(
     context: &Context,

@@ -17,8 +17,8 @@ use super::client::client_line;
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 use crate::context::{COORDINATOR, Context};
-use crate::mesh::core_request::CoreRequest;
 use crate::mesh::message::Message;
+use crate::routes::fan_out::messages::CoreRequest;
 
 /// When a command is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]

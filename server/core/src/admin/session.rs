@@ -9,9 +9,9 @@ use engine::reply::{Protocol, Reply};
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::fan_outs::{FanOuts, ReplyKind};
-use crate::mesh::core_request::CoreRequest;
 use crate::replica::Replication;
+use crate::routes::fan_out::messages::CoreRequest;
+use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 /// The default of `reported-version`. Below it, redis-py refuses client-side caching.
 pub const REDIS_VERSION: &str = "7.4.0";

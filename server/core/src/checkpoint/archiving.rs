@@ -25,10 +25,10 @@ use super::cutting::CutState;
 use super::shutdowns::ShutdownTracker;
 use crate::context::Context;
 use crate::mesh::archive::Polled;
-use crate::mesh::core_request::Requester;
 use crate::mesh::cuts::ShutdownStage;
 use crate::mesh::lead::LeaderEpoch;
 use crate::metrics::archive::ArchiveStats;
+use crate::routes::fan_out::messages::Requester;
 
 const NO_WRITER_ERROR: &str = "no leader writes this archive. Every node needs the same --archive";
 

@@ -14,11 +14,11 @@ use replication::ids::{Index, ShardId, Term};
 use replication::log::LogWriter;
 
 use super::Checkpoints;
-use super::round::{ActiveCheckpoint, SHARD_UNLOADED};
+use super::active::{ActiveCheckpoint, SHARD_UNLOADED};
 use crate::context::Context;
-use crate::mesh::core_request::Requester;
 use crate::mesh::message::Message;
 use crate::metrics::stats::CheckpointStats;
+use crate::routes::fan_out::messages::Requester;
 use crate::store::Store;
 
 impl Checkpoints {

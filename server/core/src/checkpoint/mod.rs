@@ -1,24 +1,25 @@
 //! Schedules checkpoints of a core's shards, one shard at a time and incrementally, and determines
 //! which log segments they make obsolete. No I/O of its own.
 //!
-//! - [`round`]: one checkpoint. [`drive`]: the driver. [`pinned`]: shards that block truncation.
+//! - [`active`]: one checkpoint. [`drive`]: the driver. [`pinned`]: shards that block truncation.
 //!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
 //!   `stagger`: turns among the cores.
 //!
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
+pub mod active;
 pub mod archiving;
 pub mod cutting;
 pub mod drive;
 pub mod pinned;
 pub mod presence;
-pub mod round;
 pub mod shutdowns;
 pub mod space;
 mod stagger;
 
 use std::collections::VecDeque;
 
+use active::ActiveCheckpoint;
 use archiving::Archiving;
 use base::directory::catalogue::Files;
 use base::limits::CHECKPOINT_HURRY;
@@ -26,11 +27,10 @@ use engine::keyspace::ShardBits;
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 use replication::ids::{Incarnation, Index, ShardId};
-use round::ActiveCheckpoint;
 use space::DiskSpace;
 
-use crate::mesh::core_request::Requester;
 use crate::metrics::stats::CheckpointStats;
+use crate::routes::fan_out::messages::Requester;
 
 /// A core's share of the node's checkpoints.
 pub struct Checkpoints {

@@ -5,7 +5,7 @@
 use base::machine::io::ConnId;
 
 use crate::connection::filter::ClientFilter;
-use crate::mesh::core_request::Requester;
+use crate::routes::fan_out::messages::Requester;
 
 /// One core's part of a CLIENT LIST.
 pub struct Listing {

@@ -6,7 +6,6 @@
 //! - `reserve`: connections beyond `maxclients`, for administrators.
 
 pub mod blocking;
-pub mod forwards;
 pub mod listings;
 pub mod migrations;
 pub mod read_ahead;

@@ -16,14 +16,16 @@ use engine::args::{Args, OwnedArgs};
 use engine::keyspace::waiters::Waiter;
 use engine::keyspace::{Shard, Shards};
 
-use super::forwards::Forwards;
-use super::table::Connections;
+use crate::clients::table::Connections;
 use crate::connection::Connection;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
-use crate::mesh::claims::Claim;
-use crate::mesh::delegation::Delegation;
-use crate::mesh::message::{ForwardedHead, Gather, UnwatchedKey};
+use crate::mesh::message::UnwatchedKey;
+use crate::routes::delegation::messages::Delegation;
+use crate::routes::forward::messages::ForwardedHead;
+use crate::routes::forward::state::Forwards;
+use crate::routes::trip::messages::Claim;
+use crate::routes::trip::messages::Gather;
 
 /// Work queued for a local shard that is lent to another core.
 pub enum QueuedWork {

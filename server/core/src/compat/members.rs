@@ -19,17 +19,19 @@ use replication::version::Version;
 use crate::context::Context;
 use crate::context::auth::Auth;
 use crate::core::Core;
-use crate::crossing::gatherings::{Gatherings, Purpose};
-use crate::crossing::scatters::Scatters;
-use crate::jobs::LongJobs;
-use crate::jobs::job::{LongJob, ShardHold};
 use crate::mesh::fitness::DiskReport;
-use crate::mesh::message::Gather;
-use crate::mesh::scripts::{JobUpdate, ScriptMessage, ScriptOrigin};
+use crate::mesh::scripts::ScriptMessage;
+use crate::mesh::scripts::ScriptOrigin;
 use crate::metrics::calls::Calls;
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::SlowCommand;
 use crate::replica::members::Membership;
+use crate::routes::job::messages::JobUpdate;
+use crate::routes::job::state::LongJobs;
+use crate::routes::job::state::job::{LongJob, ShardHold};
+use crate::routes::scatter::state::Scatters;
+use crate::routes::trip::messages::Gather;
+use crate::routes::trip::state::{Purpose, Trips};
 use crate::script::Scripts;
 
 /// Version 0.2 had `users`, `failed_logins`, `acl_log` and `tokens` in the context itself.
@@ -105,7 +107,7 @@ impl Scripts {
     }
 }
 
-impl Gatherings {
+impl Trips {
     /// Registers a trip that retries one blocked client's command. Returns the trip id.
     #[deprecated = "only a core starts trips"]
     pub fn begin_errand(&mut self, conn: ConnId, needed: ShardSet) -> u64 {
@@ -114,9 +116,9 @@ impl Gatherings {
 }
 
 impl Scatters {
-    #[deprecated = "only a core pools operations"]
+    #[deprecated = "only a core pools operations, so it is false"]
     pub fn needs_pooled_trip(&self) -> bool {
-        !self.pooled.is_empty()
+        false
     }
 }
 

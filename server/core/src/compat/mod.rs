@@ -14,6 +14,7 @@ pub mod admin_permissions {
 }
 
 pub mod checkpoint {
+    pub use crate::checkpoint::active as round;
     #[deprecated = "use `LogFileCheck`"]
     pub type Presence = crate::checkpoint::LogFileCheck;
     #[deprecated = "use `LogGrowth`"]
@@ -31,7 +32,7 @@ pub mod checkpoint_cutting {
 
 pub mod checkpoint_round {
     #[deprecated = "use `ActiveCheckpoint`"]
-    pub type Round = crate::checkpoint::round::ActiveCheckpoint;
+    pub type Round = crate::checkpoint::active::ActiveCheckpoint;
 }
 
 pub mod checkpoint_space {
@@ -43,6 +44,7 @@ pub mod checkpoint_space {
 
 pub mod clients {
     pub use crate::clients::read_ahead as ahead;
+    pub use crate::routes::forward::state as forwards;
 }
 
 pub mod clients_read_ahead {
@@ -115,15 +117,40 @@ pub mod core_view {
     pub type Seen = crate::core::view::ReplicaView;
 }
 
-pub mod crossing {
-    pub use crate::crossing::fan_outs as inquiries;
+pub mod dispatch {
+    /// These never had public items.
+    pub mod gathering {}
+    pub mod tunnels {}
+}
+
+pub mod dispatch_execution {
+    pub use crate::dispatch::completion::note_unreleased;
+}
+
+pub mod root {
+    pub mod crossing {
+        pub use crate::routes::fan_out::{state as fan_outs, state as inquiries};
+        pub use crate::routes::scatter::{split, state as scatters};
+
+        pub mod gatherings {
+            #[deprecated = "only a core starts trips"]
+            pub type Gatherings = crate::routes::trip::state::Trips;
+        }
+    }
+
+    pub use crate::routes::job::state as jobs;
+
+    pub mod tunnel {
+        pub use crate::routes::tunnel::state::*;
+        pub use crate::routes::tunnel::{follower, redirect, session, silence, upstream};
+    }
 }
 
 pub mod crossing_fan_outs {
-    pub use crate::crossing::fan_outs::LatencyView as View;
-    pub use crate::crossing::fan_outs::ReplyKind as Purpose;
+    pub use crate::routes::fan_out::state::LatencyView as View;
+    pub use crate::routes::fan_out::state::ReplyKind as Purpose;
     #[deprecated = "use `FanOuts`"]
-    pub type Inquiries = crate::crossing::fan_outs::FanOuts;
+    pub type Inquiries = crate::routes::fan_out::state::FanOuts;
 }
 
 pub mod eviction_account {
@@ -132,11 +159,11 @@ pub mod eviction_account {
 }
 
 pub mod jobs_job {
-    pub use crate::jobs::job::JobKind as Work;
-    pub use crate::jobs::job::ShardHold as Hand;
-    pub use crate::jobs::job::WatchState as Watches;
+    pub use crate::routes::job::state::job::JobKind as Work;
+    pub use crate::routes::job::state::job::ShardHold as Hand;
+    pub use crate::routes::job::state::job::WatchState as Watches;
     #[deprecated = "use `RunningScript`"]
-    pub type Running = crate::jobs::job::RunningScript;
+    pub type Running = crate::routes::job::state::job::RunningScript;
 }
 
 pub mod links {
@@ -147,8 +174,13 @@ pub mod links {
 }
 
 pub mod mesh {
-    pub use crate::mesh::core_request as question;
     pub use crate::mesh::notifications as news;
+    pub use crate::routes::delegation::messages as delegation;
+    pub use crate::routes::fan_out::messages as core_request;
+    pub use crate::routes::fan_out::messages as question;
+    pub use crate::routes::scatter::messages as scatter;
+    pub use crate::routes::search::messages as search;
+    pub use crate::routes::trip::messages as claims;
 }
 
 pub mod mesh_alignment {
@@ -163,13 +195,13 @@ pub mod mesh_archive {
 }
 
 pub mod mesh_core_request {
-    pub use crate::mesh::core_request::CoreRequest as Question;
-    pub use crate::mesh::core_request::CoreResponse as Answer;
-    pub use crate::mesh::core_request::WatchMode as Watching;
+    pub use crate::routes::fan_out::messages::CoreRequest as Question;
+    pub use crate::routes::fan_out::messages::CoreResponse as Answer;
+    pub use crate::routes::fan_out::messages::WatchMode as Watching;
     #[deprecated = "use `Requester`"]
-    pub type Asker = crate::mesh::core_request::Requester;
+    pub type Asker = crate::routes::fan_out::messages::Requester;
     #[deprecated = "use `SubscriptionChange`"]
-    pub type Change = crate::mesh::core_request::SubscriptionChange;
+    pub type Change = crate::routes::fan_out::messages::SubscriptionChange;
 }
 
 pub mod mesh_cuts {
@@ -211,6 +243,11 @@ pub mod mesh_members {
     pub type Entrance = crate::mesh::members::ClientEndpoint;
 }
 
+pub mod mesh_message {
+    pub use crate::routes::forward::messages::*;
+    pub use crate::routes::trip::messages::{Gather, Wakeup as Loan};
+}
+
 pub mod mesh_notifications {
     pub use crate::mesh::notifications::PushBody as Body;
     pub use crate::mesh::notifications::TrackingMessage as News;
@@ -218,6 +255,7 @@ pub mod mesh_notifications {
 
 pub mod mesh_scripts {
     pub use crate::mesh::scripts::ScriptMessage as ScriptNews;
+    pub use crate::routes::job::messages::*;
 }
 
 pub mod mesh_spread {
@@ -376,9 +414,9 @@ pub mod replica_spread_admission {
 }
 
 pub mod script {
-    pub use crate::jobs as long_jobs;
-    pub use crate::jobs::job;
-    pub use crate::jobs::timer;
+    pub use crate::routes::job::state as long_jobs;
+    pub use crate::routes::job::state::job;
+    pub use crate::routes::job::state::timer;
 }
 
 pub mod script_cache {
@@ -409,5 +447,5 @@ pub mod store_reserved {
 
 pub mod tunnel_silence {
     #[deprecated = "use `FollowerLiveness`"]
-    pub type Silences = crate::tunnel::silence::FollowerLiveness;
+    pub type Silences = crate::routes::tunnel::silence::FollowerLiveness;
 }

@@ -32,7 +32,6 @@ use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
 use system::SystemCopy;
 
-use crate::mesh::core_request::CoreRequest;
 use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::message::Message;
 use crate::mesh::outbox::Outbox;
@@ -40,6 +39,7 @@ use crate::mesh::spread::SpreadMessage;
 use crate::metrics::measure::CommandMetrics;
 use crate::metrics::stats::CoreStats;
 use crate::metrics::turns::TurnMeter;
+use crate::routes::fan_out::messages::CoreRequest;
 
 pub struct Context {
     pub id: u16,

@@ -16,13 +16,14 @@ use replication::ids::ShardId;
 use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
-use crate::crossing::gatherings::Purpose;
 use crate::mesh::archive::{ArchiveCommand, ArchiveMessage, Polled};
-use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::events::EventKind;
 use crate::mesh::lead::LeaderEpoch;
-use crate::mesh::message::{Gather, Message};
+use crate::mesh::message::Message;
+use crate::routes::fan_out::messages::{CoreResponse, Requester};
+use crate::routes::trip::messages::Gather;
+use crate::routes::trip::state::Purpose;
 use crate::store::custody::Loan;
 
 pub(super) const NOT_SERVING: &str =
@@ -48,11 +49,10 @@ pub(super) fn drive(core: &mut Core) {
 
 /// On core 0: starts the archiver step or the cut that is due.
 fn schedule(core: &mut Core) {
-    let Core { context, checkpoints, replication, gatherings, .. } = core;
+    let Core { context, checkpoints, replication, trips, .. } = core;
     let archiving = &mut checkpoints.archiving;
     archiving.due_ns = u64::MAX;
-    let is_busy =
-        archiving.poll.is_some() || gatherings.has_request(|it| matches!(it, Purpose::Cut));
+    let is_busy = archiving.poll.is_some() || trips.has_request(|it| matches!(it, Purpose::Cut));
     if is_busy || !context.config.archive.is_on() || !context.is_coordinator() {
         return;
     }

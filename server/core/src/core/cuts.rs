@@ -18,7 +18,6 @@ use super::Core;
 use super::archive::{NOT_SERVING, SCRIPT_BUSY, skip_cut};
 use crate::checkpoint::cutting::{CutAttempt, CutParticipation};
 use crate::context::{COORDINATOR, Context};
-use crate::mesh::core_request::CoreResponse;
 use crate::mesh::cuts::{CutMessage, DeclineReason, ShardCutPoint, Step};
 use crate::mesh::spread::{LocalLeadState, SpreadMessage};
 use crate::replica::leadership::Mode;
@@ -26,6 +25,7 @@ use crate::replica::spread::admission::RoutingDecision;
 use crate::replica::spread::limits::{
     CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX, CUTS_MISSED_MAX,
 };
+use crate::routes::fan_out::messages::CoreResponse;
 
 const SHARD_DOWN: &str = "no cut: a shard has no leader. See quoring-ctl shards";
 const NO_ARCHIVE: &str = "no cut: a node runs without --archive";
@@ -71,7 +71,9 @@ pub(super) fn drive(core: &mut Core) {
     let (now_ns, cutting) = (core.context.now.mono_ns, &core.checkpoints.archiving.cutting);
     let is_timed_out = cutting.attempt.as_ref().is_some_and(|attempt| now_ns >= attempt.until_ns);
     match cutting.part.as_ref().map(|participation| participation.held_until_ns) {
-        Some(Some(until_ns)) if now_ns >= until_ns => decline(core, DeclineReason::Late),
+        Some(Some(until_ns)) if now_ns >= until_ns => {
+            decline(&mut core.context, DeclineReason::Late)
+        }
         Some(Some(_)) => report_positions(core),
         Some(None) => confirm_if_committed(core),
         None => {}
@@ -166,11 +168,11 @@ fn on_hold(core: &mut Core, requester: NodeId, id: u64, max_hold_ms: u8) {
     let max_hold_ms = if is_injected(Fault::CutUnheld) { u8::MAX } else { max_hold_ms };
     let held_until_ns = Some(context.now.mono_ns + u64::from(max_hold_ms) * 1_000_000);
     // Leave any earlier cut first, so that replies are not withheld through two in a row.
-    decline(core, DeclineReason::LeadEnds);
+    decline(&mut core.context, DeclineReason::LeadEnds);
     core.checkpoints.archiving.cutting.part =
         Some(CutParticipation { id, asker: requester, held_until_ns, notes: Vec::new() });
     match blocker {
-        Some(reason) => decline(core, reason),
+        Some(reason) => decline(&mut core.context, reason),
         None if is_injected(Fault::CutUnheld) => {}
         None => core.replication.spread.pause_replies(),
     }
@@ -214,7 +216,7 @@ fn on_release(core: &mut Core, id: u64) {
     // Without a lease another node may have answered later writes.
     let is_leased = |note: &ShardCutPoint| replication.is_leased(note.shard);
     if !participation.notes.iter().all(is_leased) {
-        return decline(core, DeclineReason::LeadEnds);
+        return decline(&mut core.context, DeclineReason::LeadEnds);
     }
     participation.held_until_ns = None;
     replication.resume_replies(context, store);

@@ -111,7 +111,7 @@ impl Core {
             &mut self.store,
             &mut self.checkpoints,
         );
-        self.drop_gatherings();
+        self.drop_trips();
         self.pubsub.drop_unreleased_events();
         // CLIENT UNPAUSE goes to the next leader from now on.
         self.end_pause();
@@ -274,11 +274,12 @@ impl Core {
 
     /// Whether any operation is still queued, running or waiting to commit.
     pub(super) fn has_pending_operations(&self) -> bool {
-        let Core { store, waiting, gatherings, jobs, .. } = self;
+        let Core { store, waiting, trips, jobs, .. } = self;
         !store.touched.is_empty()
             || !store.gate.is_idle()
-            || !gatherings.is_idle()
+            || !trips.is_idle()
             || !self.scatters.is_idle()
+            || !self.delegations.is_idle()
             || !store.custody.is_idle()
             || !jobs.is_idle()
             || !waiting.forwards.has_run_all()
@@ -330,10 +331,11 @@ impl Core {
 
     /// Whether any work in flight will produce a reply.
     fn has_pending_replies(&self) -> bool {
-        let Core { context, store, clients, waiting, gatherings, jobs, .. } = self;
+        let Core { context, store, clients, waiting, trips, jobs, .. } = self;
         !store.gate.is_idle()
-            || !gatherings.is_idle()
+            || !trips.is_idle()
             || !self.scatters.is_idle()
+            || !self.delegations.is_idle()
             || !store.custody.is_idle()
             || !jobs.is_idle()
             || self.replication.replicas.is_applying_large_entry()

@@ -10,14 +10,12 @@
 //!   the last writes at shutdown.
 //! - `spread`: a leader for each shard. `notices`: notifies clients that such a leader has moved.
 //! - `standby`: follows another database's archive. `role`: primary or standby.
-//! - `idle_indexes`: drops TEMPORARY search indexes.
 //! - `growth`: a standalone server becomes a cluster node. [`view`]: inspection for simulators.
 
 pub mod archive;
 mod cuts;
 pub(crate) mod final_cut;
 mod growth;
-pub(crate) mod idle_indexes;
 pub mod lead;
 mod notices;
 pub(crate) mod role;
@@ -47,26 +45,27 @@ use crate::checkpoint::Checkpoints;
 use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::context::Context;
-use crate::crossing::fan_outs::FanOuts;
-use crate::crossing::gatherings::Gatherings;
-use crate::crossing::scatters::Scatters;
 use crate::eviction::Memory;
 use crate::eviction::account::MemoryAccount;
-use crate::jobs::LongJobs;
 use crate::links::Links;
 use crate::links::identity::LocalIdentity;
-use crate::mesh::core_request::Requester;
 use crate::mesh::lead::FailoverRequest;
 use crate::mesh::members::MembershipChange;
 use crate::pubsub::Pubsub;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
+use crate::routes::delegation::state::Delegations;
+use crate::routes::fan_out::messages::Requester;
+use crate::routes::fan_out::state::FanOuts;
+use crate::routes::job::state::LongJobs;
+use crate::routes::scatter::state::Scatters;
+use crate::routes::search::state::Searches;
+use crate::routes::trip::state::Trips;
+use crate::routes::tunnel::state::Tunnels;
 use crate::script::Scripts;
-use crate::searches::Searches;
 use crate::standby::Standby;
 use crate::store::Store;
 use crate::store::transaction::Transactions;
-use crate::tunnel::Tunnels;
 
 /// One pinned thread's share of the server. Lives on its core from start to end.
 pub struct Core {
@@ -81,9 +80,10 @@ pub struct Core {
     /// Client connections proxied to the leader.
     pub(crate) tunnels: Tunnels,
     /// Operations that borrow shards from other cores.
-    pub(crate) gatherings: Gatherings,
+    pub(crate) trips: Trips,
     /// Multi-key commands that are split by key and sent to the owning cores.
     pub(crate) scatters: Scatters,
+    pub(crate) delegations: Delegations,
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
     pub(crate) searches: Searches,
@@ -155,8 +155,9 @@ impl Core {
             waiting: WaitingRoom::new(shard_count),
             pubsub: Pubsub::new(cores),
             tunnels: Tunnels::default(),
-            gatherings: Gatherings::default(),
+            trips: Trips::default(),
             scatters: Scatters::default(),
+            delegations: Delegations::default(),
             scripts: Scripts::default(),
             jobs: LongJobs::default(),
             searches: Default::default(),

@@ -6,8 +6,8 @@ use base::machine::io::Output;
 use engine::system::Section;
 
 use super::Core;
-use crate::mesh::core_request::{CoreRequest, CoreResponse, Requester};
 use crate::mesh::system::SettingsChange;
+use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
 
 /// Applies values validated by CONFIG SET. Cluster-wide settings take precedence.
 pub(crate) fn apply_values(core: &mut Core, values: &[(String, Vec<u8>)]) {

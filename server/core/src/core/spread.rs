@@ -14,11 +14,12 @@ use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::mesh::cuts::{CutMessage, DeclineReason, Step};
-use crate::mesh::message::{Answers, Message};
+use crate::mesh::message::Message;
 use crate::mesh::spread::{LocalLeadState, SpreadMessage};
 use crate::replica::leadership::Mode;
+use crate::routes::forward::messages::Answers;
+use crate::routes::tunnel::redirect::moved_to;
 use crate::store::gate::Waiter;
-use crate::tunnel::redirect::moved_to;
 
 /// Advances each shard's leadership, after the Raft groups were driven.
 pub(super) fn drive(core: &mut Core) {
@@ -164,7 +165,7 @@ fn broadcast_leader_state(core: &mut Core, shard: u16, state: LocalLeadState) {
 
 /// Ends a shard's leadership. Clients with uncommitted writes get an "outcome unknown" error.
 fn end_leadership(core: &mut Core, shard: u16) {
-    cuts::decline(core, DeclineReason::LeadEnds);
+    cuts::decline(&mut core.context, DeclineReason::LeadEnds);
     let Core { context, store, clients, .. } = core;
     let released = store.released[usize::from(shard)];
     for waiter in store.gate.forget_shard(shard, released) {
@@ -250,7 +251,7 @@ pub(super) fn on_message(core: &mut Core, update: SpreadMessage) {
         SpreadMessage::Allowances(bytes) => core.memory.account.set_allowances(&bytes),
         SpreadMessage::MessagesLost => disconnect_on_message_loss(core),
         SpreadMessage::InDoubt { gathering } => {
-            let waiting = core.gatherings.unreleased.remove(&gathering).into_iter();
+            let waiting = core.trips.unreleased.remove(&gathering).into_iter();
             waiting.flat_map(|it| it.held_replies).for_each(|(conn, _)| core.close_in_doubt(conn));
         }
     }
@@ -329,7 +330,7 @@ fn switch_leader_mode(core: &mut Core, mode: Mode) {
     if core.replication.leadership.is_single_leader() {
         core.end_leader_epoch(true);
     }
-    cuts::decline(core, DeclineReason::LeadEnds);
+    cuts::decline(&mut core.context, DeclineReason::LeadEnds);
     cuts::abort(core, DeclineReason::LeadEnds);
     let archiving = &mut core.checkpoints.archiving;
     (archiving.due_ns, archiving.cutting.made_ns, archiving.cutting.kept_ms) =

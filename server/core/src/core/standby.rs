@@ -3,7 +3,7 @@
 //! Invariant: a batch applies only to the position that it was made for, and only while the role
 //! allows it. Otherwise it is dropped, and the next step starts from the reported positions.
 //!
-//! A standby is a read-only database that replays another one's archive. In each round, core 0
+//! A standby is a read-only database that replays another one's archive. In each cycle, core 0
 //! sends batches of archived changes to all cores, which apply them and report their shards'
 //! positions.
 
@@ -38,7 +38,7 @@ pub(super) fn drive(core: &mut Core) {
         core.unblock_all();
     }
     if core.context.is_coordinator() {
-        schedule_round(core);
+        schedule_cycle(core);
     }
     if core.standby.report.is_none() {
         return;
@@ -54,7 +54,7 @@ pub(super) fn drive(core: &mut Core) {
     }
 }
 
-fn schedule_round(core: &mut Core) {
+fn schedule_cycle(core: &mut Core) {
     let now_ns = core.context.now.mono_ns;
     if role::update_role_record(core) {
         core.standby.due_ns = now_ns + step_interval_ns(&core.context) / 10;
@@ -63,8 +63,8 @@ fn schedule_round(core: &mut Core) {
     match context.system.role.standby() {
         _ if standby.is_busy() => {}
         None => standby.stop_following(),
-        Some(_) if now_ns < standby.next_round_ns => {
-            standby.due_ns = standby.due_ns.min(standby.next_round_ns);
+        Some(_) if now_ns < standby.next_cycle_ns => {
+            standby.due_ns = standby.due_ns.min(standby.next_cycle_ns);
         }
         Some(_) => {
             if standby.is_handing_over() && standby.forced_cuts < HURRIED_STEPS_MAX {
@@ -73,7 +73,7 @@ fn schedule_round(core: &mut Core) {
                 checkpoints.archiving.expedite();
                 checkpoints.archiving.due_ns = 0;
             }
-            for (to, batches) in (0..).zip(standby.begin_round(context)) {
+            for (to, batches) in (0..).zip(standby.begin_cycle(context)) {
                 send_to_core(core, to, StandbyMessage::Batches(batches));
             }
         }

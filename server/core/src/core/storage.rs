@@ -19,9 +19,9 @@ use super::Core;
 use crate::admin::transaction::drain_ended_watches;
 use crate::checkpoint::drive::GroupsView;
 use crate::completion::LogDone;
-use crate::mesh::core_request::CoreResponse;
 use crate::mesh::spread::LocalLeadState;
 use crate::replica::shard::Replica;
+use crate::routes::fan_out::messages::CoreResponse;
 use crate::store::shortage::log_shortage;
 
 impl Core {
@@ -293,7 +293,7 @@ impl Core {
         if self.scatters.is_active {
             self.route_operations();
         }
-        self.start_gathering();
+        self.start_client_trip();
         self.run_ready();
         self.expire_wait_timeouts();
         // Evict clients first, so that no keys are evicted to pay for client buffers.
@@ -398,7 +398,7 @@ impl Core {
     }
 
     /// Expiry pauses under log backpressure, and while the log has no room for deletions.
-    pub(super) fn may_expire(&self) -> bool {
+    pub(crate) fn may_expire(&self) -> bool {
         let has_backpressure = self.store.log_full_error().is_some()
             || self.pubsub.holds_clients
             || self.store.log.as_ref().is_some_and(|log| log.queued_bytes() > LOG_QUEUED_BYTES_MAX);

@@ -20,10 +20,12 @@ use crate::admin::migrate::on_exchange_done;
 use crate::admin::tokens::expired_logins;
 use crate::admin::transaction::on_unwatch;
 use crate::completion::LogDone;
-use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::events::EventKind;
-use crate::mesh::message::{Answers, Message};
+use crate::mesh::message::Message;
 use crate::replica::members::hung_disk::has_pending_writes;
+use crate::routes::delegation::pool;
+use crate::routes::fan_out::messages::{CoreResponse, Requester};
+use crate::routes::forward::messages::Answers;
 use crate::store::Store;
 use crate::store::custody::{Holder, Loan};
 
@@ -103,7 +105,9 @@ impl Machine for Core {
             Input::Accepted { conn, port: Port::Peer, peer, .. } => {
                 self.replication.links.on_accepted(conn, peer);
             }
-            Input::Connected { attempt, result } if attempt >= crate::tunnel::ATTEMPTS_FROM => {
+            Input::Connected { attempt, result }
+                if attempt >= crate::routes::tunnel::state::ATTEMPTS_FROM =>
+            {
                 self.on_tunnel_connected(attempt, result);
             }
             Input::Connected { attempt, result } => {
@@ -271,7 +275,7 @@ impl Core {
             standby::drive(self);
         }
         if self.context.now.mono_ns >= self.searches.idle.due_ns {
-            super::idle_indexes::drive(self);
+            crate::routes::search::idle::drive(self);
         }
         if self.checkpoints.archiving.is_due(&self.context) {
             archive::drive(self);
@@ -375,11 +379,7 @@ impl Core {
             Message::Grant { id, grant } => self.on_grant(id, grant),
             Message::Gather(gather) => self.on_shards_collected(gather),
             Message::Home { shards, origin, gathering, transaction } => {
-                self.on_returned(
-                    Loan::from_message(shards),
-                    (origin, gathering),
-                    transaction.as_ref(),
-                );
+                self.on_returned(Loan::from_message(shards), origin, gathering, transaction)
             }
             Message::GroupMessages(messages) => {
                 replication.on_group_messages(context, store, checkpoints, &messages)
@@ -403,7 +403,7 @@ impl Core {
             Message::Silent { node } => self.on_follower_timeout(node),
             Message::Quiet { from, quiet } => replication.handover.on_quiet(context, from, quiet),
             Message::Reports(reports) => replication.on_commit_reports(context, store, &reports),
-            Message::Released { gathering } => self.on_trip_released(gathering),
+            Message::Released { gathering } => self.trips.on_released(context, clients, gathering),
             Message::Lend(loan) => self.on_lent_to_waiter(*loan),
             Message::Forget { db, keys, waiter } => {
                 waiting.unregister_waiter(store, db, &keys, waiter)
@@ -490,7 +490,7 @@ impl Core {
             waiting,
             pubsub,
             tunnels,
-            gatherings,
+            trips,
             ..
         } = self;
         Some(match () {
@@ -500,7 +500,7 @@ impl Core {
             () if store.custody.has_deposit(Holder::NextTurn) => "clients to serve",
             () if store.touched.iter().any(|shard| !store.is_entry_pinned(*shard)) => "changes",
             () if self.scatters.is_active
-                && (!waiting.unrouted.is_empty() || self.needs_pooled_trip()) =>
+                && (!waiting.unrouted.is_empty() || pool::needs_trip(&self.delegations, trips)) =>
             {
                 "operations to route"
             }
@@ -508,9 +508,7 @@ impl Core {
             () if context.has_local_updates() => "news of shards",
             () if pubsub.has_rest() => "messages",
             () if tunnels.has_rest() => "tunnels",
-            () if !waiting.for_trip.is_empty() && gatherings.can_start(context.now.mono_ns) => {
-                "gatherings"
-            }
+            () if !waiting.for_trip.is_empty() && trips.can_start(context.now.mono_ns) => "trips",
             () if checkpoints.space.are_clients_paused && !self.has_core_backpressure() => "space",
             () if context.housekeeping.has_backlog() || !clients.ended_watches.is_empty() => {
                 "housekeeping"

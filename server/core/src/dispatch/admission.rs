@@ -2,6 +2,7 @@
 
 mod capacity;
 pub(crate) mod checks;
+pub(crate) mod spread;
 
 use std::borrow::Cow;
 
@@ -20,7 +21,6 @@ use engine::reply::Protocol;
 use replication::fault::{Fault, is_injected};
 
 use self::checks::{Obstacle, Operation, check};
-use super::alignment::are_aligned;
 use crate::admin::debug::check_debug_allowed;
 use crate::admin::login::login_delay;
 use crate::admin::permissions::is_permitted;
@@ -30,11 +30,12 @@ use crate::clients::reserve;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
-use crate::mesh::message::ForwardedHead;
 use crate::pubsub::subscribe::refused_while_subscribed;
 use crate::replica::leadership::Admission;
-use crate::tunnel::redirect::redirect_to_core;
-use crate::tunnel::session;
+use crate::routes::forward::messages::ForwardedHead;
+use crate::routes::trip::alignment::are_aligned;
+use crate::routes::tunnel::redirect::redirect_to_core;
+use crate::routes::tunnel::session;
 use engine::search::{command_of, deletes_documents, new_default_dialect};
 
 impl Core {
@@ -79,7 +80,7 @@ impl Core {
 
     /// The rest of [`Core::run_command`], after the CLIENT REPLY mode is updated.
     #[inline]
-    pub(crate) fn check_and_admit(&mut self, connection: &mut Connection, args: Args<'_>) {
+    pub(super) fn check_and_admit(&mut self, connection: &mut Connection, args: Args<'_>) {
         let spec = match self.validate_command(connection, args) {
             Ok(spec) => spec,
             Err(_) if session::is_inner(connection, args) => {
@@ -118,7 +119,7 @@ impl Core {
         match self.replication.leadership.admission() {
             Admission::Local => self.admit(connection, spec, args),
             Admission::Follower => self.run_as_follower(connection, spec, args),
-            Admission::BySlot => super::spread::admit_by_slot(self, connection, spec, args),
+            Admission::BySlot => spread::admit_by_slot(self, connection, spec, args),
         }
     }
 
@@ -157,12 +158,12 @@ impl Core {
     }
 
     /// Checks all operations again that wait because of [`Obstacle::Wait`], oldest first.
-    pub(crate) fn readmit_waiting(&mut self) {
+    pub(super) fn readmit_waiting(&mut self) {
         self.waiting.wake_paused();
         self.context.local_shards().for_each(|shard| self.waiting.wake_line(shard));
     }
 
-    /// Scan cursors, FT.DROPINDEX and logins. Returns false if the command was rewritten or delayed.
+    /// Scan cursors, search commands and logins. False if the command was rewritten or delayed.
     #[inline(never)]
     fn prepare_rare_command(
         &mut self,
@@ -201,7 +202,7 @@ impl Core {
 
     /// Repeats the checks that may have changed while a command waited for its shards. If it must
     /// not run now, it is refused or postponed.
-    pub(super) fn recheck_admission(
+    pub(crate) fn recheck_admission(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
@@ -281,7 +282,7 @@ impl Core {
         if spec.has(INDEX)
             && let Some(command) = command_of(spec)
         {
-            return super::search::start(self, connection, (spec, command), args);
+            return crate::routes::search::start(self, connection, (spec, command), args);
         }
         let is_compound = matches!(
             spec.run,
@@ -397,7 +398,7 @@ impl Core {
             return Err(CommandError::new("ERR Command not allowed inside a transaction"));
         }
         if self.jobs.blocks_node() && !spec.has(ALLOW_BUSY) && !connection.is_sentinel {
-            return Err(CommandError::new(super::scripts::BUSY));
+            return Err(CommandError::new(crate::routes::job::BUSY));
         }
         Ok(spec)
     }
@@ -407,7 +408,7 @@ impl Core {
         if self.store.holds_all(needed) {
             return Route::Here;
         }
-        // A reload from disk is slow, and a gather would hold other shards while waiting for it.
+        // A reload from disk is slow, and a trip would hold other shards while waiting for it.
         if self.replication.replicas.is_grouped()
             && needed.iter().all(|shard| self.context.owns_shard(usize::from(*shard)))
             && let Some(shard) =
@@ -424,60 +425,10 @@ impl Core {
 
     /// Whether this is an EXEC that includes WAIT, and must wait for the client's earlier writes to
     /// commit.
-    pub(crate) fn must_delay_exec(&self, connection: &mut Connection, spec: &CommandSpec) -> bool {
+    pub(super) fn must_delay_exec(&self, connection: &mut Connection, spec: &CommandSpec) -> bool {
         let has_wait = connection.transaction.as_ref().is_some_and(|transaction| transaction.waits);
         let is_exec = matches!(spec.run, Run::Server(ServerCommand::Exec));
         has_wait && is_exec && connection.has_unreleased(&self.store.released)
-    }
-
-    /// Sends a command to its shard's core and reserves a slot for the reply.
-    pub(crate) fn forward(
-        &mut self,
-        connection: &mut Connection,
-        (core, shard): (u16, u16),
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-    ) {
-        let key_location = args.get(1).map(|arg| self.store.shards.locate(arg));
-        let header = ForwardedHead {
-            key_place: key_location,
-            ..self.forward_header(connection, spec, shard)
-        };
-        connection.expect_forwarded(header.ticket, spec.answers_briefly(args), args.span_bytes());
-        self.context.stats.forwarded += 1;
-        let now_ns = self.context.now.mono_ns;
-        match self.store.shards.received.as_ref().and_then(|it| ArgsBatch::take_over(args, it)) {
-            None => self.context.outbox.add_command(core, header, args, now_ns),
-            Some(batch) => {
-                let header = ForwardedHead { words: (0, args.len() as u32), ..header };
-                self.context.outbox.add_batch(core, header, batch, now_ns);
-            }
-        }
-    }
-
-    #[inline]
-    pub(super) fn forward_header(
-        &mut self,
-        connection: &Connection,
-        spec: &'static CommandSpec,
-        shard: u16,
-    ) -> ForwardedHead {
-        ForwardedHead {
-            spec,
-            conn: connection.id,
-            ticket: self.context.next_ticket(),
-            key_place: None,
-            shard,
-            db: connection.db,
-            protocol: connection.protocol,
-            no_touch: connection.no_touch,
-            is_tracked: connection.listening.tracks_reads,
-            reads_replica: connection.reads_replica
-                && (connection.session_flags.reads_follower_shards
-                    || !self.replication.leadership.routes_by_slot()),
-            period: self.replication.leadership.epoch(),
-            words: (0, 0),
-        }
     }
 
     pub(crate) fn queue_command(

@@ -8,8 +8,8 @@ use engine::shared::SharedBytes;
 use crate::connection::Connection;
 use crate::connection::listener::client_at;
 use crate::context::counting::LoggedClient;
-use crate::mesh::message::ForwardedHead;
-use crate::mesh::scatter::Part;
+use crate::routes::forward::messages::ForwardedHead;
+use crate::routes::scatter::messages::Part;
 
 /// The client state with which an engine command runs.
 #[derive(Clone, Copy)]
@@ -102,7 +102,7 @@ pub enum Recipient<'a> {
 
 impl Recipient<'_> {
     #[inline(always)]
-    pub(super) fn caller(&self) -> Caller {
+    pub(crate) fn caller(&self) -> Caller {
         match self {
             Recipient::Client(connection) => Caller::of(connection),
             Recipient::Remote { head: header, .. } => Caller::of_head(header),

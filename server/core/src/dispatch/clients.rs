@@ -25,8 +25,8 @@ use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
-use crate::mesh::core_request::CoreRequest;
-use crate::tunnel::upstream::half_close_upstream;
+use crate::routes::fan_out::messages::CoreRequest;
+use crate::routes::tunnel::upstream::half_close_upstream;
 
 impl Core {
     pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8]) {
@@ -63,7 +63,7 @@ impl Core {
     }
 
     /// Runs what a connection has already sent, as far as it may now.
-    pub(crate) fn run_buffered_input(&mut self, conn: ConnId) {
+    pub(super) fn run_buffered_input(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         connection.runnable = false;
         if connection.pieces.is_some() {
@@ -290,7 +290,7 @@ impl Core {
         self.run_ready();
     }
 
-    pub(super) fn may_continue(&mut self, connection: &Connection) -> bool {
+    pub(crate) fn may_continue(&mut self, connection: &Connection) -> bool {
         connection.may_run() && !self.has_backpressure(connection)
     }
 
@@ -534,7 +534,7 @@ impl Core {
 
     /// Disconnects a client over its output buffer limit. Returns whether it did.
     #[inline]
-    pub(crate) fn enforce_output_limit(&mut self, conn: ConnId) -> bool {
+    pub(super) fn enforce_output_limit(&mut self, conn: ConnId) -> bool {
         let Some(connection) = self.clients.connections.get_mut(conn) else { return false };
         let class = match connection.subscriptions.is_some() || connection.listening.is_streamed {
             false => ClientClass::Normal,

@@ -7,11 +7,11 @@ use base::machine::io::ConnId;
 use engine::shared::SharedBytes;
 use replication::fault::{Fault, is_injected};
 
-use super::execution::note_unreleased;
 use crate::connection::Connection;
 use crate::connection::replies::{Hold, Part};
 use crate::core::Core;
-use crate::mesh::message::{AnswerRef, ForwardedHead};
+use crate::routes::forward::messages::AnswerRef;
+use crate::routes::forward::messages::ForwardedHead;
 use crate::store::gate::Waiter;
 
 /// An operation's reply, and its destination.
@@ -107,10 +107,10 @@ impl Core {
             if let Some((index, _)) = self.store.fence_of(&self.context, shard)
                 && !is_injected(Fault::PooledUnfenced)
             {
-                self.gatherings.note_foreign(shard, index);
+                self.trips.note_foreign(shard, index);
             }
         }
-        let answers = self.gatherings.remote_replies.entry(core).or_default();
+        let answers = self.trips.remote_replies.entry(core).or_default();
         answers.push(head.conn, head.ticket, answer);
         self.context.budget.spend_answer(answer.0.len() + answer.1.map_or(0, |body| body.len()));
     }
@@ -134,7 +134,7 @@ impl Core {
             };
             if !self.context.owns_shard(usize::from(shard)) {
                 // A borrowed shard: its owning core reports the release.
-                self.gatherings.note_foreign(shard, index);
+                self.trips.note_foreign(shard, index);
                 continue;
             }
             if let Some(unreleased) = &mut unreleased {
@@ -148,5 +148,13 @@ impl Core {
                 hold(Hold::Release { shard, index });
             }
         }
+    }
+}
+
+/// Records an entry on which a command without a reply depends.
+pub fn note_unreleased(unreleased: &mut Vec<(u16, u64)>, shard: u16, index: u64) {
+    match unreleased.iter_mut().find(|(fence_shard, _)| *fence_shard == shard) {
+        Some((_, last)) => *last = index.max(*last),
+        None => unreleased.push((shard, index)),
     }
 }

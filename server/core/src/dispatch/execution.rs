@@ -20,13 +20,13 @@ use engine::system::SYSTEM_SHARD;
 
 use super::caller::{Caller, Outcome, Recipient};
 use super::completion::HeldReply;
-use super::large;
 use crate::admin::audit::record_flush;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::context::counting::LoggedClient;
 use crate::core::{Core, role, system};
 use crate::eviction::OUT_OF_MEMORY;
+use crate::routes::job::large;
 
 impl Core {
     /// Runs a command of this core's client.
@@ -213,7 +213,7 @@ impl Core {
     /// As [`Core::call_engine`], and records keyspace events and tracked reads in the shards.
     #[cold]
     #[inline(never)]
-    pub(super) fn call_engine_observed(
+    pub(crate) fn call_engine_observed(
         &mut self,
         spec: &'static CommandSpec,
         args: Args<'_>,
@@ -231,7 +231,7 @@ impl Core {
     }
 
     /// Calls the handler in the command's spec, unless the command is refused.
-    pub(super) fn call_engine(
+    pub(crate) fn call_engine(
         &mut self,
         spec: &'static CommandSpec,
         args: Args<'_>,
@@ -302,7 +302,7 @@ impl Core {
 
     /// Whether a read must leave expired keys in place.
     #[inline(always)]
-    pub(super) fn keeps_expired(&self, caller: Caller) -> bool {
+    pub(crate) fn keeps_expired(&self, caller: Caller) -> bool {
         caller.reads_replica
             || self.context.pause.is_data_frozen()
             || !self.replication.may_expire_and_evict(&self.context)
@@ -342,10 +342,5 @@ fn run_system_command(
     system::end_edits(core, connection, ticket);
 }
 
-/// Records an entry on which a command without a reply depends.
-pub fn note_unreleased(unreleased: &mut Vec<(u16, u64)>, shard: u16, index: u64) {
-    match unreleased.iter_mut().find(|(fence_shard, _)| *fence_shard == shard) {
-        Some((_, last)) => *last = index.max(*last),
-        None => unreleased.push((shard, index)),
-    }
-}
+#[doc(hidden)]
+pub use crate::compat::dispatch_execution::*;

@@ -10,11 +10,11 @@ use crate::connection::tunnel::queue::ProxiedCommand;
 use crate::connection::tunnel::words::write_command;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
-use crate::crossing::fan_outs::{PendingFanOut, ReplyKind};
-use crate::mesh::core_request::{CoreRequest, CoreResponse, total_count};
+use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, total_count};
+use crate::routes::fan_out::state::{PendingFanOut, ReplyKind};
 
 /// Disconnects this core's matching clients. The caller's own connection closes after its reply.
-pub(super) fn kill_clients(
+pub(crate) fn kill_clients(
     core: &mut Core,
     filter: &ClientFilter,
     caller: Option<&mut Connection>,
@@ -42,7 +42,7 @@ pub(super) fn kill_clients(
 }
 
 /// Applies the filter on all cores of a follower. The leader decides about the caller itself.
-pub(super) fn begin_at_follower(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
+pub(crate) fn begin_at_follower(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
     if connection.is_tunnel_busy() {
         return core.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
     }
@@ -70,7 +70,7 @@ pub(super) fn begin_at_follower(core: &mut Core, connection: &mut Connection, ar
 }
 
 /// Sends the command to the leader, once this node's cores have answered.
-pub(super) fn forward_to_leader(
+pub(crate) fn forward_to_leader(
     core: &mut Core,
     connection: &mut Connection,
     command: &[u8],

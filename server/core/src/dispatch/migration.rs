@@ -13,10 +13,10 @@ use crate::admin::migrate::{MigrateStep, next_step};
 use crate::admin::transaction::unwatch_keys;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
-use crate::jobs::job::LongJob;
 use crate::replica::lead::serving::READ_ONLY;
+use crate::routes::job::state::job::LongJob;
 
-pub(super) fn migrate(
+pub(crate) fn migrate(
     core: &mut Core,
     connection: &mut Connection,
     spec: &'static CommandSpec,
@@ -37,7 +37,7 @@ pub(super) fn migrate(
     let (_, start) = connection.replies.begin();
     match next_step.unwrap_or_else(|error| MigrateStep::Finish(None, Err(error))) {
         MigrateStep::Large => {
-            super::large::offload(core, connection, spec, args, &needed);
+            crate::routes::job::large::offload(core, connection, spec, args, &needed);
             core.end_operation(&needed);
         }
         MigrateStep::Wait(reason) => {
@@ -62,7 +62,7 @@ pub(super) fn migrate(
 
 /// Continues a large MIGRATE with its job's shards, after a worker thread has serialized the
 /// values.
-pub(super) fn on_values_serialized(
+pub(crate) fn on_values_serialized(
     core: &mut Core,
     mut long_job: LongJob,
     packed: Result<RestoreBatch, CommandError>,
@@ -75,7 +75,7 @@ pub(super) fn on_values_serialized(
     core.run_trip(loan, |core, held| {
         core.drop_undo_logs(held);
         core.waiting.leave(&mut connection);
-        core.hold_reply_for_owners(&mut connection);
+        core.trips.hold_next_reply(&mut core.context, &mut connection);
         core.execute_server_command(&mut connection, (spec, args), true, |core, connection| {
             migrate(core, connection, spec, args, Some(packed))
         });

@@ -37,9 +37,9 @@ use crate::admin::wait::{parse_wait_args, wait_in_transaction};
 use crate::connection::waiting::{AckCounts, NodeWait, Waiting};
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
-use crate::crossing::fan_outs::ReplyKind;
-use crate::mesh::core_request::{CoreRequest, Requester, WatchMode};
 use crate::mesh::message::Message;
+use crate::routes::fan_out::messages::{CoreRequest, Requester, WatchMode};
+use crate::routes::fan_out::state::ReplyKind;
 
 impl Core {
     pub(crate) fn run_server_command(
@@ -67,12 +67,10 @@ impl Core {
             Command::Exec | Command::Eval => unreachable!("`run_locally` and jobs run these"),
             Command::Script => self.scripts.command(context, fan_outs, connection, name, args),
             Command::Function => self.function_command(connection, name, args),
-            Command::Search => super::search::command(self, connection, spec, args),
+            Command::Search => crate::routes::search::command(self, connection, spec, args),
             Command::Discard => self.discard(connection),
             Command::Watch => watch(context, store, connection, (spec, epoch), args),
-            Command::Publish if in_exec => {
-                connection.reply(|reply| pubsub.publish_in_transaction(spec, args, reply))
-            }
+            Command::Publish if in_exec => pubsub.queue_publication(connection, spec, args),
             Command::Publish => pubsub.publish(context, store, waiting, connection, spec, args),
             Command::Subscribe | Command::Monitor | Command::Tracking => {
                 self.run_subscription_command(connection, spec, args, in_exec)

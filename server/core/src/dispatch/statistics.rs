@@ -9,12 +9,12 @@ use crate::admin::answers::sum_snapshots;
 use crate::admin::replication::collect_raft_status;
 use crate::connection::Connection;
 use crate::core::Core;
-use crate::mesh::core_request::CoreResponse;
 use crate::metrics::snapshot::{Snapshot, TtlSums};
 use crate::metrics::stats::CheckpointStats;
+use crate::routes::fan_out::messages::CoreResponse;
 
 impl Core {
-    pub(super) fn stats_snapshot(&mut self) -> Snapshot {
+    pub(crate) fn stats_snapshot(&mut self) -> Snapshot {
         let Core { context, store, memory, replication, waiting, .. } = self;
         memory.update_all_usage(context, store, self.clients.connections.bytes());
         let (mut effect_bytes, mut unfreed, mut index_bytes, mut is_backfilling) = (0, 0, 0, false);
@@ -83,7 +83,7 @@ impl Core {
         }
     }
 
-    pub(super) fn reset_stats(&mut self) {
+    pub(crate) fn reset_stats(&mut self) {
         self.memory.defrag.reset_stats();
         self.scripts.reset_figures();
         self.jobs.large_commands = 0;
@@ -95,7 +95,7 @@ impl Core {
     }
 
     /// This core's statistics, with those that the script has collected from the other cores.
-    pub(super) fn stats_for_script(&mut self, connection: &Connection) -> Vec<CoreResponse> {
+    pub(crate) fn stats_for_script(&mut self, connection: &Connection) -> Vec<CoreResponse> {
         let mut responses = vec![CoreResponse::Snapshot(Box::new(self.stats_snapshot()))];
         responses.append(&mut self.fan_outs.prefetched);
         if connection.is_at_core_port() || self.replication.leadership.routes_by_slot() {

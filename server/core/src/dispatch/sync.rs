@@ -24,7 +24,7 @@ const SPREAD_LEADERS_ERROR: &str =
     "ERR leaders are spread, so no node has all keys: use quoring-ctl export";
 const PENDING_OUTPUT_ERROR: &str = "ERR SYNC and PSYNC are invalid with pending output";
 
-pub(super) fn command(core: &mut Core, connection: &mut Connection, name: &str, args: Args<'_>) {
+pub(crate) fn command(core: &mut Core, connection: &mut Connection, name: &str, args: Args<'_>) {
     match name {
         "replconf" => replconf(connection, args),
         "sync" if connection.sync.is_rdb_only && connection.sync.supports_eof_marker => {
@@ -92,7 +92,7 @@ pub(super) fn intercept_replies(core: &mut Core, conn: ConnId) {
     }
 }
 
-pub(super) fn on_converted(core: &mut Core, mut transfer: Box<RdbTransfer>) {
+pub(crate) fn on_converted(core: &mut Core, mut transfer: Box<RdbTransfer>) {
     let conn = transfer.client;
     // A push or an error has arrived unasked, and must not get into the file.
     if core

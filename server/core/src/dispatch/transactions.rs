@@ -12,11 +12,11 @@ use engine::reply::Reply;
 
 use super::caller::{Caller, Outcome, Recipient};
 use super::completion::HeldReply;
-use super::large;
 use crate::admin::permissions::{CheckSite, check_permissions};
 use crate::admin::transaction::{DISCARDED_BECAUSE, check_and_clear_watches, unwatch_keys};
 use crate::connection::{Connection, CostClass};
 use crate::core::{Core, system};
+use crate::routes::job::large;
 
 impl Core {
     pub(crate) fn exec(
@@ -71,7 +71,7 @@ impl Core {
         );
     }
 
-    pub(super) fn exec_queued_command(&mut self, connection: &mut Connection, command: &OwnedArgs) {
+    pub(crate) fn exec_queued_command(&mut self, connection: &mut Connection, command: &OwnedArgs) {
         let args = command.as_args();
         let Ok(spec) = find_command(args) else { return };
         if let Err(CommandError(error)) =
@@ -120,7 +120,7 @@ impl Core {
 
     /// Runs a command of a transaction or a script, where nothing waits. Returns false if it is
     /// large, and has not run.
-    pub(super) fn execute_queued(
+    pub(crate) fn execute_queued(
         &mut self,
         mut recipient: Recipient<'_>,
         spec: &'static CommandSpec,

@@ -1,6 +1,6 @@
 //! Messages between the cores of one node. Only pointers and small values move.
 //!
-//! A gathering borrows shards from their owning cores to run one operation. A scatter instead
+//! A trip borrows shards from their owning cores to run one operation. A scatter instead
 //! splits operations by key and runs them at the owners; a round runs several scatters as one
 //! transaction. An entry is released once it is committed and its transaction is decided, so that
 //! clients may see it. A ticket matches a reply to its request.
@@ -20,28 +20,30 @@ use replication::release::{CommitReport, Transaction};
 
 use super::alignment::{Alignment, AlignmentState};
 use super::archive::ArchiveMessage;
-use super::claims::{Claim, Grant};
-use super::core_request::{CoreRequest, CoreResponse, Requester};
-use super::delegation::Delegation;
 use super::growth::GrowthStep;
 use super::lead::{CoordinatorMessage, CoreStatus, Drained, LeaderEpoch};
 use super::members::{CoreMembers, PlanProgress};
 use super::notifications::TrackingMessage;
-use super::scatter::{PartReplies, Round, Scatter};
-use super::scripts::{JobUpdate, ScriptMessage};
+use super::scripts::ScriptMessage;
 use super::spread::SpreadMessage;
 use super::system::SystemMessage;
 use crate::connection::publication::Publication;
 use crate::metrics::slowlog::SlowCommand;
+use crate::routes::delegation::messages::Delegation;
+use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
+use crate::routes::forward::messages as forward;
+use crate::routes::job::messages::JobUpdate;
+use crate::routes::scatter::messages::{PartReplies, Round, Scatter};
+use crate::routes::trip::messages::{self as trip, Claim, Grant, Wakeup};
 use base::placement::ShardSet;
 
 pub enum Message {
     /// Several messages of one turn, in order. None of them is a parcel.
     Parcel(Vec<Message>),
     /// Run commands on the receiver's shards and answer each under its ticket.
-    Run(Box<ForwardedCommands>),
+    Run(Box<forward::ForwardedCommands>),
     /// Replies to forwarded commands, released and ready to send.
-    Answers(Box<Answers>),
+    Answers(Box<forward::Answers>),
     /// Scripts and transactions for the receiver's shards, or on their way back to its clients.
     Delegations(Vec<Box<Delegation>>),
     /// Reads that the receiver runs now or refuses.
@@ -62,8 +64,8 @@ pub enum Message {
         id: u64,
         grant: Grant,
     },
-    /// A follower's gathering, on its way to the owner of a lagging shard or back.
-    Gather(Box<Gather>),
+    /// A follower's trip, on its way to the owner of a lagging shard or back.
+    Gather(Box<trip::Gather>),
     /// Returns borrowed shards. If `gathering` is set, its origin gets `Released` later.
     Home {
         shards: Vec<Box<Shard>>,
@@ -124,12 +126,12 @@ pub enum Message {
     },
     /// The sender's parts of transactions are committed.
     Reports(Vec<CommitReport>),
-    /// The gathering's writes to the sender's shards are released.
+    /// The trip's writes to the sender's shards are released.
     Released {
         gathering: u64,
     },
     /// Lends a shard in which a key is ready for one of the receiver's blocked clients.
-    Lend(Box<Loan>),
+    Lend(Box<Wakeup>),
     /// A blocked client waits no more for these keys of the receiver's shards.
     Forget {
         db: u16,
@@ -178,7 +180,7 @@ pub enum Message {
     WaitEnded(Requester),
     Scripts(Box<ScriptMessage>),
     Jobs(Box<JobUpdate>),
-    Search(Box<super::search::SearchMessage>),
+    Search(Box<crate::routes::search::messages::SearchMessage>),
     System(Box<SystemMessage>),
     /// For the coordinator.
     Event(Box<super::events::ClusterEvent>),
@@ -217,155 +219,6 @@ impl Message {
 }
 
 pub type UnwatchedKey = crate::connection::watched::WatchedKey;
-
-/// The commands of one turn for shards of one other core, in the order in which they came.
-#[derive(Default)]
-pub struct ForwardedCommands {
-    pub from: u16,
-    /// The beginning of the turn that forwarded them.
-    pub sent_ns: u64,
-    pub heads: Vec<ForwardedHead>,
-    /// The arguments of all commands.
-    pub words: ArgsBatch,
-}
-
-/// One forwarded command, without its arguments.
-#[derive(Clone, Copy)]
-pub struct ForwardedHead {
-    pub spec: &'static CommandSpec,
-    pub conn: ConnId,
-    pub ticket: u64,
-    pub shard: u16,
-    /// Location of `args[1]`, which is the key in nearly all commands.
-    pub key_place: Option<KeyPlace>,
-    pub db: u16,
-    pub protocol: Protocol,
-    /// CLIENT NO-TOUCH.
-    pub no_touch: bool,
-    /// CLIENT TRACKING holds for its keys.
-    pub is_tracked: bool,
-    /// READONLY.
-    pub reads_replica: bool,
-    /// The sender's leader epoch.
-    pub period: LeaderEpoch,
-    /// Locates its arguments in the batch: the command's number, and the argument count.
-    pub words: (u32, u32),
-}
-
-/// Answers to forwarded commands, for connections of one core.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Answers {
-    heads: Vec<AnswerHead>,
-    bytes: Vec<u8>,
-    /// Large strings to splice into the replies, by connection and ticket.
-    pub shared: Vec<(ConnId, u64, SharedBytes)>,
-}
-
-/// A reply, and the large string to splice into it.
-pub type AnswerRef<'a> = (&'a [u8], Option<&'a SharedBytes>);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct AnswerHead {
-    conn: ConnId,
-    ticket: u64,
-    len: usize,
-}
-
-impl Answers {
-    pub fn push(&mut self, conn: ConnId, ticket: u64, (answer, shared): AnswerRef<'_>) {
-        if let Some(bytes) = shared {
-            self.shared.push((conn, ticket, bytes.clone()));
-        }
-        self.heads.push(AnswerHead { conn, ticket, len: answer.len() });
-        self.bytes.extend_from_slice(answer);
-    }
-
-    pub fn bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
-    pub fn clear(&mut self) {
-        self.heads.clear();
-        self.bytes.clear();
-        self.shared.clear();
-    }
-
-    /// Each answer with its connection and ticket, in the order in which they were pushed.
-    pub fn iter(&self) -> impl Iterator<Item = (ConnId, u64, &[u8])> {
-        let mut start = 0;
-        self.heads.iter().map(move |head| {
-            let from = start;
-            start += head.len;
-            (head.conn, head.ticket, &self.bytes[from..start])
-        })
-    }
-}
-
-/// The state of a gathering: the shards that core `origin` still needs, and those it has borrowed.
-pub struct Gather {
-    pub origin: u16,
-    pub id: u64,
-    /// Shards to be claimed, ascending.
-    pub wanted: Vec<u16>,
-    pub collected: Vec<Box<Shard>>,
-    /// The leader epoch in which the gathering started.
-    pub period: LeaderEpoch,
-    /// Aborted: the collected shards are returned, and the gathering is retried.
-    pub is_turned_back: bool,
-    /// Leaders are spread, and a wanted shard is not served here.
-    pub has_skipped: bool,
-    /// Leaders are spread, and a follower copy will do for a shard that is not served here.
-    pub accepts_copies: bool,
-    /// The collected shards that came without a lease.
-    pub copies: Vec<u16>,
-    /// With per-shard leaders: the earliest lease expiry of the collected shards.
-    pub leased_until_ns: u64,
-    /// At a follower, for several shards.
-    pub alignment: Option<Box<Alignment>>,
-}
-
-impl Gather {
-    pub fn new(origin: u16, id: u64, wanted: Vec<u16>, period: LeaderEpoch) -> Box<Gather> {
-        Box::new(Gather {
-            origin,
-            id,
-            wanted,
-            collected: Vec::new(),
-            period,
-            is_turned_back: false,
-            has_skipped: false,
-            accepts_copies: false,
-            copies: Vec::new(),
-            leased_until_ns: u64::MAX,
-            alignment: None,
-        })
-    }
-
-    pub(crate) fn add(&mut self, grant: Grant) {
-        match grant {
-            Grant::Lent { shard, leased_until_ns, alignment } => {
-                match leased_until_ns {
-                    0 => self.copies.push(shard.id()),
-                    _ => self.leased_until_ns = self.leased_until_ns.min(leased_until_ns),
-                }
-                self.collected.push(shard);
-                match (&mut self.alignment, alignment) {
-                    (Some(merged), Some(granted)) => merged.merge(&granted),
-                    (merged @ None, granted) => *merged = granted,
-                    (Some(_), None) => {}
-                }
-            }
-            Grant::Skipped => self.has_skipped = true,
-            Grant::Refused => self.is_turned_back = true,
-            Grant::Reserved { .. } | Grant::Kept => {}
-        }
-    }
-
-    /// Whether its shards may be read together.
-    pub fn is_aligned(&self) -> bool {
-        self.alignment.as_ref().is_none_or(|alignment| alignment.state() == AlignmentState::Aligned)
-    }
-}
 
 /// A batch of peer messages, in order of arrival.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -409,20 +262,5 @@ pub struct MemoryReport {
     pub rank: engine::keyspace::eviction::Rank,
 }
 
-/// A shard on its way to a client that waits for one of its keys.
-pub struct Loan {
-    pub(crate) shard: Box<Shard>,
-    pub(crate) db: u16,
-    pub(crate) key: Box<[u8]>,
-    pub(crate) waiter: Waiter,
-    /// The leader epoch in which the shard was lent.
-    pub(crate) period: LeaderEpoch,
-}
-
-impl ForwardedHead {
-    /// Whether it is a read from a replica port, with per-shard leaders.
-    #[inline]
-    pub(crate) fn is_replica_read(&self) -> bool {
-        self.reads_replica && self.period == LeaderEpoch::SPREAD && self.spec.is_read()
-    }
-}
+#[doc(hidden)]
+pub use crate::compat::mesh_message::*;

@@ -14,11 +14,14 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::release::CommitReport;
 
-use super::delegation::Delegation;
-use super::message::{
-    AnswerRef, Answers, ForwardedCommands, ForwardedHead, GroupMessages, Message,
-};
+use super::message::GroupMessages;
+use super::message::Message;
 use crate::connection::publication::Publication;
+use crate::routes::delegation::messages::Delegation;
+use crate::routes::forward::messages::AnswerRef;
+use crate::routes::forward::messages::Answers;
+use crate::routes::forward::messages::ForwardedCommands;
+use crate::routes::forward::messages::ForwardedHead;
 
 pub struct Outbox {
     local_core: u16,

@@ -1,6 +1,4 @@
-//! Cross-core messages about cached scripts and long-running jobs. A job is a script, a long EXEC
-//! or a large command. It borrows its shards (a trip) and may occupy them for many event loop
-//! iterations.
+//! Cross-core messages about cached scripts.
 
 use std::sync::Arc;
 
@@ -25,27 +23,10 @@ pub enum ScriptMessage {
         blocks: bool,
     },
     #[deprecated = "use `JobUpdate`"]
-    Occupied(Occupation),
+    Occupied(crate::routes::job::messages::Occupation),
     #[deprecated = "use `JobUpdate`"]
     Recalled(u16),
     #[deprecated = "use `JobUpdate`"]
-    Vacated {
-        core: u16,
-        trip: u64,
-    },
-}
-
-/// The state of long jobs, which all cores track.
-#[derive(Clone, Debug)]
-pub enum JobUpdate {
-    Blocking {
-        core: u16,
-        blocks: bool,
-    },
-    Occupied(Occupation),
-    /// The owner of an occupied shard needs it back.
-    Recalled(u16),
-    /// The job of this trip no longer occupies its shards.
     Vacated {
         core: u16,
         trip: u64,
@@ -69,17 +50,6 @@ pub enum ScriptOrigin {
     Node(NodeId),
     /// From a node that has it from a third one.
     Relay,
-}
-
-/// Shards that a job has held for so long that cross-core gathers should not wait for them.
-#[derive(Clone, Debug)]
-pub struct Occupation {
-    pub core: u16,
-    pub trip: u64,
-    pub shards: ShardSet,
-    pub since_ns: u64,
-    /// False for a large command, which always terminates and so causes no BUSY errors.
-    pub is_script: bool,
 }
 
 /// A compiled script, shared by all cores.

@@ -2,9 +2,9 @@
 //! (event loop pass) is bounded; the rest stays queued.
 //!
 //! One socket send costs as much as many messages. So the head of the queue is batched into a
-//! round, and each window (a range of connections) gets the whole round before the next window.
+//! pass, and each window (a range of connections) gets the whole pass before the next window.
 //!
-//! Invariant: a client is in one window of a round, so it gets its messages in order.
+//! Invariant: a client is in one window of a pass, so it gets its messages in order.
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -43,10 +43,10 @@ pub struct Delivery {
 
 /// A batch of messages that is delivered window by window.
 #[derive(Default)]
-pub(super) struct DeliveryRound {
+pub(super) struct DeliveryPass {
     /// Indexes of connections.
     window: Range<u32>,
-    /// Messages at the front of the queue still to deliver to this window; 0 between rounds.
+    /// Messages at the front of the queue still to deliver to this window; 0 between passes.
     remaining: usize,
     /// Messages delivered to this window that have subscribers in later windows.
     unfinished: Vec<Delivery>,
@@ -112,22 +112,22 @@ impl Pubsub {
         while budget.bytes > 0
             && let Some(mut delivery) = self.deliveries.pop_front()
         {
-            if self.round.remaining == 0 {
-                self.round.remaining = DELIVERY_ROUND_MESSAGES_MAX.min(1 + self.deliveries.len());
-                self.round.window = 0..budget.window_clients;
+            if self.pass.remaining == 0 {
+                self.pass.remaining = DELIVERY_ROUND_MESSAGES_MAX.min(1 + self.deliveries.len());
+                self.pass.window = 0..budget.window_clients;
             }
             if !self.deliver(clients, &mut delivery, &mut budget) {
                 self.deliveries.push_front(delivery);
                 break;
             }
             if delivery.next_index.is_some() {
-                self.round.unfinished.push(delivery);
+                self.pass.unfinished.push(delivery);
             } else {
                 self.delivered_bytes[usize::from(delivery.from_core)] +=
                     delivery.publication.bytes();
             }
-            self.round.remaining -= 1;
-            if self.round.remaining == 0 {
+            self.pass.remaining -= 1;
+            if self.pass.remaining == 0 {
                 self.advance_window(budget.window_clients);
             }
         }
@@ -139,7 +139,7 @@ impl Pubsub {
 
     /// The messages with further subscribers go back to the front of the queue.
     fn advance_window(&mut self, window_clients: u32) {
-        let DeliveryRound { window, remaining, unfinished } = &mut self.round;
+        let DeliveryPass { window, remaining, unfinished } = &mut self.pass;
         let Some(first) = unfinished.iter().filter_map(|it| it.next_index).min() else { return };
         (*window, *remaining) = (first..first.saturating_add(window_clients), unfinished.len());
         unfinished.drain(..).rev().for_each(|delivery| self.deliveries.push_front(delivery));
@@ -152,7 +152,7 @@ impl Pubsub {
         delivery: &mut Delivery,
         budget: &mut DeliveryBudget,
     ) -> bool {
-        let window = self.round.window.clone();
+        let window = self.pass.window.clone();
         delivery.next_index.take_if(|index| *index < window.end);
         if delivery.topics_done == 0 && delivery.next_index.is_some() {
             return true;

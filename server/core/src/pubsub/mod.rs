@@ -38,7 +38,7 @@ use std::collections::VecDeque;
 
 use base::limits::PUBLISHED_BYTES_MAX;
 use base::machine::io::ConnId;
-use deliver::{Delivery, DeliveryRound};
+use deliver::{Delivery, DeliveryPass};
 use directory::Directory;
 use engine::classes::Classes;
 use listeners::Observers;
@@ -59,7 +59,7 @@ pub struct Pubsub {
     pub directory: Directory,
     /// Messages queued for this core's subscribers, in arrival order.
     deliveries: VecDeque<Delivery>,
-    round: DeliveryRound,
+    pass: DeliveryPass,
     /// Subscriptions of disconnected clients that are still to be removed from the directory.
     pending_removals: Vec<(ConnId, Box<Subscriptions>)>,
     /// Message sequence number, so that no client gets a message from before it subscribed.

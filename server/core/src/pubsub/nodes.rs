@@ -14,8 +14,8 @@ use crate::connection::Connection;
 use crate::connection::publication::Publication;
 use crate::connection::subscriptions::{Kind, Name};
 use crate::context::Context;
-use crate::mesh::core_request::CoreRequest;
 use crate::mesh::notifications::TrackingMessage;
+use crate::routes::fan_out::messages::CoreRequest;
 
 impl Pubsub {
     /// Publishes a client's message. Returns the number of matching subscriptions on this node.

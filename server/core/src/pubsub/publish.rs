@@ -34,6 +34,15 @@ impl Pubsub {
         connection.reply(|reply| reply.integer(count as i64));
     }
 
+    pub(crate) fn queue_publication(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        connection.reply(|reply| self.publish_in_transaction(spec, args, reply));
+    }
+
     /// PUBLISH within EXEC. The message is delivered once the transaction is released.
     pub(crate) fn publish_in_transaction(
         &mut self,

@@ -18,9 +18,9 @@ use super::settings_exchange::Request;
 use super::settings_exchange::SettingsExchange;
 use crate::context::Context;
 use crate::links::Links;
-use crate::mesh::core_request::{CoreRequest, Requester};
 use crate::mesh::kinds::SETTINGS;
 use crate::mesh::system::SettingsChange;
+use crate::routes::fan_out::messages::{CoreRequest, Requester};
 use crate::store::Store;
 
 /// Interval for comparing this node's report with the stored one, and for resending a request.

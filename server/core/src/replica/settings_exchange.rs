@@ -10,8 +10,8 @@ use replication::group::NodeId;
 use replication::link::join_protocol::{JoinResponse, JoinerCapabilities};
 
 use crate::context::Context;
-use crate::mesh::core_request::Requester;
 use crate::mesh::system::SettingsChange;
+use crate::routes::fan_out::messages::Requester;
 
 #[derive(Default)]
 pub struct SettingsExchange {

@@ -15,8 +15,8 @@ use super::Scripts;
 use super::source::error_with_detail;
 use super::top_level::{TopLevelHost, check, split_head};
 use crate::context::Context;
-use crate::crossing::fan_outs::{FanOuts, ReplyKind};
-use crate::mesh::core_request::{CoreRequest, CoreResponse};
+use crate::routes::fan_out::messages::{CoreRequest, CoreResponse};
+use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 /// How existing libraries are treated.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,10 @@
-//! The scripts of a core: their cache and their sandbox. They run as [`crate::jobs`].
+//! The scripts of a core: their cache and their sandbox. They run as [`crate::routes::job::state`].
 //!
 //! - [`source`]: shebang and compilation. [`cache`]: known scripts. [`command`]: SCRIPT.
 //! - [`sharing`]: copies the cache to other nodes.
 //! - `libraries`: known functions. `top_level`: their registration. `function_command`: FUNCTION.
 //!
-//! Scripts are run by `dispatch/scripts.rs` and `dispatch/slice.rs`.
+//! `routes::job` runs scripts.
 
 pub mod cache;
 pub mod command;
@@ -33,11 +33,11 @@ use top_level::TopLevelHost;
 #[doc(hidden)]
 pub use crate::compat::script::*;
 use crate::context::Context;
-use crate::jobs::LongJobs;
-use crate::jobs::job::{Job, RunningScript};
 use crate::mesh::message::Message;
 use crate::mesh::scripts::{Flags, Script, ScriptLoad, ScriptMessage, ScriptOrigin};
 use crate::metrics::scripts::ScriptStats;
+use crate::routes::job::state::LongJobs;
+use crate::routes::job::state::job::{Job, RunningScript};
 
 /// In a smaller heap no table takes longer than about 30 ms to resize.
 const STALLING_HEAP_BYTES_MIN: usize = 16 << 20;

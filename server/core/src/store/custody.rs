@@ -14,8 +14,8 @@ use engine::keyspace::{Shard, Shards};
 use super::Store;
 use super::lent::ShardSummary;
 use crate::context::Context;
-use crate::mesh::claims::Grant;
-use crate::mesh::message::Gather;
+use crate::routes::trip::messages::Gather;
+use crate::routes::trip::messages::Grant;
 
 /// Exclusive use of shards that are in no store. It ends in `run_trip` or `return_loan`.
 #[derive(Default)]

@@ -10,9 +10,10 @@ use base::machine::io::ConnId;
 use replication::fault::{Fault, is_injected};
 use replication::ids::Lsn;
 
-use crate::mesh::message::{AnswerRef, Answers};
-use crate::mesh::scatter::PartReplies;
 use crate::metrics::stages::BatchEvent;
+use crate::routes::forward::messages::AnswerRef;
+use crate::routes::forward::messages::Answers;
+use crate::routes::scatter::messages::PartReplies;
 
 /// A recipient to notify when entries are released.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub enum Waiter {
     Connection(ConnId),
     /// Answers for connections of another core.
     Answers { core: u16, answers: Box<Answers> },
-    /// A gathering (cross-core command) of another core that used a shard of this core.
+    /// A trip of another core that used a shard of this core.
     Gathering { core: u16, id: u64 },
     /// Replies for the core that sent a scatter (multi-key commands split by key).
     Parts { core: u16, replies: PartReplies },

@@ -47,7 +47,7 @@ impl Core {
 
     /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can
     /// take any amount of it, and no write while the disk is full.
-    pub(crate) fn queueing_error(&mut self, spec: &CommandSpec) -> Option<CommandError> {
+    pub(super) fn queueing_error(&mut self, spec: &CommandSpec) -> Option<CommandError> {
         if !self.evict_if_needed() {
             return Some(CommandError::new(OUT_OF_MEMORY));
         }

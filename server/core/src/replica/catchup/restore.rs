@@ -10,10 +10,10 @@ use replication::ids::{Index, ShardId, Term};
 use super::Step;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
-use crate::mesh::core_request::{CheckpointUpload, CoreResponse};
 use crate::mesh::events::EventKind;
 use crate::replica::Replication;
 use crate::replica::spread::balancing::list;
+use crate::routes::fan_out::messages::{CheckpointUpload, CoreResponse};
 
 impl Replication {
     pub(crate) fn handle_restore(

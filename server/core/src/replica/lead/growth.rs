@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! prepare in the background → pause commands → drain, and end each shard with an empty entry
-//!     → all cores idle for a whole round → write node.toml → start Raft groups → resume commands
+//!     → all cores idle for a whole poll → write node.toml → start Raft groups → resume commands
 //! ```
 //!
 //! An idle core can still receive work from a busy one, so each core reports to all others, in
-//! rounds. A report arrives after its core's earlier messages. After a round in which no core was
+//! polls. A report arrives after its core's earlier messages. After a poll in which no core was
 //! busy, no work is in flight.
 //!
 //! Invariant: when `node.toml` changes, each shard's log marks all its writes as decided: no
@@ -26,13 +26,13 @@ use replication::ids::Index;
 
 use super::{Growth, Stage};
 use crate::context::Context;
-use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::growth::{GrowthStep, IdleReport};
 use crate::mesh::lead::Lead;
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
 use crate::replica::replicas::Replicas;
+use crate::routes::fan_out::messages::{CoreResponse, Requester};
 use crate::store::Store;
 
 impl Growth {
@@ -45,23 +45,23 @@ impl Growth {
         self.final_entry_count = Some(count_entries(store));
     }
 
-    /// Sends the reports that are due. Returns whether all cores stayed idle for a whole round.
+    /// Sends the reports that are due. Returns whether all cores stayed idle for a whole poll.
     fn report_idle(&mut self, context: &mut Context) -> bool {
         loop {
-            let Growth { attempt, round, .. } = *self;
-            let last_round =
-                self.reports.iter().filter(|r| (r.attempt, r.round + 1) == (attempt, round));
-            if round > 0 && last_round.clone().count() < context.config.cores {
+            let Growth { attempt, poll, .. } = *self;
+            let last_poll =
+                self.reports.iter().filter(|r| (r.attempt, r.round + 1) == (attempt, poll));
+            if poll > 0 && last_poll.clone().count() < context.config.cores {
                 return false;
             }
-            if round > 0 && last_round.clone().all(|report| !report.was_busy) {
+            if poll > 0 && last_poll.clone().all(|report| !report.was_busy) {
                 return true;
             }
             let was_busy = std::mem::take(&mut self.was_busy);
-            let report = IdleReport { attempt, round, was_busy };
+            let report = IdleReport { attempt, round: poll, was_busy };
             self.reports.push(report);
             self.is_quiesced = !was_busy;
-            self.round += 1;
+            self.poll += 1;
             notify_other_cores(context, GrowthStep::Idle(report));
         }
     }
@@ -137,7 +137,7 @@ impl Replication {
         match step {
             GrowthStep::Hold { attempt } => {
                 growth.reports.retain(|report| report.attempt >= attempt);
-                (growth.attempt, growth.round) = (attempt, 0);
+                (growth.attempt, growth.poll) = (attempt, 0);
                 (growth.was_busy, growth.final_entry_count) = (true, None);
                 self.handover.paused_since_ns = context.now.mono_ns;
                 return self.handover.enter(Stage::Growing);

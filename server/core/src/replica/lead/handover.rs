@@ -26,7 +26,6 @@ use replication::ids::ShardId;
 use super::Handover;
 use super::Stage;
 use crate::context::{COORDINATOR, Context};
-use crate::mesh::core_request::CoreRequest;
 use crate::mesh::kinds::HAND_OVER;
 use crate::mesh::lead::{CoordinatorMessage, Drained, FailoverRequest, HandoverStep};
 use crate::mesh::message::Message;
@@ -35,6 +34,7 @@ use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
+use crate::routes::fan_out::messages::CoreRequest;
 use crate::store::Store;
 
 impl Replication {

@@ -23,9 +23,9 @@ use base::machine::founding::Founding;
 use replication::group::NodeId;
 use replication::ids::Index;
 
-use crate::mesh::core_request::Requester;
 use crate::mesh::growth::IdleReport;
 use crate::mesh::lead::{CoreStatus, Drained, LeaderEpoch};
+use crate::routes::fan_out::messages::Requester;
 
 /// What this node may do for clients at the moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -244,7 +244,7 @@ pub struct Growth {
     bootstrap: Option<Founding>,
     /// Contents of this core's next idle report.
     attempt: u32,
-    round: u32,
+    poll: u32,
     was_busy: bool,
     /// This core has reported itself idle, and the conversion may go ahead on that report. So it
     /// must start no work, not even for blocked clients.

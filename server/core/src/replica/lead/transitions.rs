@@ -209,10 +209,10 @@ impl Replicas {
         shard: ShardId,
         applied: Index,
     ) -> Option<Box<Shard>> {
-        if let Some(round) = &mut checkpoints.active
-            && round.shard() == shard.0
+        if let Some(active) = &mut checkpoints.active
+            && active.shard() == shard.0
         {
-            round.lose_shard();
+            active.lose_shard();
         }
         store.released[usize::from(shard.0)] = applied.0;
         self.discarded.push(shard.0);

@@ -5,10 +5,10 @@
 pub const SPLIT_ASKED_NS_MAX: u64 = 10_000_000_000;
 pub const SPLIT_HELD_NS_MAX: u64 = 2_000_000_000;
 
-/// Peers that get the member list per gossip round. With a single leader this covers all.
+/// Peers that get the member list per gossip period. With a single leader this covers all.
 pub const ROSTERS_PER_GOSSIP_MAX: usize = 8;
 
-/// Lifetime of a peer's report that it is unfit: three gossip rounds.
+/// Lifetime of a peer's report that it is unfit: three gossip periods.
 pub const UNFIT_REPORT_TTL_NS: u64 = 3 * base::limits::GOSSIP_NS;
 
 /// A disk is slow if its latency is at least this and `SLOW_FACTOR` times that of a majority, for

@@ -309,12 +309,12 @@ impl Replication {
         roster.encode(&mut message);
         message.push(ROSTER);
         let peers: Vec<NodeId> = self.membership.other_nodes().map(|(node, _)| node).collect();
-        // The roster grows with the cluster, so each round sends it to a rotating subset.
-        let rounds = peers.len().div_ceil(ROSTERS_PER_GOSSIP_MAX) as u64;
-        let round = now_ns / GOSSIP_NS + context.node.node;
+        // The roster grows with the cluster, so each period sends it to a rotating subset.
+        let periods = peers.len().div_ceil(ROSTERS_PER_GOSSIP_MAX) as u64;
+        let period = now_ns / GOSSIP_NS + context.node.node;
         for (index, node) in (0..).zip(peers) {
             if self.links.is_linked(node) {
-                if (index + round).is_multiple_of(rounds) {
+                if (index + period).is_multiple_of(periods) {
                     self.links.send(node, ShardId(first_shard), &message);
                 }
                 announce_endpoint(&mut self.links, context, node, first_shard);

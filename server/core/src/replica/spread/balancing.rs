@@ -24,7 +24,7 @@ use crate::replica::leadership::Mode;
 const DRY_RUN_MOVES_MAX: usize = 4 * MOVES_MAX;
 
 impl Replication {
-    /// On each tick of shard 0's leader: if a balancer round is due, plans moves and sends their
+    /// On each tick of shard 0's leader: if a balancer run is due, plans moves and sends their
     /// goals.
     pub(crate) fn balance(&mut self, context: &mut Context) {
         let (now_ns, layout) = (context.now.mono_ns, self.roster().layout);

@@ -34,7 +34,7 @@ pub const READY_PENDING_BYTES_MAX: usize = base::limits::APPLIED_BYTES_PER_TURN_
 /// A leader drops a target placement that the balancer has not repeated for this long.
 pub const GOAL_NS_MAX: u64 = 3 * GOSSIP_NS;
 
-/// The time between two rounds of the balancer.
+/// The time between two runs of the balancer.
 pub const BALANCE_PERIOD_NS: u64 = 200_000_000;
 
 /// Timeout for a move that only transfers leadership.

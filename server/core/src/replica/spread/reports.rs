@@ -21,13 +21,13 @@ use crate::mesh::fitness::UnfitReason;
 use crate::mesh::kinds::{
     CUT, FOLLOWER_READY, PUBLISHED, SEARCH_REQUEST, SEARCH_RESULT, TARGET_PLACEMENT,
 };
-use crate::mesh::search::{RETRY_ERROR, error_message};
 use crate::mesh::spread::{Goal, LeaderClaim, NodeStatus, ShardReport, SpreadMessage};
 use crate::replica::Replication;
 use crate::replica::lead::Handover;
 use crate::replica::lead::single_leader::propose_marker;
 use crate::replica::leadership::Mode;
 use crate::replica::shard::Replica;
+use crate::routes::search::messages::{RETRY_ERROR, error_message};
 use crate::store::Store;
 
 impl Replication {

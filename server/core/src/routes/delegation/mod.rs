@@ -1,0 +1,242 @@
+//! A whole operation runs on another core (ADR 69): at the owner of its only shard, or in a trip of
+//! core 0, which `pool` shares among the clients of all cores.
+//!
+//! Gain: scripts on different shards run in parallel, and one trip replaces one for each core.
+//!
+//! That core makes one attempt. If it needs another shard, more time or the client's connection, it
+//! is undone, and takes a trip from the client's core. The client's next command waits until then.
+
+pub mod messages;
+pub(crate) mod pool;
+pub(crate) mod state;
+
+use std::sync::Arc;
+
+use base::limits::SCRIPT_SLICE_NS_MAX;
+use base::placement::{ShardSet, add_shard};
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::Run;
+use engine::command::spec::CommandSpec;
+use engine::reply::Reply;
+use replication::fault::{Fault, is_injected};
+
+use self::messages::{Delegation, DelegationResult};
+use crate::clients::waiting_room::QueuedWork;
+use crate::connection::Connection;
+use crate::connection::replies::take_long_body;
+use crate::connection::waiting::Waiting;
+use crate::context::COORDINATOR;
+use crate::context::Context;
+use crate::context::counting::LoggedClient;
+use crate::core::Core;
+use crate::dispatch::admission::checks::{Operation, can_serve, check};
+use crate::dispatch::completion::HeldReply;
+use crate::routes::forward::messages::ForwardedHead;
+use crate::routes::job::slice::{Halt, JobClient, JobSlice};
+use crate::routes::job::state::job::Job;
+use crate::routes::trip::messages::Gather;
+use crate::routes::trip::state::Purpose;
+use crate::store::custody::Loan;
+
+pub(crate) fn can_delegate(
+    core: &mut Core,
+    connection: &Connection,
+    (spec, args): (&CommandSpec, Args<'_>),
+    needed: &[u16],
+) -> bool {
+    match &connection.transaction {
+        _ if needed.iter().all(|shard| core.context.owns_shard((*shard).into())) => false,
+        _ if needed.len() > 1 && core.replication.leadership.routes_by_slot() => false,
+        None if spec.is_script() => {
+            core.scripts.mark_used(spec, args).is_some_and(|it| !it.is_long)
+        }
+        None => spec.names_keys() && args.span_bytes() < core.context.settings.shared_bytes_min,
+        Some(transaction) => {
+            let is_long = transaction.is_long(core.context.config.large.command_elements);
+            transaction.can_run_as_job() && transaction.db.is_none() && !is_long
+        }
+    }
+}
+
+#[expect(deprecated)]
+pub(crate) fn send(
+    core: &mut Core,
+    connection: &mut Connection,
+    (spec, command): (&'static CommandSpec, OwnedArgs),
+    needed: ShardSet,
+) {
+    let (shard, follows_commands) = (needed[0], connection.replies.awaited_of_cores() > 0);
+    let target_core = if needed.len() > 1 { COORDINATOR } else { core.context.owner_of(shard) };
+    let header =
+        ForwardedHead { reads_replica: false, ..core.forward_header(connection, spec, shard) };
+    connection.expect_forwarded(header.ticket, false, command.bytes());
+    let delegation = Delegation {
+        origin: core.context.id,
+        head: header,
+        needed_shards: needed,
+        follows_commands,
+        command,
+        transaction: connection.transaction.take(),
+        user: Arc::clone(connection.login.user()),
+        acl_revision: core.context.system.released.revision(),
+        client_id: connection.client_id,
+        addresses: (connection.peer, connection.local),
+        client_name: Vec::new(),
+        result: None,
+    };
+    core.delegations.sent += 1;
+    core.context.outbox.add_delegation(target_core, Box::new(delegation));
+}
+
+impl Core {
+    pub(crate) fn on_delegations(&mut self, delegations: Vec<Box<Delegation>>) {
+        for delegation in delegations {
+            let shard = delegation.head.shard;
+            if delegation.result.is_some() {
+                on_result(self, *delegation);
+            } else if !can_serve(self, &delegation.head) {
+                decline(&mut self.context, delegation);
+            } else if delegation.needed_shards.len() > 1 {
+                self.delegations.pooled.push(delegation);
+                self.scatters.is_active = true;
+            } else {
+                self.waiting.park(shard, QueuedWork::Delegated(delegation));
+                self.run_shard_queue(shard);
+            }
+            self.run_ready();
+        }
+    }
+}
+
+/// Returns an operation to its client's core without running it.
+pub(crate) fn decline(context: &mut Context, mut delegation: Box<Delegation>) {
+    delegation.result = Some(DelegationResult::NotRun);
+    context.outbox.add_delegation(delegation.origin, delegation);
+}
+
+/// Runs an operation on the `held` shards, and returns it to its origin.
+pub(crate) fn run(core: &mut Core, mut delegation: Box<Delegation>, held: &[u16]) {
+    delegation.result = Some(match check(core, Operation::Delegated(&delegation)) {
+        Ok(()) => try_execute(core, &delegation, held),
+        Err(_) => DelegationResult::NotRun,
+    });
+    core.context.spend_forwarded(1);
+    core.context.outbox.add_delegation(delegation.origin, delegation);
+}
+
+fn try_execute(core: &mut Core, delegation: &Delegation, held: &[u16]) -> DelegationResult {
+    let (head, args) = (delegation.head, delegation.command.as_args());
+    // An engine command is counted when it executes.
+    let started = matches!(head.spec.run, Run::Server(_))
+        .then(|| core.context.start_command(head.spec, args));
+    let mut job = core.new_job(delegation.transaction.as_ref(), head.db);
+    let client = JobClient::Remote { delegation, head, script_calls: 0 };
+    let mut slice = JobSlice::new(core, client, &mut job, Some(held), SCRIPT_SLICE_NS_MAX);
+    let (result, command_count) = (slice.run(head.spec, args), *slice.client.command_count());
+    let result = match result {
+        // With per-shard leaders, a leader change would replace the reply with an error but not
+        // stop the Pub/Sub messages. So the client's core runs this operation itself.
+        Ok(()) if !job.publications.is_empty() && core.replication.leadership.routes_by_slot() => {
+            DelegationResult::NotRun
+        }
+        Ok(()) => {
+            if let Some(started) = started {
+                let client = LoggedClient::Remote { core: delegation.origin, conn: head.conn };
+                core.context.complete_command(
+                    started,
+                    (head.spec, args),
+                    job.replies.len(),
+                    client,
+                );
+            }
+            commit_and_reply(core, delegation, &mut job);
+            let publications = std::mem::take(&mut job.publications);
+            let touched_shards = std::mem::take(&mut job.touched);
+            core.scripts.keep(job);
+            return DelegationResult::Done { publications, command_count, touched_shards };
+        }
+        Err(Halt::NeedsShards { shards, .. }) => DelegationResult::NeedsOtherShards(shards),
+        Err(Halt::OutOfTime | Halt::LargeCommand(_) | Halt::Failed(_)) => DelegationResult::NotRun,
+    };
+    if is_injected(Fault::StrayKept) {
+        core.drop_undo_logs(&std::mem::take(&mut job.touched));
+        core.store.touch_changed(&core.context, held);
+    }
+    core.undo_job(&mut job, head.db);
+    result
+}
+
+fn commit_and_reply(core: &mut Core, delegation: &Delegation, job: &mut Job) {
+    core.drop_undo_logs(&job.touched);
+    let (origin, head) = (delegation.origin, &delegation.head);
+    let (mut buffer, mut body) = (std::mem::take(&mut core.waiting.forwards.reply_buffer), None);
+    match delegation.transaction {
+        Some(_) => Reply::new(&mut buffer, head.protocol).array(job.ends.len()),
+        None => body = take_long_body(&mut job.replies, core.context.settings.shared_bytes_min),
+    }
+    buffer.extend_from_slice(&job.replies);
+    let answer = (&buffer[..], body.as_ref());
+    let reply = match core.trips.is_running() {
+        true => HeldReply::Pooled { core: origin, head, answer },
+        false => HeldReply::Remote { core: origin, head, answer },
+    };
+    core.complete_operation(reply, &job.touched);
+    core.waiting.forwards.recycle_buffer(buffer);
+}
+
+/// Handles the result at the client's core. An operation that did not run is queued again.
+fn on_result(core: &mut Core, delegation: Delegation) {
+    let Delegation {
+        head: header,
+        needed_shards: mut needed,
+        command,
+        transaction,
+        result: Some(result),
+        ..
+    } = delegation
+    else {
+        return;
+    };
+    core.delegations.sent -= 1;
+    let Some(mut connection) = core.clients.connections.take(header.conn) else {
+        if !matches!(result, DelegationResult::Done { .. }) {
+            core.clients.connections.on_late_answer(header.conn);
+        }
+        return;
+    };
+    let is_awaited = matches!(core.waiting.leave(&mut connection), Waiting::Delegation);
+    match result {
+        _ if !is_awaited => {}
+        DelegationResult::Done {
+            publications,
+            command_count: commands,
+            touched_shards: touched,
+        } => {
+            if needed.len() > 1 && header.spec.is_script() {
+                let declared = core.store.shards_needed(header.spec, command.as_args());
+                if let Some(hints) = core.scripts.mark_used(header.spec, command.as_args()) {
+                    hints.record_run(touched.iter().any(|shard| !declared.contains(shard)));
+                }
+            }
+            core.context.stats.delegated += 1;
+            connection.commands_total += commands;
+            let Core { context, store, waiting, pubsub, .. } = core;
+            pubsub.transaction_messages = publications;
+            pubsub.publish_after_commit(context, store, waiting, &mut connection);
+        }
+        _ if connection.closing => connection.replies.open_answer(header.ticket),
+        DelegationResult::NotRun | DelegationResult::NeedsOtherShards(_) => {
+            connection.replies.open_answer(header.ticket);
+            connection.transaction = transaction;
+            if let DelegationResult::NeedsOtherShards(shards) = result {
+                shards.into_iter().for_each(|shard| add_shard(&mut needed, shard));
+            }
+            let reason = match header.period == core.replication.leadership.epoch() {
+                true => Waiting::Trip { command, needed },
+                false => Waiting::Release { command },
+            };
+            core.waiting.enter(&mut connection, reason);
+        }
+    }
+    core.reschedule_connection(connection);
+}

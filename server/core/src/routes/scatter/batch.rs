@@ -1,0 +1,187 @@
+//! Finds the operations in a client's pipeline that can be scattered together: split by key and
+//! sent to the owning cores. The batch starts with the operation that is waiting. The later ones
+//! are checked as admission would, but without side effects.
+
+use base::limits::{COMMANDS_AHEAD_MAX, SCATTER_BYTES_MAX, SCATTER_PARTS_MAX};
+use engine::args::Args;
+use engine::command::call::{Run, ServerCommand};
+use engine::command::keys::needs_all_shards;
+use engine::command::spec::CommandSpec;
+use engine::command::spec::category::{LIST, SORTEDSET, STREAM};
+use engine::command::spec::flag::{ADMIN, BLOCKING, DENYOOM, PROTECTED, WRITE};
+use engine::command::table::find_command;
+use engine::effect::bytes_of_words;
+use smallvec::SmallVec;
+
+use super::split::Merge;
+use super::state::KeyLayout;
+use crate::admin::permissions::is_permitted;
+use crate::clients::read_ahead::ReadAhead;
+use crate::connection::{Connection, CostClass};
+use crate::context::Context;
+use crate::store::keys::single_key_position;
+
+/// A writing transaction with more replies of unknown size is not scattered: it may need a
+/// rollback.
+const UNSIZED_REPLIES_MAX: usize = 64;
+
+/// Sums over the first commands of a batch.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Totals {
+    pub commands: usize,
+    /// Those that are still in the client's input.
+    pub input_commands: usize,
+    pub parts: usize,
+    pub bytes: usize,
+    pub writes: bool,
+    /// Parts whose reply may have any size.
+    pub unsized_replies: usize,
+    /// A command may prove too expensive and force a retry, which only a read-only batch allows.
+    may_be_large: bool,
+}
+
+pub(crate) struct BatchPlan<'a> {
+    connection: &'a Connection,
+    pub commands: SmallVec<[(KeyLayout, Args<'a>); 12]>,
+    pub totals: Totals,
+    /// Keys that may wake blocked clients. Those are served only after the batch has run, so later
+    /// operations on these keys must wait. The first `earlier_waking_keys` belong to earlier
+    /// operations.
+    waking_keys: Vec<&'a [u8]>,
+    earlier_waking_keys: usize,
+}
+
+impl<'a> BatchPlan<'a> {
+    /// `None` if the first operation cannot be scattered. `ahead` has the commands of `input`.
+    pub fn new(
+        context: &Context,
+        connection: &'a Connection,
+        (spec, args): (&'static CommandSpec, Args<'a>),
+        (ahead, input): (&'a ReadAhead, &'a [u8]),
+    ) -> Option<BatchPlan<'a>> {
+        let (commands, totals, waking_keys) = Default::default();
+        let mut plan =
+            BatchPlan { connection, commands, totals, waking_keys, earlier_waking_keys: 0 };
+        match &connection.transaction {
+            None => plan.add(context, spec, args)?,
+            Some(queued) => {
+                plan.push(
+                    KeyLayout::without_keys(spec, Merge::Exec(queued.commands().len())),
+                    args,
+                );
+                for args in queued.commands().iter().map(|command| command.as_args()) {
+                    plan.add(context, find_command(args).ok()?, args)?;
+                }
+            }
+        }
+        // Owners cannot refuse a batch that writes, however large its replies are.
+        if plan.totals.writes && plan.totals.unsized_replies > UNSIZED_REPLIES_MAX {
+            return None;
+        }
+        let unsized_max = connection.replies.unsized_answers_max();
+        // Commands on one key are cheaper to forward, so the batch does not end with them.
+        let mut accepted = plan.totals;
+        while plan.totals.input_commands < accepted.input_commands + COMMANDS_AHEAD_MAX
+            && let Some(is_multi_key) = plan.add_next_operation(context, ahead, input)
+            && (!plan.totals.writes || plan.totals.unsized_replies <= unsized_max)
+        {
+            accepted = if is_multi_key { plan.totals } else { accepted };
+        }
+        plan.commands.truncate(accepted.commands);
+        plan.totals = accepted;
+        (accepted.parts > 0).then_some(plan)
+    }
+
+    /// Adds the next operation of the input. Returns whether it is more than a command on one key.
+    fn add_next_operation(
+        &mut self,
+        context: &Context,
+        ahead: &'a ReadAhead,
+        input: &'a [u8],
+    ) -> Option<bool> {
+        let connection = self.connection;
+        let next_command = |totals: &mut Totals| {
+            let index = Some(totals.input_commands).filter(|index| *index < ahead.count())?;
+            totals.input_commands += 1;
+            let (args, _) = ahead.get(index, input);
+            let spec = find_command(args).ok().filter(|spec| spec.arity_fits(args.len()))?;
+            let is_engine = matches!(spec.run, Run::Engine(_));
+            (is_engine || is_permitted(connection, spec, args, connection.db))
+                .then_some((spec, args))
+        };
+        self.earlier_waking_keys = self.waking_keys.len();
+        let (first, parts) = (self.commands.len(), self.totals.parts);
+        let (spec, args) = next_command(&mut self.totals)?;
+        if !matches!(spec.run, Run::Server(ServerCommand::Multi)) {
+            self.add(context, spec, args)?;
+            return Some(self.totals.parts > parts + 1);
+        }
+        if !connection.watched.is_empty() || connection.watch_lost {
+            return None;
+        }
+        (0..2).for_each(|_| self.push(KeyLayout::without_keys(spec, Merge::Multi(0)), args));
+        loop {
+            let (spec, args) = next_command(&mut self.totals)?;
+            if matches!(spec.run, Run::Server(ServerCommand::Exec)) {
+                let queued = self.commands.len() - first - 2;
+                self.commands[first].0.merge = Merge::Multi(queued);
+                self.commands[first + 1] =
+                    (KeyLayout::without_keys(spec, Merge::Exec(queued)), args);
+                return Some(true);
+            }
+            self.add(context, spec, args)?;
+        }
+    }
+
+    fn push(&mut self, key_layout: KeyLayout, args: Args<'a>) {
+        self.commands.push((key_layout, args));
+        self.totals.commands += 1;
+    }
+
+    fn add(&mut self, context: &Context, spec: &'static CommandSpec, args: Args<'a>) -> Option<()> {
+        let key_layout = key_layout_of(spec, args)?;
+        let totals = &mut self.totals;
+        totals.parts += key_layout.key_count;
+        totals.bytes += bytes_of_words(args);
+        totals.writes |= spec.has(WRITE);
+        let is_brief =
+            matches!(key_layout.merge, Merge::Sum | Merge::Ok) || spec.answers_briefly(args);
+        totals.unsized_replies += if is_brief { 0 } else { key_layout.key_count };
+        totals.may_be_large |=
+            key_layout.merge == Merge::Unsplit && CostClass::of(spec, args) > CostClass::Small;
+        let earlier = &self.waking_keys[..self.earlier_waking_keys];
+        if totals.parts > SCATTER_PARTS_MAX
+            || totals.bytes > scatter_bytes_max(context)
+            || totals.writes && totals.may_be_large
+            || context.config.entry.check_words(totals.bytes).is_err()
+            || !earlier.is_empty()
+                && key_layout.key_positions().any(|at| earlier.contains(&args.at(at)))
+            || !is_permitted(self.connection, spec, args, self.connection.db)
+        {
+            return None;
+        }
+        if spec.has(DENYOOM) && spec.categories & (LIST | SORTEDSET | STREAM) != 0 {
+            self.waking_keys.push(args.at(key_layout.first_key));
+        }
+        self.push(key_layout, args);
+        Some(())
+    }
+}
+
+/// The limit on the size of a scatter's arguments.
+pub(crate) fn scatter_bytes_max(context: &Context) -> usize {
+    SCATTER_BYTES_MAX.min(context.config.entry.closed_bytes)
+}
+
+fn key_layout_of(spec: &'static CommandSpec, args: Args<'_>) -> Option<KeyLayout> {
+    if let Some((merge, args_per_key)) = Merge::for_splittable(spec, args) {
+        let key_count = (args.len() - 1) / args_per_key;
+        return Some(KeyLayout { spec, merge, first_key: 1, key_count, args_per_key });
+    }
+    let is_plain = matches!(spec.run, Run::Engine(_))
+        && spec.names_keys()
+        && !spec.has(BLOCKING | ADMIN | PROTECTED)
+        && !needs_all_shards(spec, args);
+    let first_key = single_key_position(spec).filter(|at| is_plain && *at < args.len())?;
+    Some(KeyLayout { spec, merge: Merge::Unsplit, first_key, key_count: 1, args_per_key: 0 })
+}

@@ -1,0 +1,201 @@
+//! Operations that split by key run at all their owners at once (ADR 69).
+//!
+//! Gain: no shard moves, so such operations of different cores run in parallel.
+//!
+//! This file sends scatters from the clients' core, and merges the owners' replies. Reads go
+//! straight to the owners. Writes, and reads that an owner has refused, join a round. If that fails
+//! too, nothing has happened, and each client's first operation takes a trip instead.
+//!
+//! - `batch`: the commands of a pipeline that join. [`split`]: parts, and their merged replies.
+//! - `rounds`: at core 0. `parts`: at an owner.
+
+pub(super) mod batch;
+pub mod messages;
+mod parts;
+pub(super) mod rounds;
+pub mod split;
+pub mod state;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base::limits::{SCATTER_BACKOFF_NS, SCATTERS_QUEUED_MAX};
+
+use self::messages::{PartReplies, Refusal};
+use self::split::{Batch, Merge, ReplyCursors};
+use self::state::{Scatters, SentScatter};
+use crate::connection::Connection;
+use crate::connection::replies::Hold;
+use crate::connection::waiting::Waiting;
+use crate::context::COORDINATOR;
+use crate::context::Context;
+use crate::context::counting::LoggedClient;
+use crate::core::Core;
+use crate::mesh::lead::LeaderEpoch;
+use crate::mesh::message::Message;
+use crate::metrics::measure::Timing;
+
+/// Sends this turn's scatters. Writes accumulate while earlier ones wait for a round.
+pub(super) fn send_pending(context: &mut Context, scatters: &mut Scatters, epoch: LeaderEpoch) {
+    send(context, scatters, epoch, false);
+    if scatters.queued_writes < SCATTERS_QUEUED_MAX {
+        send(context, scatters, epoch, true);
+    }
+}
+
+pub(super) fn send(
+    context: &mut Context,
+    scatters: &mut Scatters,
+    epoch: LeaderEpoch,
+    writes: bool,
+) {
+    if scatters.builders[usize::from(writes)].layout.batches.is_empty() {
+        return;
+    }
+    let mut builder = std::mem::take(&mut scatters.builders[usize::from(writes)]);
+    let outgoing = &mut builder.scatter;
+    (outgoing.origin, outgoing.id, outgoing.has_writes) =
+        (context.id, context.next_ticket(), writes);
+    (outgoing.epoch, outgoing.unix_ms) = (epoch, context.now.unix_ms);
+    let sent = builder.finish(context);
+    let scatter = || Arc::clone(&sent.scatter);
+    if writes {
+        scatters.queued_writes += 1;
+        context.outbox.send(COORDINATOR, Message::ForRound(scatter()));
+    } else {
+        sent.scatter
+            .owners()
+            .for_each(|owner| context.outbox.send(owner, Message::Scatter(scatter())));
+    }
+    scatters.sent.insert(sent.scatter.id, sent);
+}
+
+/// Called once a round includes these writes. Later commands can no longer overtake them, so
+/// clients that expect only small replies resume.
+pub(crate) fn on_scheduled(core: &mut Core, id: u64) {
+    let Some(mut sent) = core.scatters.sent.remove(&id) else { return };
+    core.scatters.queued_writes -= 1;
+    count_commands(&mut core.context, &mut sent);
+    for batch in sent.layout.batches.iter().filter(|batch| batch.unsized_replies == 0) {
+        if let Some(mut connection) = core.clients.connections.take(batch.conn) {
+            resume_client(&mut connection, &sent, batch);
+            core.reschedule_connection(connection);
+        }
+    }
+    core.scatters.sent.insert(id, sent);
+}
+
+fn count_commands(context: &mut Context, sent: &mut SentScatter) {
+    context.stats.scattered += sent.layout.batches.len() as u64;
+    for step in &mut sent.layout.steps {
+        let args = sent.scatter.args.get(step.arg_range.0, step.arg_range.1);
+        let started = context.start_command(step.spec, args);
+        step.timed = context.count_started(started).map(|timing| timing.is_sample);
+    }
+}
+
+/// Removes a batch from its client's input, and lets the next command run.
+fn resume_client(connection: &mut Connection, sent: &SentScatter, batch: &Batch) {
+    if !matches!(connection.waiting, Waiting::Scatter { .. }) {
+        return;
+    }
+    (connection.waiting, connection.transaction) = (Waiting::Nothing, None);
+    if batch.input_commands > 0 && !connection.closing {
+        connection.query.consume(batch.input_bytes);
+        connection.commands_total += batch.input_commands as u64;
+        let steps = sent.layout.steps[batch.steps.clone()].iter().rev();
+        let exec = (0..).zip(steps.clone()).find(|(after, step)| step.merge == Merge::Exec(*after));
+        connection.last_command =
+            exec.map(|it| it.1).into_iter().chain(steps).next().map(|it| it.spec);
+    }
+}
+
+impl Core {
+    pub(crate) fn on_part_replies(&mut self, replies: PartReplies) {
+        let id = replies.id;
+        let Some(sent) = self.scatters.sent.get_mut(&id) else { return };
+        sent.replies.push(replies);
+        if sent.replies.len() < sent.owner_count {
+            return;
+        }
+        let Some(refusal) = sent.replies.iter().filter_map(|replies| replies.refusal).max() else {
+            return self
+                .scatters
+                .sent
+                .remove(&id)
+                .into_iter()
+                .for_each(|sent| reply_to_clients(self, sent));
+        };
+        for PartReplies { lookups: [hits, misses], .. } in sent.replies.drain(..) {
+            self.context.stats.repeated_hits += u64::from(hits);
+            self.context.stats.repeated_misses += u64::from(misses);
+        }
+        match refusal {
+            Refusal::Busy => {
+                self.context.outbox.send(COORDINATOR, Message::ForRound(Arc::clone(&sent.scatter)))
+            }
+            Refusal::NeedsTrip => self.on_scatter_rejected(id),
+        }
+    }
+
+    #[cold]
+    pub(crate) fn on_scatter_rejected(&mut self, id: u64) {
+        let Some(sent) = self.scatters.sent.remove(&id) else { return };
+        self.scatters.queued_writes -= usize::from(sent.scatter.has_writes);
+        for batch in sent.layout.batches {
+            let Some(mut connection) = self.clients.connections.take(batch.conn) else { continue };
+            connection.replies.open_answer(batch.ticket);
+            connection.no_scatter_until_ns = self.context.now.mono_ns + SCATTER_BACKOFF_NS;
+            if let Waiting::Scatter { command, needed } = self.waiting.leave(&mut connection) {
+                self.waiting.enter(&mut connection, Waiting::Trip { command, needed });
+            }
+            self.reschedule_connection(connection);
+        }
+    }
+}
+
+fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
+    if !sent.scatter.has_writes {
+        count_commands(&mut core.context, &mut sent);
+    }
+    let SentScatter { scatter, layout, replies, .. } = &sent;
+    let mut cursors = ReplyCursors(vec![&[]; core.context.config.cores]);
+    replies.iter().for_each(|it| cursors.0[usize::from(it.from)] = &it.bytes);
+    let timed_ns: BTreeMap<u32, u64> =
+        replies.iter().flat_map(|it| &it.timed_ns).copied().collect();
+    // Commands that were not timed individually get a share of the owners' time.
+    let part_ns = replies.iter().map(|it| it.elapsed_ns).sum::<u64>() / scatter.parts.len() as u64;
+    let mut out = std::mem::take(&mut core.waiting.forwards.reply_buffer);
+    for batch in &layout.batches {
+        let connection = core.clients.connections.take(batch.conn);
+        out.clear();
+        for step in &layout.steps[batch.steps.clone()] {
+            let start = out.len();
+            cursors.merge(step.merge, &layout.owners[step.parts.clone()], &mut out);
+            let bytes = out.len() - start;
+            if step.timed.is_none() && bytes < core.context.measures.logged_bytes_min {
+                continue;
+            }
+            let ns = timed_ns
+                .get(&step.arg_range.0)
+                .copied()
+                .unwrap_or(part_ns * step.parts.len() as u64);
+            let began_ns = core.context.host.monotonic_ns().saturating_sub(ns);
+            let args = scatter.args.get(step.arg_range.0, step.arg_range.1);
+            let timing = step.timed.map(|sample| Timing { began_ns, is_sample: sample });
+            let client = connection.as_deref().map_or(LoggedClient::Gone, LoggedClient::Local);
+            core.context.record_outcome(timing, (step.spec, args), bytes, client);
+        }
+        let Some(mut connection) = connection else { continue };
+        connection.replies.answer(batch.ticket, Hold::Open, &out);
+        if let Some(bytes) = out.len().checked_div(batch.unsized_replies) {
+            connection.replies.record_answer_size(bytes);
+        }
+        if !scatter.has_writes || batch.unsized_replies > 0 {
+            resume_client(&mut connection, &sent, batch);
+        }
+        core.reschedule_connection(connection);
+        core.clients.mark_dirty(batch.conn);
+    }
+    core.waiting.forwards.recycle_buffer(out);
+}

@@ -1,0 +1,181 @@
+//! State of scatters: batches of commands that are split into one part per key and sent to the
+//! owning cores. Scatters that write are queued at the coordinator (core 0), which runs them as one
+//! transaction, a round.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base::placement::add_shard;
+use engine::args::Args;
+use engine::command::spec::CommandSpec;
+use engine::keyspace::Shards;
+use replication::release::Participant;
+
+use super::messages::{Part, PartReplies, Scatter};
+use super::split::{Batch, Merge, Step};
+use crate::connection::Connection;
+use crate::context::Context;
+use crate::mesh::lead::LeaderEpoch;
+use crate::routes::delegation::messages::Delegation;
+
+#[derive(Default)]
+pub struct Scatters {
+    /// The scatters being built: one for read-only batches, one for batches that write.
+    pub(crate) builders: [ScatterBuilder; 2],
+    pub(crate) sent: BTreeMap<u64, SentScatter>,
+    /// Those of `sent` that write, and wait for a round.
+    pub(crate) queued_writes: usize,
+    /// On the coordinator: the scatters that wait for a round, and the round that is being
+    /// prepared.
+    pub(crate) round_queue: Vec<Arc<Scatter>>,
+    pub(crate) round: Option<OpenRound>,
+    /// Whether any operation may be waiting for a route, or is scattered or delegated.
+    pub(crate) is_active: bool,
+}
+
+impl Scatters {
+    pub fn is_idle(&self) -> bool {
+        self.builders.iter().all(|draft| draft.layout.batches.is_empty())
+            && self.sent.is_empty()
+            && self.round_queue.is_empty()
+            && self.round.is_none()
+    }
+
+    pub fn enqueue(&mut self, scatter: Arc<Scatter>) {
+        self.round_queue.push(scatter);
+        self.is_active = true;
+    }
+
+    /// At the end of a leader epoch, when the clients are disconnected.
+    pub fn drop_clients(&mut self) {
+        (self.builders, self.queued_writes) = Default::default();
+        self.sent.clear();
+    }
+}
+
+/// Maps the replies of parts back to clients.
+#[derive(Default)]
+pub(crate) struct ReplyLayout {
+    pub batches: Vec<Batch>,
+    pub steps: Vec<Step>,
+    /// The core of each part, in the clients' order.
+    pub owners: Vec<u16>,
+}
+
+#[derive(Default)]
+pub(crate) struct ScatterBuilder {
+    pub scatter: Scatter,
+    operation_count: u16,
+    /// The commands of the last EXEC that are still to be added.
+    exec_remaining: usize,
+    pub layout: ReplyLayout,
+}
+
+pub(crate) struct SentScatter {
+    pub scatter: Arc<Scatter>,
+    pub layout: ReplyLayout,
+    pub replies: Vec<PartReplies>,
+    pub owner_count: usize,
+}
+
+pub(crate) struct OpenRound {
+    pub id: u64,
+    pub epoch: LeaderEpoch,
+    /// The scatters at the front of the queue whose shards were claimed.
+    pub claimed_scatters: usize,
+    /// Requests to reserve shards that their owners have not answered yet.
+    pub pending_claims: usize,
+    pub reserved: Vec<Participant>,
+}
+
+/// The keys of a command that can be scattered.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyLayout {
+    pub spec: &'static CommandSpec,
+    pub merge: Merge,
+    pub first_key: usize,
+    pub key_count: usize,
+    /// The arguments that belong to each key, including the key. 0 if the command is not split.
+    pub args_per_key: usize,
+}
+
+impl KeyLayout {
+    pub fn without_keys(spec: &'static CommandSpec, merge: Merge) -> KeyLayout {
+        KeyLayout { spec, merge, first_key: 0, key_count: 0, args_per_key: 0 }
+    }
+
+    pub fn key_positions(self) -> impl Iterator<Item = usize> {
+        (0..self.key_count).map(move |nth| self.first_key + nth * self.args_per_key)
+    }
+}
+
+impl ScatterBuilder {
+    /// Adds a command to the batch that is pushed next.
+    pub fn add(
+        &mut self,
+        shards: &Shards,
+        client: &Connection,
+        key_layout: KeyLayout,
+        args: Args<'_>,
+    ) {
+        let KeyLayout { spec, merge, args_per_key, .. } = key_layout;
+        self.operation_count =
+            self.operation_count.wrapping_add(u16::from(self.exec_remaining == 0));
+        self.exec_remaining = if let Merge::Exec(count) = merge {
+            count
+        } else {
+            self.exec_remaining.saturating_sub(1)
+        };
+        let Scatter { args: words, parts, .. } = &mut self.scatter;
+        let (words, first_part) = ((words.push(args), args.len() as u32), parts.len());
+        parts.extend(key_layout.key_positions().map(|position| Part {
+            spec,
+            args_ref: words,
+            key_index: position as u16,
+            share_arg_count: args_per_key as u8,
+            key_location: shards.locate_anew(args.at(position)),
+            operation: self.operation_count,
+            db: client.db,
+            protocol: client.protocol,
+            no_touch: client.no_touch,
+        }));
+        self.layout.steps.push(Step {
+            spec,
+            arg_range: words,
+            merge,
+            parts: first_part..parts.len(),
+            timed: None,
+        });
+    }
+
+    /// Groups the parts by owner.
+    pub fn finish(self, context: &Context) -> SentScatter {
+        let ScatterBuilder { mut scatter, mut layout, .. } = self;
+        let (mut ends, mut last_shards) =
+            (vec![0; context.config.cores + 1], vec![u16::MAX; context.config.cores]);
+        layout.owners =
+            scatter.parts.iter().map(|part| context.owner_of(part.key_location.shard)).collect();
+        for (part, owner) in scatter.parts.iter().zip(&layout.owners) {
+            let (owner, shard) = (usize::from(*owner), part.key_location.shard);
+            ends[owner] += 1;
+            if std::mem::replace(&mut last_shards[owner], shard) != shard {
+                add_shard(&mut scatter.shards, shard);
+            }
+        }
+        (1..ends.len()).for_each(|core| ends[core] += ends[core - 1]);
+        let mut grouped = scatter.parts.clone();
+        for (part, owner) in scatter.parts.iter().zip(&layout.owners).rev() {
+            let end: &mut u32 = &mut ends[usize::from(*owner)];
+            *end -= 1;
+            grouped[*end as usize] = *part;
+        }
+        (scatter.parts, scatter.part_offsets) = (grouped, ends);
+        let owner_count = scatter.owners().count();
+        SentScatter {
+            scatter: Arc::new(scatter),
+            layout,
+            replies: Vec::with_capacity(owner_count),
+            owner_count,
+        }
+    }
+}

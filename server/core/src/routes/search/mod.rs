@@ -1,0 +1,148 @@
+//! Runs search queries on all cores and nodes, and keeps the indexes current (ADR 82).
+//!
+//! The client's core sends a query to the owners of all shards, and merges their results.
+//!
+//! Gain: no shard leaves its core, and other commands run between the slices of a query.
+//!
+//! - `origin`: the client's core. `tasks`: a shard's core. `remote`: shards of other nodes.
+//! - `idle`: drops TEMPORARY indexes.
+
+pub(crate) mod idle;
+pub mod messages;
+mod origin;
+mod remote;
+pub(crate) mod state;
+mod tasks;
+
+use std::rc::Rc;
+
+use engine::args::Args;
+use engine::command::spec::{CommandSpec, flag};
+use engine::reply::Reply;
+use engine::search::{Catalog, definition_edits, write_edit_reply};
+use engine::system::{SYSTEM_SHARD, Section};
+use replication::buggify::{self, Point};
+use replication::fault::{Fault, is_injected};
+use search::Budget;
+
+pub(crate) use origin::{on_merged, start};
+
+use self::messages::SearchMessage;
+use self::state::{OVERSHOOT_DIVISOR, Requester, SLICE_NS, TICK_NS, Task};
+use crate::connection::Connection;
+use crate::core::{Core, system};
+
+impl Core {
+    /// Runs one turn's (event loop iteration's) share of indexing, backfills and queries.
+    #[inline(never)]
+    pub(crate) fn drive_searches(&mut self) {
+        let slice_ns = buggify::limit(Point::TurnShort, SLICE_NS, 2000);
+        // Backfills and compaction can take long, so they leave most of a turn to clients.
+        let [mut indexing_budget, mut query_budget, mut upkeep_budget] =
+            [slice_ns, slice_ns, slice_ns / 4].map(Budget);
+        let Core { context, store, searches, memory, .. } = self;
+        let (local_shards, catalog) = (context.local_shards(), &context.settings.catalog);
+        let account = &memory.account;
+        let free_bytes =
+            account.free_bytes().saturating_add(account.limit_bytes() / OVERSHOOT_DIVISOR);
+        let mut available_bytes = free_bytes.saturating_sub(account.excess_bytes()) as usize;
+        (searches.is_indexing_behind, searches.backfill_needs_memory) = (false, false);
+        searches.first_shard = (searches.first_shard + 1) % local_shards.len().max(1);
+        for shard in
+            local_shards.clone().cycle().skip(searches.first_shard).take(local_shards.len())
+        {
+            let Some(shard_data) = store.shards.get_mut(shard.into()) else { continue };
+            let bytes_before = shard_data.data_bytes();
+            if is_injected(Fault::FollowerUnindexed)
+                && self.replication.leadership.has_lost_leadership()
+            {
+                shard_data.drop_index_changes();
+            }
+            shard_data.set_index_time(context.now.unix_ms);
+            searches.is_indexing_behind |= shard_data.index_changes(catalog, &mut indexing_budget);
+            shard_data.maintain_indexes(catalog, &mut upkeep_budget, &mut available_bytes);
+            searches.backfill_needs_memory |= available_bytes == 0 && shard_data.is_backfilling();
+            if shard_data.data_bytes() != bytes_before {
+                memory.update_usage(context, store, &[shard]);
+            }
+        }
+        context.settings.backfill_spare_bytes = available_bytes;
+        remote::receive(self);
+        // A query on this core's shards alone ends in the turn in which it began.
+        for _ in 0..2 {
+            process_local_messages(self);
+            tasks::run(self, &mut query_budget);
+        }
+        process_local_messages(self);
+        self.searches.has_more |=
+            indexing_budget.is_spent() || query_budget.is_spent() || upkeep_budget.is_spent();
+        let now_ns = self.context.now.mono_ns;
+        if now_ns >= self.searches.next_tick_ns {
+            self.searches.next_tick_ns = now_ns + TICK_NS;
+            self.searches.cursors.expire(now_ns);
+            origin::cancel_overdue(self);
+        }
+    }
+
+    pub(crate) fn on_search_message(&mut self, message: SearchMessage) {
+        self.searches.is_active = true;
+        match message {
+            SearchMessage::Run { origin, id, query } => {
+                let cutoff = Rc::default();
+                let task = |shard| {
+                    Task::new(Requester::Core(origin), id, shard, query.clone(), Rc::clone(&cutoff))
+                };
+                self.searches.tasks.extend(self.context.local_shards().map(task));
+                self.searches.has_more = true;
+            }
+            SearchMessage::Result { id, result } => origin::on_result(self, id, result),
+            SearchMessage::Cancel { origin, id } => self.searches.tasks.retain(|task| {
+                let is_other = (task.requester, task.id) != (Requester::Core(origin), id);
+                if !is_other {
+                    remote::cancel(&mut self.replication, task);
+                }
+                is_other
+            }),
+            SearchMessage::Cursor { origin, id, request } => {
+                let result =
+                    self.searches.cursors.handle_request(&request, self.context.now.mono_ns);
+                self.searches.send(&mut self.context, origin, SearchMessage::Reply { id, result });
+            }
+            SearchMessage::Reply { id, result } => origin::finish(self, id, result),
+        }
+    }
+}
+
+/// Runs FT.CURSOR, or a command that edits index definitions, synonyms or dictionaries.
+pub(crate) fn command(
+    core: &mut Core,
+    connection: &mut Connection,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+) {
+    if !spec.has(flag::SYSTEM) {
+        return origin::start_cursor(core, connection, spec, args);
+    }
+    let is_temporary = || Catalog::proposed(args).is_some_and(|it| it.idle_ms.is_some());
+    if spec.name == "ft.create" && core.store.shards.are_spread() && is_temporary() {
+        return connection
+            .reply(|it| it.error("TEMPORARY is not supported while leaders are spread"));
+    }
+    let system_shard =
+        core.store.shards.get(SYSTEM_SHARD.into()).expect("a SYSTEM command holds shard 0");
+    let mut bytes = Vec::new();
+    let edits = definition_edits(system_shard, connection.db, spec.name, args).inspect(|edits| {
+        let reply = &mut Reply::new(&mut bytes, connection.protocol);
+        write_edit_reply(reply, system_shard, spec.name, edits)
+    });
+    match edits.and_then(|edits| system::edit(core, Section::Indexes, edits)) {
+        Ok(()) => connection.reply(|reply| reply.raw(&bytes)),
+        Err(error) => connection.reply(|reply| reply.error(error.0)),
+    }
+}
+
+fn process_local_messages(core: &mut Core) {
+    while let Some(message) = core.searches.local_messages.pop_front() {
+        core.on_search_message(message);
+    }
+}

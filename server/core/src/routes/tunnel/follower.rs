@@ -1,0 +1,206 @@
+//! Decides whether a follower runs a command locally, proxies it through the client's tunnel (its
+//! own connection to the leader), or both, and keeps the replies in order.
+//!
+//! Invariant: while a client's proxy queue is not empty, none of its replies is held locally.
+//! Immediate local replies take a slot in the queue; slower commands wait until it is empty.
+
+use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX};
+use engine::args::Args;
+use engine::command::call::{Run, ServerCommand};
+use engine::command::place::{ClientState, Place};
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::BLOCKING;
+use replication::buggify::{Point, takes_rare_path};
+use replication::fault::{Fault, is_injected};
+
+use super::session::session_of;
+use super::state::Tunnels;
+use crate::clients::waiting_room::WaitingRoom;
+use crate::connection::Connection;
+use crate::connection::timeout::BlockingTimeout;
+use crate::connection::tunnel::queue::{Kind, ProxiedCommand};
+use crate::connection::tunnel::words::write_command;
+use crate::connection::tunnel::{Tunnel, TunnelWait};
+use crate::connection::waiting::Waiting;
+use crate::context::Context;
+
+impl Tunnels {
+    pub(crate) fn proxy_command(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) {
+        if connection.replies.has_held() {
+            return waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
+        }
+        let kind = match spec.run {
+            Run::Server(ServerCommand::Watch) => Kind::Watch,
+            Run::Server(ServerCommand::Unwatch) => Kind::Unwatch,
+            Run::Server(ServerCommand::Subscribe) => Kind::Subscribe,
+            _ => Kind::Plain,
+        };
+        if kind == Kind::Subscribe {
+            connection.listening.classes = context.config.notified;
+            connection.tunnel.iter_mut().for_each(|tunnel| tunnel.session_stale = true);
+        }
+        let proxied = ProxiedCommand {
+            kind,
+            silent: connection.is_silent(),
+            harmless: spec.is_read() || spec.waits_for_nodes() || spec.is_subscribe(),
+            reads: spec.is_read(),
+            blocking: spec.has(BLOCKING),
+            patience: BlockingTimeout::of(spec, args).map(Box::new),
+            protocol: connection.protocol,
+            ..ProxiedCommand::default()
+        };
+        self.enqueue_for_leader(context, waiting, connection, proxied, |text| {
+            write_command(text, args.iter_from(0))
+        });
+        if let Some(tunnel) = &mut connection.tunnel {
+            tunnel.observer.note(spec, args, false);
+        }
+        if spec.is_subscribe() && !connection.closing {
+            // Later local replies depend on the client's subscriptions.
+            waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
+        }
+    }
+
+    /// Queues a command for the leader.
+    pub(crate) fn enqueue_for_leader(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        proxied: ProxiedCommand,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let id = connection.id;
+        let mut tunnel = connection.tunnel.take().unwrap_or_else(|| {
+            self.clients.insert(id);
+            Box::new(Tunnel { session_stale: true, ..Tunnel::default() })
+        });
+        if tunnel.is_half_closed {
+            // This connection to the leader is already half-closed.
+            assert!(tunnel.queue.is_empty(), "a half-closed tunnel must have no queued commands");
+            self.close_upstream(&tunnel.upstream, &mut context.outputs);
+            tunnel.reset_upstream();
+        }
+        let mut session = None;
+        if std::mem::take(&mut tunnel.session_stale) {
+            let current_session = session_of(connection);
+            if current_session != tunnel.session {
+                tunnel.session.clone_from(&current_session);
+                session = Some(current_session);
+            }
+        }
+        tunnel.queue.push(proxied, session.as_deref(), write);
+        context.stats.tunnelled_commands += 1;
+        if !std::mem::replace(&mut tunnel.is_scheduled, true) {
+            self.dirty.push(id);
+        }
+        let is_full = tunnel.queue.bytes() > TUNNEL_BYTES_MAX
+            || tunnel.queue.len() > TUNNEL_COMMANDS_MAX
+            || takes_rare_path(Point::TunnelFull);
+        connection.tunnel = Some(tunnel);
+        if is_full {
+            waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Room));
+        }
+    }
+
+    /// Sends the leader a PING whose reply is dropped. The client's current command goes on.
+    pub(crate) fn ping_silently(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        let protocol = connection.protocol;
+        let proxied =
+            ProxiedCommand { silent: true, harmless: true, protocol, ..ProxiedCommand::default() };
+        self.enqueue_for_leader(context, waiting, connection, proxied, |text| {
+            write_command(text, [&b"PING"[..]].into_iter());
+        });
+        waiting.leave(connection);
+        connection.tunnel.iter_mut().for_each(|tunnel| tunnel.observer.is_caching_given = false);
+    }
+
+    /// Ends the client's watches at the leader, and drops the reply.
+    pub(crate) fn unwatch_upstream(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        connection.watch_lost = false;
+        if connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches()) {
+            let proxied = ProxiedCommand {
+                kind: Kind::Unwatch,
+                silent: true,
+                harmless: true,
+                protocol: connection.protocol,
+                ..ProxiedCommand::default()
+            };
+            self.enqueue_for_leader(context, waiting, connection, proxied, |text| {
+                write_command(text, [&b"UNWATCH"[..]].into_iter());
+            });
+        }
+    }
+}
+
+/// Refuses CLIENT REPLY in MULTI: the follower handles it, but the leader runs the transaction.
+pub(crate) fn refuse_in_transaction(context: &mut Context, connection: &mut Connection) {
+    if let Some(transaction) = &mut connection.transaction {
+        transaction.failed = true;
+    }
+    let text = b"ERR Command not allowed inside a transaction";
+    context.count_error(text);
+    connection.reply(|reply| reply.error(text));
+}
+
+/// Fails all of a client's queued commands, for lack of a leader.
+pub(crate) fn fail_proxied_commands(
+    context: &mut Context,
+    connection: &mut Connection,
+    text: &str,
+) {
+    let Some(tunnel) = &mut connection.tunnel else { return };
+    let (out, _) = connection.replies.begin();
+    tunnel.queue.refuse_all(text, out);
+    tunnel.session.clear();
+    tunnel.session_stale = true;
+    context.count_error(text.as_bytes());
+}
+
+/// Whether a locally answered command matters to CLIENT TRACKING at the leader. Either it consumes
+/// a CLIENT CACHING, which applies only to the next command, or it is CLIENT ID, whose result may
+/// become a REDIRECT target that the leader must know.
+pub(crate) fn affects_tracking(connection: &Connection, spec: &CommandSpec) -> bool {
+    let tunnel = connection.tunnel.as_deref();
+    match spec.full_name {
+        "client|id" => !connection.reads_replica && tunnel.and_then(Tunnel::node).is_none(),
+        _ => !spec.keeps_caching() && tunnel.is_some_and(|it| it.observer.is_caching_given),
+    }
+}
+
+/// Where a follower runs a client's command.
+pub(crate) fn execution_site(connection: &Connection, spec: &CommandSpec) -> Place {
+    // WATCH runs at the leader, so reads until EXEC must too: a local one could be stale.
+    let is_watching = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
+    // Only the leader tracks reads. A cache's PING asks whether invalidations still arrive.
+    let has_upstream_pushes = connection.listens_upstream();
+    if has_upstream_pushes && matches!(spec.run, Run::Server(ServerCommand::Ping)) {
+        return Place::Primary;
+    }
+    let reads_locally = connection.reads_replica && !is_watching && !has_upstream_pushes
+        || is_injected(Fault::FollowerAnswers);
+    let (in_multi, subscribed) = (connection.transaction.is_some(), connection.hears_upstream());
+    spec.place(ClientState {
+        reads_here: reads_locally,
+        watches: is_watching,
+        in_multi,
+        subscribed,
+    })
+}

@@ -1,0 +1,522 @@
+//! Tunnels: a follower proxies to the leader the commands that need it (`docs/adr/0015`).
+//!
+//! Gain: any client works at any node, without following redirects.
+//!
+//! Each such client gets its own connection to the leader's peer port, on demand. After the peer
+//! handshake, the leader treats it as an ordinary client. Session state (HELLO, SELECT, MULTI) is
+//! kept here and sent with the next command. Commands are kept until they are answered.
+//!
+//! - [`follower`]: proxying commands. [`session`]: transferring session state.
+//! - [`upstream`]: the connection to the leader. [`silence`]: hung followers.
+//! - [`redirect`]: cluster clients are redirected instead.
+//! - `handshakes`: limits concurrent handshakes.
+//!
+//! This file handles the events of tunnels.
+
+pub mod follower;
+mod handshakes;
+pub mod redirect;
+pub mod session;
+pub mod silence;
+pub mod state;
+pub mod upstream;
+
+use base::machine::io::{ConnId, OsError, Output};
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{Run, ServerCommand};
+use engine::command::place::Place;
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::SETS_REPLY_MODE;
+use engine::command::table::find_command;
+use replication::fault::{Fault, is_injected};
+use replication::group::NodeId;
+use replication::link::LinkError;
+use replication::link::channel::Channel;
+
+use self::follower::{affects_tracking, execution_site, refuse_in_transaction};
+use self::redirect::{old_leader_scope_error, redirect_to_leader};
+use self::session::session_of;
+use self::upstream::resume_upstream;
+use crate::connection::Connection;
+use crate::connection::login::Login;
+use crate::connection::query::QueryBuffer;
+use crate::connection::tunnel::queue::{Kind, ProxiedCommand, write_transaction};
+use crate::connection::tunnel::words::{CLOSE, GO_ON, write_command};
+use crate::connection::tunnel::{TunnelWait, Upstream};
+use crate::connection::waiting::Waiting;
+use crate::core::Core;
+use crate::mesh::message::Message;
+use crate::replica::lead::Serving;
+
+impl Core {
+    /// Runs a command where another node leads.
+    #[cold]
+    pub(crate) fn run_as_follower(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        if connection.is_tunnelled() {
+            // A proxied command is never proxied again. The sender is notified on close.
+            return connection.closing = true;
+        }
+        let moved = redirect_to_leader(&self.context, &self.replication, connection, spec, args);
+        if let Some(text) = moved.as_ref().filter(|_| is_injected(Fault::MovedUnnoted)) {
+            return connection.behind_tunnel(|c| c.reply(|reply| reply.error(text)));
+        }
+        let is_leaving =
+            self.replication.handover.stops() || self.replication.membership.is_excluded();
+        let refusal = || is_leaving.then(|| self.replication.follower_error(connection, spec))?;
+        let unscoped =
+            || old_leader_scope_error(&self.context, &self.replication, connection, spec);
+        if let Some(text) = moved.or_else(refusal).or_else(unscoped) {
+            self.context.measures.calls.reject(spec);
+            return self.reject_command(connection, args, text.into_bytes().into());
+        }
+        if connection.transaction.is_some() && !spec.runs_inside_multi() {
+            return connection.behind_tunnel(|connection| match spec.has(SETS_REPLY_MODE) {
+                true => refuse_in_transaction(&mut self.context, connection),
+                false => self.queue_command(connection, spec, args),
+            });
+        }
+        if is_login(spec) && !self.prepare_login(connection) {
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
+        }
+        let kills_local_script = matches!(spec.full_name, "script|kill" | "function|kill")
+            && self.jobs.kill_at_follower(&mut self.context);
+        let target = match execution_site(connection, spec) {
+            _ if kills_local_script => Place::Node,
+            // Answer locally: the node list matters most when there is no leader.
+            Place::Primary if self.is_leaderless_nodes_query(spec, args) => Place::Node,
+            target => target,
+        };
+        if target != Place::Primary
+            && affects_tracking(connection, spec)
+            && !connection.replies.has_held()
+            && self.replication.leadership.serving() != Serving::AsReplica(None)
+        {
+            self.tunnels.ping_silently(&mut self.context, &mut self.waiting, connection);
+        }
+        match target {
+            Place::Session if connection.hears_upstream() => {
+                self.change_session_in_order(connection, spec, args);
+            }
+            Place::Session => {
+                connection.behind_tunnel(|connection| self.admit(connection, spec, args));
+            }
+            Place::Node => self.run_without_proxy(connection, spec, args),
+            Place::Primary => match spec.run {
+                Run::Server(ServerCommand::Exec) => self.exec_as_follower(connection, spec, args),
+                Run::Server(ServerCommand::ClientCommand) if spec.name == "kill" => {
+                    crate::dispatch::kill::begin_at_follower(self, connection, args)
+                }
+                _ => {
+                    self.cache_proxied_script(spec, args);
+                    let Core { context, waiting, tunnels, .. } = self;
+                    tunnels.proxy_command(context, waiting, connection, spec, args)
+                }
+            },
+        }
+    }
+
+    /// Whether a login may run now. It waits for proxied commands if the client's token can expire,
+    /// since it would lift that deadline from them. Without a lease on the ACL users, this node may
+    /// accept a revoked password, so the client must also open a new tunnel.
+    fn prepare_login(&mut self, connection: &mut Connection) -> bool {
+        let is_open = connection.tunnel.as_ref().is_some_and(|it| it.upstream.conn().is_some());
+        let is_in_doubt = is_open && self.replication.lacks_system_lease(&self.context);
+        if connection.is_tunnel_busy() {
+            return !is_in_doubt && connection.login.expires_ns == u64::MAX;
+        }
+        if is_in_doubt {
+            self.tunnels.disconnect_upstream(
+                &mut self.context,
+                &mut self.waiting,
+                connection,
+                true,
+            );
+        }
+        true
+    }
+
+    fn cache_proxied_script(&mut self, spec: &CommandSpec, args: Args<'_>) {
+        if let Run::Server(ServerCommand::Eval | ServerCommand::Script) = spec.run {
+            let leader = self.replication.leadership.leader(&self.context);
+            self.scripts.cache_forwarded_script(&mut self.context, leader, spec, args);
+        }
+    }
+
+    fn is_leaderless_nodes_query(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        matches!(spec.run, Run::Server(ServerCommand::Nodes))
+            && (args.len() == 1 || ["list", "settings", "events"].iter().any(|it| args.is(1, it)))
+            && self.replication.leadership.serving() == Serving::AsReplica(None)
+    }
+
+    fn run_without_proxy(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        if connection.is_tunnel_busy() {
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
+        }
+        if let Some(text) = self.replication.stale_data_error(&self.context, spec) {
+            self.context.measures.calls.reject(spec);
+            return self.reject_command(connection, args, text.as_bytes().into());
+        }
+        if let Some(tunnel) = &mut connection.tunnel {
+            tunnel.session_stale = true;
+        }
+        self.admit(connection, spec, args);
+    }
+
+    /// Changes the session of a client subscribed at the leader. Pushes before the reply must use
+    /// the old format and later ones the new, so the reply waits until the leader has the change.
+    fn change_session_in_order(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        if connection.replies.has_held() {
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
+        }
+        let (_, start) = connection.replies.begin();
+        self.admit(connection, spec, args);
+        let output = connection.replies.take_from(start);
+        let session = session_of(connection);
+        if connection.tunnel.as_ref().is_none_or(|tunnel| tunnel.session == session) {
+            return connection.behind_tunnel(|connection| {
+                connection.replies.begin().0.extend_from_slice(&output);
+            });
+        }
+        let (is_idempotent, protocol, local_reply) =
+            (true, connection.protocol, Some(output.into()));
+        let proxied = ProxiedCommand {
+            harmless: is_idempotent,
+            protocol,
+            local_reply,
+            ..ProxiedCommand::default()
+        };
+        if let Some(tunnel) = &mut connection.tunnel {
+            tunnel.session_stale = true;
+        }
+        self.tunnels.enqueue_for_leader(
+            &mut self.context,
+            &mut self.waiting,
+            connection,
+            proxied,
+            |text| write_command(text, [&b"PING"[..]].into_iter()),
+        );
+    }
+
+    /// EXEC on a follower: sends the queued commands to the leader along with it.
+    fn exec_as_follower(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let Some(transaction) = &connection.transaction else {
+            return connection.behind_tunnel(|c| self.exec(c, spec, args));
+        };
+        if transaction.failed {
+            return connection.behind_tunnel(|c| self.exec(c, spec, args));
+        }
+        if connection.watch_lost {
+            return connection.behind_tunnel(|connection| {
+                connection.transaction = None;
+                self.unwatch_all(connection);
+                connection.reply(|reply| reply.null_array());
+            });
+        }
+        let spec_of = |command: &OwnedArgs| find_command(command.as_args()).ok();
+        let queued = || transaction.commands().iter().filter_map(spec_of);
+        let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
+        let needs_leader = |spec: &CommandSpec| {
+            // A subscriber's session change must be ordered with its pushes from the leader.
+            execution_site(connection, spec) == Place::Primary
+                || connection.hears_upstream() && spec.changes_session()
+        };
+        if !watches && !queued().any(needs_leader) {
+            return self.run_without_proxy(connection, spec, args);
+        }
+        if connection.replies.has_held() {
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
+        }
+        let changes_session =
+            |command: &&OwnedArgs| spec_of(command).is_some_and(CommandSpec::changes_session);
+        let session_changes: Vec<OwnedArgs> =
+            transaction.commands().iter().filter(changes_session).cloned().collect();
+        let proxied = ProxiedCommand {
+            kind: Kind::Exec,
+            silent: connection.is_silent(),
+            harmless: queued().all(CommandSpec::is_read),
+            reads: true,
+            hidden: 1 + transaction.commands().len(),
+            protocol: connection.protocol,
+            after: session_changes,
+            ..ProxiedCommand::default()
+        };
+        let has_session_changes = !proxied.after.is_empty();
+        let Some(transaction) = connection.transaction.take() else { return };
+        self.tunnels.enqueue_for_leader(
+            &mut self.context,
+            &mut self.waiting,
+            connection,
+            proxied,
+            |text| write_transaction(text, transaction.commands()),
+        );
+        for command in transaction.commands() {
+            if let (Some(tunnel), Some(spec)) = (&mut connection.tunnel, spec_of(command)) {
+                tunnel.observer.note(spec, command.as_args(), true);
+                self.cache_proxied_script(spec, command.as_args());
+            }
+        }
+        if has_session_changes {
+            self.waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
+        }
+    }
+
+    /// Applies locally the session changes of a transaction that ran at the leader.
+    pub(crate) fn apply_session_changes(&mut self, connection: &mut Connection) {
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        let commands = std::mem::take(&mut tunnel.session_changes);
+        tunnel.session_stale |= !commands.is_empty();
+        for command in commands {
+            let args = command.as_args();
+            let Ok(spec) = find_command(args) else { continue };
+            let Run::Server(server) = spec.run else { continue };
+            let (_, start) = connection.replies.begin();
+            self.run_server_command(connection, server, spec, args, true);
+            connection.replies.discard_from(start);
+        }
+    }
+
+    /// Runs the tunnels' timers and sends at the end of a turn.
+    pub(crate) fn drive_tunnels(&mut self) {
+        if self.tunnels.is_empty() {
+            return;
+        }
+        if self.tunnels.wake_ns.is_some_and(|at_ns| at_ns <= self.context.now.mono_ns) {
+            self.advance_all_tunnels();
+        }
+        for conn in std::mem::take(&mut self.tunnels.dirty) {
+            self.advance_tunnel(conn);
+        }
+
+        let mut paused = std::mem::take(&mut self.tunnels.paused);
+        paused.retain(|conn| !resume_upstream(&mut self.context, &mut self.clients, *conn));
+        self.tunnels.paused.append(&mut paused);
+        self.tunnels.admit_queued_handshakes(&mut self.clients, self.context.now.mono_ns);
+    }
+
+    pub(crate) fn advance_all_tunnels(&mut self) {
+        self.tunnels.wake_ns = None;
+        for conn in self.tunnels.clients.iter().copied().collect::<Vec<_>>() {
+            self.advance_tunnel(conn);
+        }
+    }
+
+    fn advance_tunnel(&mut self, conn: ConnId) {
+        let Core { context, replication, clients, waiting, tunnels, .. } = self;
+        let Some(mut connection) = clients.connections.take(conn) else { return };
+        if connection.tunnel.is_some() {
+            tunnels.drive_tunnel(context, replication, waiting, &mut connection);
+        }
+        self.reschedule_proxied(connection);
+    }
+
+    /// Puts a client back whose tunnel has changed, and wakes it if it has waited for that.
+    fn reschedule_proxied(&mut self, connection: Box<Connection>) {
+        if connection.is_tunnel_ready() {
+            self.waiting.wake(connection.id);
+        }
+        self.reschedule_connection(connection);
+    }
+
+    /// Handles the result of a dial to the leader.
+    pub(crate) fn on_tunnel_connected(&mut self, attempt: u64, result: Result<ConnId, OsError>) {
+        let Core { context, replication, clients, waiting, tunnels, .. } = self;
+        let pending = tunnels.pending_dials.remove(&attempt);
+        let connection = pending.and_then(|(conn, _)| clients.connections.take(conn));
+        let (Some((_, node)), Some(mut connection)) = (pending, connection) else {
+            if let Ok(conn) = result {
+                context.outputs.push(Output::Close { conn });
+            }
+            return;
+        };
+        match (&mut connection.tunnel, result) {
+            (Some(tunnel), Ok(conn)) if tunnel.upstream.is_connecting(attempt) => {
+                let (local_hello, authenticator) = replication.links.begin_tunnel(conn, node);
+                let authenticator = authenticator.map(Box::new);
+                let opening = authenticator.as_ref().map(|authenticator| authenticator.call());
+                tunnel.preface = opening.unwrap_or_else(|| local_hello.encode().to_vec());
+                tunnel.handshake_input.clear();
+                tunnel.upstream = Upstream::Handshaking {
+                    conn,
+                    node,
+                    local_hello: Box::new(local_hello),
+                    authenticator,
+                };
+                tunnels.client_by_upstream.insert(conn, connection.id);
+            }
+            (Some(tunnel), Err(_)) => {
+                tunnel.upstream = Upstream::None;
+                tunnel.schedule_retry(context.now.mono_ns);
+            }
+            (_, Ok(conn)) => context.outputs.push(Output::Close { conn }),
+            (None, Err(_)) => {}
+        }
+        tunnels.drive_tunnel(context, replication, waiting, &mut connection);
+        self.reschedule_proxied(connection);
+    }
+
+    /// Handles a completed TLS handshake, if `conn` is a tunnel.
+    pub(crate) fn on_upstream_secured(&mut self, conn: ConnId, channel: Channel) {
+        let client = self.tunnels.client_by_upstream.get(&conn);
+        let connection = client.and_then(|client| self.clients.connections.get_mut(*client));
+        let Some(tunnel) = connection.and_then(|it| it.tunnel.as_mut()) else { return };
+        let Upstream::Handshaking { node, authenticator, .. } = &mut tunnel.upstream else {
+            return;
+        };
+        if channel.peer.contradicts(self.replication.links.pin_of(*node)) {
+            tracing::warn!(
+                "cannot forward a client to the leader: {}",
+                LinkError::OtherKey { node: node.0 }
+            );
+            self.on_upstream_ended(conn);
+        } else if let Some(authenticator) = authenticator {
+            authenticator.bind(channel.binding);
+        }
+    }
+
+    /// Handles bytes from the leader, if `conn` is a tunnel.
+    pub(crate) fn on_upstream_received(&mut self, conn: ConnId, bytes: &[u8]) {
+        let Some(client) = self.tunnels.client_by_upstream.get(&conn).copied() else { return };
+        let Some(mut connection) = self.clients.connections.take(client) else { return };
+        self.tunnels.read_upstream(&mut self.context, &mut self.waiting, &mut connection, bytes);
+        self.apply_session_changes(&mut connection);
+        self.tunnels.drive_tunnel(
+            &mut self.context,
+            &self.replication,
+            &mut self.waiting,
+            &mut connection,
+        );
+        self.tunnels.pause_upstream(&mut self.context, &mut connection);
+        self.reschedule_proxied(connection);
+    }
+
+    /// Handles a tunnel that the leader closed, or that broke.
+    pub(crate) fn on_upstream_ended(&mut self, conn: ConnId) {
+        let Core { context, replication, clients, waiting, tunnels, .. } = self;
+        let Some(client) = tunnels.client_by_upstream.get(&conn).copied() else { return };
+        let Some(mut connection) = clients.connections.take(client) else { return };
+        tunnels.disconnect_upstream(context, waiting, &mut connection, false);
+        tunnels.drive_tunnel(context, replication, waiting, &mut connection);
+        self.reschedule_proxied(connection);
+    }
+
+    /// On the leader: accepts a proxied client that has arrived on the peer port, if any.
+    pub(crate) fn accept_tunnel(&mut self) {
+        let Core { context, replication, clients, .. } = self;
+        let Some(arrival) = replication.links.take_arrival() else { return };
+        let conn = arrival.conn;
+        let is_follower = matches!(replication.leadership.serving(), Serving::AsReplica(_));
+        if is_follower || context.lifecycle.is_draining() || !replication.replicas.is_grouped() {
+            return context.outputs.push(Output::Close { conn });
+        }
+        context.stats.connections_received += 1;
+        let (id, address) = (clients.next_client_id(context), arrival.address);
+        let login = Login::new(context.auth.users.default_user(), true);
+        let mut connection = Connection::new(conn, id, address, address, login, context.now);
+        connection.speaker = Some(arrival.node);
+        connection.farewell = Some(CLOSE);
+        let (out, _) = connection.replies.begin();
+        out.extend_from_slice(&arrival.answer);
+        // Every node bounds its own clients, and may have as many as this one.
+        let per_node_max = context.config.maxclients.div_ceil(context.config.cores);
+        if clients.connections.tunnelled()
+            >= per_node_max * replication.membership.other_nodes().count()
+        {
+            context.stats.connections_refused += 1;
+            out.extend_from_slice(b"-ERR max number of clients reached\r\n");
+            connection.closing = true;
+        }
+        clients.connections.insert(connection);
+        clients.mark_dirty(conn);
+        if !arrival.rest.is_empty() {
+            self.on_received(conn, &arrival.rest);
+        }
+    }
+
+    /// Dismisses these nodes' proxied clients, so that they retry at the current leader. Unanswered
+    /// commands have not run. Returns the number of clients.
+    pub(crate) fn close_inbound_tunnels(&mut self, is_selected: impl Fn(NodeId) -> bool) -> usize {
+        let proxied = self
+            .clients
+            .connections
+            .iter()
+            .filter(|c| c.speaker.is_some_and(&is_selected) && !c.closing);
+        let proxied: Vec<ConnId> = proxied.map(|connection| connection.id).collect();
+        for &conn in &proxied {
+            let Some(mut connection) = self.clients.connections.take(conn) else { continue };
+            if connection.replies.has_held() {
+                // A request to all cores is still in flight.
+                self.clients.connections.put_back(connection);
+                self.close_connection(conn);
+                continue;
+            }
+            self.cancel_wait(&mut connection);
+            self.unwatch_all(&mut connection);
+
+            connection.query = QueryBuffer::default();
+            connection.farewell = Some(GO_ON);
+            connection.closing = true;
+            self.reschedule_connection(connection);
+        }
+        proxied.len()
+    }
+
+    /// On the leader: detects unresponsive followers.
+    pub(crate) fn detect_follower_timeouts(&mut self) {
+        if !self.context.is_coordinator() || !self.replication.replicas.is_grouped() {
+            return;
+        }
+        if !matches!(self.replication.leadership.serving(), Serving::Everything) {
+            return self.tunnels.follower_liveness = Default::default();
+        }
+        for (node, _) in self.replication.membership.other_nodes().collect::<Vec<_>>() {
+            let last_seen_ns = self.replication.links.heard_ns(node);
+            if !self.tunnels.follower_liveness.check_timeout(
+                node,
+                last_seen_ns,
+                self.context.now.mono_ns,
+            ) {
+                continue;
+            }
+            for core in self.context.other_cores() {
+                self.context.outbox.send(core, Message::Silent { node });
+            }
+            self.on_follower_timeout(node);
+        }
+    }
+
+    pub(crate) fn on_follower_timeout(&mut self, node: NodeId) {
+        let clients = self.close_inbound_tunnels(|follower| follower == node);
+        if clients > 0 {
+            tracing::warn!(
+                node = node.0,
+                clients,
+                "follower timed out; closing its forwarded connections"
+            );
+        }
+    }
+}
+
+fn is_login(spec: &CommandSpec) -> bool {
+    use ServerCommand::{Auth, Hello, Reset};
+    matches!(spec.run, Run::Server(Auth | Hello | Reset))
+}

@@ -1,0 +1,505 @@
+//! A tunnel (a proxied client's connection to the leader): connecting, sending and reconnecting.
+//!
+//! Commands are sent after the leader's hello. If the connection then breaks, their outcome is
+//! unknown and the client is disconnected, unless only reads were in flight. Those get an error and
+//! no retry, since a command that crashed one leader must not crash the next. A leader that hands
+//! over reports that the rest did not run, and the rest is resent to its successor.
+
+use base::limits::{
+    TUNNEL_DRAIN_NS_MAX, TUNNEL_FAREWELL_NS_MAX, TUNNEL_PRIMARY_NS_MAX, TUNNEL_SEND_BYTES_MAX,
+    UNSENT_REPLY_BYTES_MAX,
+};
+use base::machine::io::{ConnId, Output};
+use replication::buggify::{self, Point};
+use replication::fault::{Fault, is_injected};
+use replication::link::hello::HELLO_BYTES;
+
+use super::follower::fail_proxied_commands;
+use super::session::{session_of, write_client, write_end};
+use super::state::ATTEMPTS_FROM;
+use super::state::Tunnels;
+use crate::clients::Clients;
+use crate::clients::waiting_room::WaitingRoom;
+use crate::connection::tunnel::scanner::ScanResult;
+use crate::connection::tunnel::words::{
+    CLOSE_LETTER, GO_ON_LETTER, PUSH_LETTER, RESOLVED_LETTER, SUBSCRIBED_LETTER, TARGETED_LETTER,
+    UNSUBSCRIBED_LETTER, write_command, write_mode,
+};
+use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
+use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, ReplyMode};
+use crate::context::Context;
+use crate::replica::Replication;
+use crate::replica::lead::Serving;
+
+const NO_LEADER_ERROR: &str = "CLUSTERDOWN No primary was found in time. The command did not run; \
+                          use READONLY to read this node's copy";
+
+const LEADER_LOST_ERROR: &str = "CLUSTERDOWN The primary was lost while this command read from it. \
+                            It was not retried";
+
+impl Tunnels {
+    /// Advances a tunnel's state machine.
+    pub(crate) fn drive_tunnel(
+        &mut self,
+        context: &mut Context,
+        replication: &Replication,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        let leader = match replication.leadership.serving() {
+            Serving::AsReplica(leader) => leader,
+            Serving::Waits => None,
+            Serving::Everything => return self.retire_tunnel(context, waiting, connection),
+        };
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        tunnel.is_scheduled = false;
+        let has_no_leader = leader.is_none() || tunnel.failures > 0;
+        if connection.ended && has_no_leader && tunnel.queue.will_wait_for_key() {
+            // A blocked client has disconnected or half-closed. End the wait, as the leader would.
+            return self.close_after_replies(context, waiting, connection);
+        }
+        tunnel.queue.begin_wait(context.now.mono_ns);
+        if let Upstream::Open { node, .. } | Upstream::Handshaking { node, .. } = tunnel.upstream {
+            // A client-side cache needs the leader's invalidations, so no leader counts as a
+            // change.
+            let has_leader_changed = leader.map_or(tunnel.observer.any(), |leader| leader != node);
+            if !has_leader_changed {
+                tunnel.stale_leader_since_ns = None;
+            } else if !self.drain_old_leader(context, waiting, connection) {
+                return;
+            }
+        }
+        self.check_leader_timeout(context, waiting, connection);
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        let now_ns = context.now.mono_ns;
+        match tunnel.upstream {
+            Upstream::None if replication.delays_new_tunnels(context) => {}
+            // No new connection is opened during shutdown.
+            Upstream::None if !tunnel.queue.is_empty() && !context.lifecycle.is_draining() => {
+                let Some((leader, address)) =
+                    leader.and_then(|node| Some((node, replication.links.address_of(node)?)))
+                else {
+                    return;
+                };
+                if now_ns < tunnel.retry_ns {
+                    return self.wake_by(tunnel.retry_ns);
+                }
+                if !self.handshakes.try_acquire(connection.id, tunnel, leader) {
+                    return;
+                }
+                self.last_attempt += 1;
+                let attempt = ATTEMPTS_FROM + self.last_attempt;
+                tunnel.upstream = Upstream::Connecting { attempt };
+                self.pending_dials.insert(attempt, (connection.id, leader));
+                context.outputs.push(Output::Connect { attempt, address });
+            }
+            Upstream::Handshaking { conn, .. } => send_upstream(context, tunnel, conn, false),
+            Upstream::Open { conn, .. }
+                if !context.lifecycle.is_draining() || tunnel.queue.is_under_way() =>
+            {
+                send_upstream(context, tunnel, conn, true);
+            }
+            Upstream::None | Upstream::Connecting { .. } | Upstream::Open { .. } => {}
+        }
+    }
+
+    /// Enforces the timeout for finding a leader.
+    fn check_leader_timeout(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        let now_ns = context.now.mono_ns;
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        if tunnel.queue.is_empty() || matches!(tunnel.upstream, Upstream::Open { .. }) {
+            tunnel.waits_since_ns = None;
+            return;
+        }
+        self.handshakes.extend_timeout(tunnel);
+        let deadline_ns = *tunnel.waits_since_ns.get_or_insert(now_ns) + TUNNEL_PRIMARY_NS_MAX;
+        if now_ns < deadline_ns {
+            return self.wake_by(deadline_ns);
+        }
+        tunnel.waits_since_ns = None;
+        fail_proxied_commands(context, connection, NO_LEADER_ERROR);
+        // Abandon a handshake that is still pending, so that it can be retried.
+        self.disconnect_upstream(context, waiting, connection, true);
+    }
+
+    /// Waits for a former leader's last replies. Returns false once the commands, and perhaps the
+    /// client, are given up.
+    fn drain_old_leader(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) -> bool {
+        let now_ns = context.now.mono_ns;
+        let Some(tunnel) = &mut connection.tunnel else { return false };
+        if !tunnel.queue.is_under_way() {
+            self.disconnect_upstream(context, waiting, connection, true);
+            return true;
+        }
+        let deadline_ns =
+            *tunnel.stale_leader_since_ns.get_or_insert(now_ns) + TUNNEL_FAREWELL_NS_MAX;
+        if now_ns < deadline_ns {
+            self.wake_by(deadline_ns);
+            return true;
+        }
+        self.disconnect_upstream(context, waiting, connection, false);
+        connection.tunnel.is_some()
+    }
+
+    /// This node now leads: runs the client's commands locally, after the old leader has answered.
+    fn retire_tunnel(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        // A postponed command must not overtake those that were proxied before it.
+        if connection.is_tunnel_busy()
+            && let Some(command) = connection.waiting.postponed_command().cloned()
+        {
+            waiting.leave(connection);
+            waiting.enter(
+                connection,
+                Waiting::Tunnel { command: Some(command), until: TunnelWait::Empty },
+            );
+        }
+        let Some(tunnel) = &connection.tunnel else { return };
+        if tunnel.queue.is_under_way() {
+            if matches!(connection.waiting, Waiting::Nothing) {
+                waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
+            }
+            self.drain_old_leader(context, waiting, connection);
+            if connection.tunnel.as_ref().is_none_or(|tunnel| tunnel.queue.is_under_way()) {
+                return;
+            }
+        } else {
+            self.disconnect_upstream(context, waiting, connection, true);
+        }
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        tunnel.queue.shorten_wait(context.now.mono_ns);
+        let mut replay = tunnel.queue.unroll();
+        let next = match std::mem::take(&mut connection.waiting) {
+            Waiting::Tunnel { command, .. } => command,
+            other => {
+                connection.waiting = other;
+                None
+            }
+        };
+        if !tunnel.queue.is_empty() || next.is_some() {
+            connection.replays.push(match is_injected(Fault::WaitingQueued) {
+                true => None,
+                false => connection.transaction.take(),
+            });
+            replay.extend_from_slice(&session_of(connection));
+            let is_skipping = connection.reply_mode == ReplyMode::Skipping;
+            if is_skipping {
+                write_mode(&mut replay, false);
+            } else {
+                write_end(&mut replay, connection.reply_mode);
+            }
+            if let Some(command) = next {
+                write_command(&mut replay, command.as_args().iter_from(0));
+            }
+            if is_skipping {
+                write_end(&mut replay, ReplyMode::On);
+            }
+            connection.reply_mode = ReplyMode::On;
+            replay.extend_from_slice(connection.query.as_slice());
+            connection.query = replay.into();
+            connection.parser.reset();
+            connection.needs_bytes = false;
+        }
+        self.end_tunnel(context, connection);
+    }
+
+    pub(crate) fn read_upstream(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        bytes: &[u8],
+    ) {
+        let handshake;
+        let mut bytes = bytes;
+        if let Some(tunnel) = &mut connection.tunnel
+            && let Upstream::Handshaking { conn, node, .. } = tunnel.upstream
+        {
+            match tunnel.read_handshake(bytes) {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => {
+                    tracing::warn!(
+                        node = node.0,
+                        "the leader rejected a forwarded client: {error}"
+                    );
+                    return self.disconnect_upstream(context, waiting, connection, true);
+                }
+            }
+            tunnel.upstream = Upstream::Open { conn, node };
+            handshake = std::mem::take(&mut tunnel.handshake_input);
+            bytes = &handshake[HELLO_BYTES..];
+            let mut preface = std::mem::take(&mut tunnel.preface);
+            write_client(&mut preface, connection, context.now);
+            let Some(tunnel) = &mut connection.tunnel else { return };
+            preface.extend_from_slice(tunnel.queue.session());
+            tunnel.preface = preface;
+        }
+        while !bytes.is_empty() && self.read_next_item(context, waiting, connection, &mut bytes) {}
+    }
+
+    /// Processes one unit of the leader's output. Returns false to stop reading.
+    fn read_next_item(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        bytes: &mut &[u8],
+    ) -> bool {
+        let Some(tunnel) = &mut connection.tunnel else { return false };
+        let (used, item) = tunnel.scanner.scan(bytes);
+        let (chunk, rest) = bytes.split_at(used);
+        *bytes = rest;
+        let (out, _) = connection.replies.begin();
+        match item {
+            ScanResult::Part | ScanResult::Reply { .. } if !tunnel.queue.on_piece(chunk, out) => {
+                // An unsolicited reply is the leader's reason for refusing the connection.
+                out.extend_from_slice(chunk);
+                self.close_after_replies(context, waiting, connection);
+                return false;
+            }
+            ScanResult::Part => {}
+            ScanResult::Reply { array } => {
+                tunnel.reset_backoff();
+                tunnel.session_changes.extend(tunnel.queue.on_reply_end(array, out));
+            }
+            ScanResult::Push if !tunnel.scanner.is_between() => {
+                tunnel.partial_push.extend_from_slice(chunk)
+            }
+            ScanResult::Inner(Some(RESOLVED_LETTER)) => tunnel.is_resolving = true,
+            ScanResult::Push if tunnel.is_resolving => tunnel.finish_resolving(chunk),
+            ScanResult::Push => {
+                out.append(&mut std::mem::take(&mut tunnel.partial_push));
+                out.extend_from_slice(chunk);
+                if !connection.subscribed_upstream {
+                    // This may be one of several confirmations, which a retry must not duplicate.
+                    tunnel.queue.note_begun();
+                }
+            }
+            ScanResult::Inner(None | Some(PUSH_LETTER)) => {}
+            ScanResult::Inner(Some(TARGETED_LETTER)) => tunnel.observer.is_target = true,
+            ScanResult::Inner(Some(letter @ (SUBSCRIBED_LETTER | UNSUBSCRIBED_LETTER)))
+                if tunnel.queue.is_asked() =>
+            {
+                tunnel.reset_backoff();
+                tunnel.queue.on_reply_end(false, out);
+                connection.subscribed_upstream = letter == SUBSCRIBED_LETTER;
+            }
+            ScanResult::Inner(Some(GO_ON_LETTER)) => {
+                self.disconnect_upstream(context, waiting, connection, true);
+                return false;
+            }
+            ScanResult::Inner(Some(CLOSE_LETTER)) if tunnel.is_drained() => {
+                self.disconnect_upstream(context, waiting, connection, true);
+                return false;
+            }
+            ScanResult::Inner(Some(CLOSE_LETTER)) => {
+                self.close_after_replies(context, waiting, connection);
+                return false;
+            }
+            ScanResult::Inner(Some(_)) | ScanResult::Broken => {
+                tracing::error!("cannot parse replies from the leader; closing the connection");
+                self.disconnect_upstream(context, waiting, connection, false);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Disconnects the client after its buffered replies are sent.
+    fn close_after_replies(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        self.end_tunnel(context, connection);
+        waiting.leave(connection);
+        connection.closing = true;
+    }
+
+    /// Backpressure: stops reading from the leader while the client has too many unread replies.
+    pub(crate) fn pause_upstream(&mut self, context: &mut Context, connection: &mut Connection) {
+        if connection.replies.unsent_bytes() <= UNSENT_REPLY_BYTES_MAX {
+            return;
+        }
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        if let Some(conn) = tunnel.upstream.conn()
+            && !std::mem::replace(&mut tunnel.is_receive_paused, true)
+        {
+            context.outputs.push(Output::PauseReceive { conn });
+            self.paused.push(connection.id);
+        }
+    }
+
+    pub(crate) fn on_upstream_sent(&mut self, clients: &mut Clients, conn: ConnId) {
+        let Some(client) = self.client_by_upstream.get(&conn).copied() else { return };
+        if let Some(connection) = clients.connections.get_mut(client)
+            && let Some(tunnel) = &mut connection.tunnel
+        {
+            tunnel.is_sending = false;
+            if !std::mem::replace(&mut tunnel.is_scheduled, true) {
+                self.dirty.push(client);
+            }
+        }
+    }
+
+    /// Closes the connection to the leader. `known_not_run`: no unanswered command has run there.
+    pub(crate) fn disconnect_upstream(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        known_not_run: bool,
+    ) {
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        self.close_upstream(&tunnel.upstream, &mut context.outputs);
+        let has_in_flight = tunnel.queue.is_under_way();
+        let is_outcome_known = known_not_run || !has_in_flight || is_injected(Fault::TunnelRepeats);
+        let had_pushes = tunnel.observer.any() && tunnel.node().is_some();
+        tunnel.reset_upstream();
+        if connection.subscribed_upstream || had_pushes && !is_injected(Fault::CacheOutlivesLeader)
+        {
+            tracing::info!(
+                client = %connection.peer,
+                "subscriber disconnected: the leader changed"
+            );
+            return self.close_after_replies(context, waiting, connection);
+        }
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        if !is_outcome_known && !tunnel.queue.may_repeat() {
+            tracing::warn!(
+                client = %connection.peer,
+                "client disconnected: the leader was lost, and the outcome of its commands is \
+                 unknown"
+            );
+            return self.close_after_replies(context, waiting, connection);
+        }
+        if !is_outcome_known {
+            tunnel.queue.give_up_reads(LEADER_LOST_ERROR);
+        }
+        connection.watch_lost |= tunnel.queue.rewind();
+        tunnel.schedule_retry(context.now.mono_ns);
+    }
+
+    /// RESET: ends the client's subscriptions at the leader. No command may be in flight.
+    pub(crate) fn unsubscribe_upstream(
+        &mut self,
+        context: &mut Context,
+        connection: &mut Connection,
+    ) {
+        if std::mem::take(&mut connection.subscribed_upstream) || connection.listens_upstream() {
+            self.end_tunnel(context, connection);
+        }
+    }
+
+    pub(crate) fn end_tunnel(&mut self, context: &mut Context, connection: &mut Connection) {
+        let Some(tunnel) = connection.tunnel.take() else { return };
+        self.clients.remove(&connection.id);
+        self.close_upstream(&tunnel.upstream, &mut context.outputs);
+    }
+
+    /// Whether shutdown should still wait, briefly, for replies from the leader.
+    pub(crate) fn awaits_upstream(&mut self, context: &Context, clients: &Clients) -> bool {
+        let now_ns = context.now.mono_ns;
+        let deadline_ns = *self.drain_deadline_ns.get_or_insert(now_ns + TUNNEL_DRAIN_NS_MAX);
+        let must_wait = now_ns < deadline_ns
+            && clients.connections.iter().any(|connection| {
+                let queue = connection.tunnel.as_ref().map(|tunnel| &tunnel.queue);
+                queue.is_some_and(|queue| queue.is_under_way() && !queue.has_blocking())
+            });
+        if must_wait {
+            self.wake_by(deadline_ns);
+        }
+        must_wait
+    }
+}
+
+/// Passes a client's half-close on to the leader after its commands, which may be blocked or paused
+/// there. Remaining commands use a new connection later, unless they depend on this one.
+pub(crate) fn half_close_upstream(context: &mut Context, connection: &mut Connection) {
+    let Waiting::Tunnel { command, .. } = &connection.waiting else { return };
+    let has_more = command.is_some() || !connection.query.is_empty();
+    let is_subscribed = connection.hears_upstream();
+    let Some(tunnel) = &mut connection.tunnel else { return };
+    if let Upstream::Open { conn, .. } = tunnel.upstream
+        && !tunnel.queue.is_empty()
+        && tunnel.queue.is_sent()
+        && !(has_more && (is_subscribed || tunnel.queue.binds_connection()))
+        && !std::mem::replace(&mut tunnel.is_half_closed, true)
+    {
+        context.outputs.push(Output::EndSend { conn });
+    }
+}
+
+/// One send at a time.
+fn send_upstream(context: &mut Context, tunnel: &mut Tunnel, conn: ConnId, include_commands: bool) {
+    if tunnel.is_sending {
+        return;
+    }
+    let mut bytes = std::mem::take(&mut tunnel.preface);
+    if include_commands {
+        tunnel.queue.shorten_wait(context.now.mono_ns);
+        let max_bytes = buggify::limit(Point::TunnelSendsLittle, TUNNEL_SEND_BYTES_MAX, 1);
+        let unsent = tunnel.queue.take_unsent(max_bytes);
+        if bytes.is_empty() { bytes = unsent } else { bytes.extend_from_slice(&unsent) }
+    }
+    if !bytes.is_empty() {
+        tunnel.is_sending = true;
+        let await_sent = include_commands && !tunnel.queue.is_sent();
+        context.outputs.push(Output::Send { conn, bytes, await_sent });
+    }
+}
+
+/// Resumes reading from the leader if possible. Returns whether the client is no longer paused.
+pub(crate) fn resume_upstream(
+    context: &mut Context,
+    clients: &mut Clients,
+    client: ConnId,
+) -> bool {
+    let Some(connection) = clients.connections.get_mut(client) else { return true };
+    let unsent_bytes = connection.replies.unsent_bytes();
+    let Some(tunnel) = &mut connection.tunnel else { return true };
+    if !tunnel.is_receive_paused {
+        return true;
+    }
+    if unsent_bytes > UNSENT_REPLY_BYTES_MAX {
+        return false;
+    }
+    tunnel.is_receive_paused = false;
+    if let Some(conn) = tunnel.upstream.conn() {
+        context.outputs.push(Output::ResumeReceive { conn });
+    }
+    true
+}
+
+impl Tunnels {
+    pub(super) fn close_upstream<M, L>(
+        &mut self,
+        upstream: &Upstream,
+        outputs: &mut Vec<Output<M, L>>,
+    ) {
+        if let Upstream::Connecting { attempt } = upstream {
+            self.pending_dials.remove(attempt);
+        }
+        if let Some(conn) = upstream.conn() {
+            self.client_by_upstream.remove(&conn);
+            outputs.push(Output::Close { conn });
+        }
+    }
+}
