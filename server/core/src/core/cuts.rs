@@ -71,9 +71,7 @@ pub(super) fn drive(core: &mut Core) {
     let (now_ns, cutting) = (core.context.now.mono_ns, &core.checkpoints.archiving.cutting);
     let is_timed_out = cutting.attempt.as_ref().is_some_and(|attempt| now_ns >= attempt.until_ns);
     match cutting.part.as_ref().map(|participation| participation.held_until_ns) {
-        Some(Some(until_ns)) if now_ns >= until_ns => {
-            decline(&mut core.context, DeclineReason::Late)
-        }
+        Some(Some(until_ns)) if now_ns >= until_ns => decline(core, DeclineReason::Late),
         Some(Some(_)) => report_positions(core),
         Some(None) => confirm_if_committed(core),
         None => {}
@@ -168,11 +166,11 @@ fn on_hold(core: &mut Core, requester: NodeId, id: u64, max_hold_ms: u8) {
     let max_hold_ms = if is_injected(Fault::CutUnheld) { u8::MAX } else { max_hold_ms };
     let held_until_ns = Some(context.now.mono_ns + u64::from(max_hold_ms) * 1_000_000);
     // Leave any earlier cut first, so that replies are not withheld through two in a row.
-    decline(&mut core.context, DeclineReason::LeadEnds);
+    decline(core, DeclineReason::LeadEnds);
     core.checkpoints.archiving.cutting.part =
         Some(CutParticipation { id, asker: requester, held_until_ns, notes: Vec::new() });
     match blocker {
-        Some(reason) => decline(&mut core.context, reason),
+        Some(reason) => decline(core, reason),
         None if is_injected(Fault::CutUnheld) => {}
         None => core.replication.spread.pause_replies(),
     }
@@ -216,7 +214,7 @@ fn on_release(core: &mut Core, id: u64) {
     // Without a lease another node may have answered later writes.
     let is_leased = |note: &ShardCutPoint| replication.is_leased(note.shard);
     if !participation.notes.iter().all(is_leased) {
-        return decline(&mut core.context, DeclineReason::LeadEnds);
+        return decline(core, DeclineReason::LeadEnds);
     }
     participation.held_until_ns = None;
     replication.resume_replies(context, store);

@@ -165,7 +165,7 @@ fn broadcast_leader_state(core: &mut Core, shard: u16, state: LocalLeadState) {
 
 /// Ends a shard's leadership. Clients with uncommitted writes get an "outcome unknown" error.
 fn end_leadership(core: &mut Core, shard: u16) {
-    cuts::decline(&mut core.context, DeclineReason::LeadEnds);
+    cuts::decline(core, DeclineReason::LeadEnds);
     let Core { context, store, clients, .. } = core;
     let released = store.released[usize::from(shard)];
     for waiter in store.gate.forget_shard(shard, released) {
@@ -330,7 +330,7 @@ fn switch_leader_mode(core: &mut Core, mode: Mode) {
     if core.replication.leadership.is_single_leader() {
         core.end_leader_epoch(true);
     }
-    cuts::decline(&mut core.context, DeclineReason::LeadEnds);
+    cuts::decline(core, DeclineReason::LeadEnds);
     cuts::abort(core, DeclineReason::LeadEnds);
     let archiving = &mut core.checkpoints.archiving;
     (archiving.due_ns, archiving.cutting.made_ns, archiving.cutting.kept_ms) =

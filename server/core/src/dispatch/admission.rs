@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use base::placement::ShardSet;
 use base::resp::is_of_a_browser;
-use engine::args::{Args, ArgsBatch, OwnedArgs};
+use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::export;
 use engine::command::spec::CommandSpec;
@@ -32,7 +32,6 @@ use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::pubsub::subscribe::refused_while_subscribed;
 use crate::replica::leadership::Admission;
-use crate::routes::forward::messages::ForwardedHead;
 use crate::routes::trip::alignment::are_aligned;
 use crate::routes::tunnel::redirect::redirect_to_core;
 use crate::routes::tunnel::session;

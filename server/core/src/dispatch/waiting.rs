@@ -2,14 +2,10 @@
 
 use base::limits::HOUSEKEEPING_PERIOD_NS;
 use base::machine::io::ConnId;
-use base::placement::ShardSet;
 use engine::args::OwnedArgs;
 use engine::command::table::find_command;
-use engine::keyspace::waiters::Waiter;
 use replication::group::NodeId;
 
-use super::admission::checks::{Operation, check};
-use super::caller::{Outcome, Recipient};
 use crate::admin::transaction::on_unwatch;
 use crate::admin::wait::{cancel_node_wait, end_node_wait};
 use crate::clients::waiting_room::{QueuedWork, ReadyWork};
@@ -18,11 +14,6 @@ use crate::connection::timeout::with_rest;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
-use crate::mesh::message;
-use crate::mesh::message::Message;
-use crate::routes::trip::messages::Gather;
-use crate::routes::trip::state::Purpose;
-use crate::store::custody::{Holder, Loan};
 
 impl Core {
     /// Runs a returned shard's queue, until the shard leaves again or the turn's budget is spent.

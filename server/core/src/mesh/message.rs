@@ -8,20 +8,16 @@
 use std::sync::Arc;
 
 use base::machine::io::ConnId;
-use engine::args::{ArgsBatch, OwnedArgs};
-use engine::command::spec::CommandSpec;
+use engine::args::OwnedArgs;
+use engine::keyspace::Shard;
 use engine::keyspace::waiters::Waiter;
-use engine::keyspace::{KeyPlace, Shard};
-use engine::reply::Protocol;
-use engine::shared::SharedBytes;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::release::{CommitReport, Transaction};
 
-use super::alignment::{Alignment, AlignmentState};
 use super::archive::ArchiveMessage;
 use super::growth::GrowthStep;
-use super::lead::{CoordinatorMessage, CoreStatus, Drained, LeaderEpoch};
+use super::lead::{CoordinatorMessage, CoreStatus, Drained};
 use super::members::{CoreMembers, PlanProgress};
 use super::notifications::TrackingMessage;
 use super::scripts::ScriptMessage;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use base::placement::ShardSet;
 use engine::args::OwnedArgs;
 use lua::{Bytecode, Sha};
 use replication::group::NodeId;

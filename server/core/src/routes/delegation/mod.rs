@@ -34,9 +34,6 @@ use crate::dispatch::completion::HeldReply;
 use crate::routes::forward::messages::ForwardedHead;
 use crate::routes::job::slice::{Halt, JobClient, JobSlice};
 use crate::routes::job::state::job::Job;
-use crate::routes::trip::messages::Gather;
-use crate::routes::trip::state::Purpose;
-use crate::store::custody::Loan;
 
 pub(crate) fn can_delegate(
     core: &mut Core,

@@ -1,30 +1,10 @@
 //! Pooled trips: core 0 borrows shards once for the delegated operations of all cores' clients.
 
-use std::sync::Arc;
-
-use base::limits::SCRIPT_SLICE_NS_MAX;
 use base::placement::{ShardSet, add_shard};
-use engine::args::{Args, OwnedArgs};
-use engine::command::call::Run;
-use engine::command::spec::CommandSpec;
-use engine::reply::Reply;
-use replication::fault::{Fault, is_injected};
 
-use super::messages::{Delegation, DelegationResult};
 use super::state::Delegations;
 use super::{decline, run};
-use crate::clients::waiting_room::QueuedWork;
-use crate::connection::Connection;
-use crate::connection::replies::take_long_body;
-use crate::connection::waiting::Waiting;
-use crate::context::COORDINATOR;
-use crate::context::counting::LoggedClient;
 use crate::core::Core;
-use crate::dispatch::admission::checks::{Operation, can_serve, check};
-use crate::dispatch::completion::HeldReply;
-use crate::routes::forward::messages::ForwardedHead;
-use crate::routes::job::slice::{Halt, JobClient, JobSlice};
-use crate::routes::job::state::job::Job;
 use crate::routes::trip::messages::Gather;
 use crate::routes::trip::state::Purpose;
 use crate::routes::trip::state::Trips;

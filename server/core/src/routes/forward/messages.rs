@@ -1,35 +1,13 @@
 //! Commands on their way to the owner of their shard, and their answers.
 
-use std::sync::Arc;
-
 use base::machine::io::ConnId;
-use base::placement::ShardSet;
-use engine::args::{ArgsBatch, OwnedArgs};
+use engine::args::ArgsBatch;
 use engine::command::spec::CommandSpec;
-use engine::keyspace::waiters::Waiter;
-use engine::keyspace::{KeyPlace, Shard};
+use engine::keyspace::KeyPlace;
 use engine::reply::Protocol;
 use engine::shared::SharedBytes;
-use replication::group::NodeId;
-use replication::ids::ShardId;
-use replication::release::{CommitReport, Transaction};
 
-use crate::connection::publication::Publication;
-use crate::mesh::alignment::{Alignment, AlignmentState};
-use crate::mesh::archive::ArchiveMessage;
-use crate::mesh::growth::GrowthStep;
-use crate::mesh::lead::{CoordinatorMessage, CoreStatus, Drained, LeaderEpoch};
-use crate::mesh::members::{CoreMembers, PlanProgress};
-use crate::mesh::notifications::TrackingMessage;
-use crate::mesh::scripts::ScriptMessage;
-use crate::mesh::spread::SpreadMessage;
-use crate::mesh::system::SystemMessage;
-use crate::metrics::slowlog::SlowCommand;
-use crate::routes::delegation::messages::Delegation;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
-use crate::routes::job::messages::JobUpdate;
-use crate::routes::scatter::messages::{PartReplies, Round, Scatter};
-use crate::routes::trip::messages::{Claim, Grant};
+use crate::mesh::lead::LeaderEpoch;
 
 /// The commands of one turn for shards of one other core, in the order in which they came.
 #[derive(Default)]

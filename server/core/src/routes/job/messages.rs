@@ -1,11 +1,6 @@
 //! Announcements of long jobs, so that no core waits for the shards that they occupy.
 
-use std::sync::Arc;
-
 use base::placement::ShardSet;
-use engine::args::OwnedArgs;
-use lua::{Bytecode, Sha};
-use replication::group::NodeId;
 
 /// The state of long jobs, which all cores track.
 #[derive(Clone, Debug)]

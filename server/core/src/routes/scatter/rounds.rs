@@ -41,11 +41,8 @@ pub(crate) fn drive(core: &mut Core) {
     }
     let shards = union_of_shards(core.context.shard_count(), core.scatters.round_queue.iter());
     let (id, epoch) = (core.trips.next_id(), core.replication.leadership.epoch());
-    send_claims(
-        &mut core.context,
-        Claim { origin: core.context.id, id, epoch, kind: ClaimKind::Reserve },
-        &shards,
-    );
+    let claim = Claim { origin: core.context.id, id, epoch, kind: ClaimKind::Reserve };
+    send_claims(&mut core.context, claim, &shards);
     let (claimed_scatters, pending_claims) = (core.scatters.round_queue.len(), shards.len());
     core.scatters.round =
         Some(OpenRound { id, epoch, claimed_scatters, pending_claims, reserved: Vec::new() });

@@ -16,7 +16,6 @@ use super::split::{Batch, Merge, Step};
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::lead::LeaderEpoch;
-use crate::routes::delegation::messages::Delegation;
 
 #[derive(Default)]
 pub struct Scatters {

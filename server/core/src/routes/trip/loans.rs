@@ -15,7 +15,6 @@ use replication::release::Transaction;
 use super::messages::Gather;
 use super::state::{Purpose, UnreleasedTrip};
 use crate::clients::waiting_room::QueuedWork;
-use crate::connection::Connection;
 use crate::core::Core;
 use crate::mesh::message::Message;
 use crate::mesh::spread::SpreadMessage;

@@ -4,28 +4,18 @@
 //! first waiter. If that client is on another core, the shard is lent to that core at once, so
 //! later commands on the key run after it, as on a single thread.
 
-use base::limits::HOUSEKEEPING_PERIOD_NS;
 use base::machine::io::ConnId;
 use base::placement::ShardSet;
-use engine::args::OwnedArgs;
 use engine::command::table::find_command;
 use engine::keyspace::waiters::Waiter;
-use replication::group::NodeId;
 
 use super::messages::Gather;
 use super::messages::Wakeup;
 use super::state::Purpose;
-use crate::admin::transaction::on_unwatch;
-use crate::admin::wait::{cancel_node_wait, end_node_wait};
-use crate::clients::waiting_room::{QueuedWork, ReadyWork};
-use crate::connection::Connection;
-use crate::connection::timeout::with_rest;
-use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
 use crate::dispatch::caller::{Outcome, Recipient};
-use crate::mesh::message;
 use crate::mesh::message::Message;
 use crate::store::custody::{Holder, Loan};
 
