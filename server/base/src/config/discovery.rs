@@ -1,4 +1,5 @@
-//! The settings by which cluster clients and Sentinel clients find the nodes.
+//! The settings by which cluster clients and Sentinel clients find the nodes, and those that
+//! choose among Redis's behaviours.
 
 use std::net::SocketAddr;
 
@@ -34,6 +35,7 @@ pub struct Discovery {
     /// The Redis version that clients are told.
     pub version: [u8; 3],
     pub replica_read_only: bool,
+    pub search_default_dialect: u8,
 }
 
 impl Default for Discovery {
@@ -53,6 +55,7 @@ impl Default for Discovery {
             sentinel_auth: true,
             version: [7, 4, 0],
             replica_read_only: true,
+            search_default_dialect: 1,
         }
     }
 }

@@ -212,8 +212,8 @@ static CLIENTS: &[Setting] = &[
         "search-default-dialect",
         "NUMBER",
         "Dialect of a search query without `DIALECT`",
-        |c| c.search_default_dialect.to_string(),
-        Text(|c, v| put(&mut c.search_default_dialect, number(v, 1, 4))),
+        |c| c.discovery.search_default_dialect.to_string(),
+        Text(|c, v| put(&mut c.discovery.search_default_dialect, number(v, 1, 4))),
     )
     .changes_everywhere(),
 ];
