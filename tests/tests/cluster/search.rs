@@ -113,7 +113,7 @@ fn an_idle_temporary_index_goes_with_its_documents_at_all_nodes_also_after_a_fai
             cluster.start_node(leader).unwrap();
         }
         for place in 0..3 {
-            cluster.ask_until(place, "DBSIZE", |reply| reply == "1").unwrap();
+            cluster.ask_until(place, "KEYS t:*", str::is_empty).unwrap();
             cluster.ask_until(place, "FT._LIST", |reply| reply == "long").unwrap();
         }
         cluster.await_equal().unwrap();
@@ -126,6 +126,7 @@ fn an_idle_temporary_index_goes_with_its_documents_at_all_nodes_also_after_a_fai
     for command in ["FT.CREATE own TEMPORARY 1 SCHEMA n TAG", "FT.DROPINDEX long"] {
         assert!(client.run(command).unwrap().flat().starts_with("NOPERM"), "{command}");
     }
+    assert_eq!(cluster.ask("EXISTS kept").unwrap().flat(), "1");
     assert_eq!(cluster.ask("FT.DROPINDEX long").unwrap().flat(), "OK");
     assert_eq!(cluster.ask("EXISTS kept").unwrap().flat(), "0");
 }
