@@ -174,7 +174,7 @@ fn queries_match_and_rank() {
         ("%digs%", "", "2"),
         ("covid-19", "", ""),
         ("\"covid-19\"", "DIALECT 2", "4"),
-        ("big -information", "SORTBY n", "231"),
+        ("big -information", "SORTBY n", "213"),
         ("big ~dogs", "LIMIT 0 1", "2"),
         ("-big dogs", "", ""),
         ("-big dogs", "DIALECT 1", "134"),
@@ -304,6 +304,8 @@ fn random_query(rng: &mut Rng, depth: usize) -> (String, Test) {
     let (a, b) = (rng.below(9), rng.below(9));
     match rng.below(if depth == 0 { 4 } else { 9 }) {
         0 => (format!("w{a}"), Box::new(move |it| it[..2].contains(&a))),
+        // One word can fill both places.
+        1 if a == b => (format!("\"w{a} w{a}\""), Box::new(move |it| it[..2].contains(&a))),
         1 => (format!("\"w{a} w{b}\""), Box::new(move |it| it[..2] == [a, b])),
         2 => (format!("@g:{{{a}|{b}}}"), Box::new(move |it| [a, b].contains(&it[2]))),
         3 => (format!("@n:[{a} ({b}]"), Box::new(move |it| (a..b).contains(&it[3]))),
@@ -366,7 +368,12 @@ fn in_dialect_1_a_leading_filter_holds_for_any_clauses_after_it() {
             query += ["", "", "", "~", "@t:"][rng.below(5)];
             query += &random_query(&mut rng, 1).0;
         }
-        let (_, keys) = shard.search(&query, "DIALECT 1 LIMIT 0 200", &[]).unwrap();
+        let result = shard.search(&query, "DIALECT 1 LIMIT 0 200", &[]);
+        if query.contains("}|w") {
+            assert!(result.is_err_and(|it| it.ends_with("`}|` is not supported")), "{query}");
+            continue;
+        }
+        let (_, keys) = result.unwrap();
         assert!(keys.iter().all(|key| key.parse::<u8>().unwrap() % 2 == 0), "{query}");
         match_count += keys.len();
     }

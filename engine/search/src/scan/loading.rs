@@ -77,8 +77,8 @@ impl Scan {
         }
         // Ranks keep the raw score, since large ones would all become 1.
         Cell::Number(match request.scorer {
-            Scorer::Bm25Tanh => (hit.score() / request.tanh_factor).tanh(),
-            _ if request.shape.has_score => hit.shown_score(),
+            Scorer::Bm25Tanh => (hit.shown_score() / request.tanh_factor).tanh(),
+            scorer if request.shape.has_score || scorer == Scorer::Bm25ByBest => hit.shown_score(),
             _ => hit.score(),
         })
         .put(row);

@@ -201,7 +201,7 @@ impl Scan {
         }
         if request.scorer == Scorer::Bm25ByBest && !self.is_first_pass {
             let mut item = Vec::new();
-            Cell::Number(self.best_score.into()).put(&mut item);
+            Cell::Number(Hit::new(DocId(0), self.best_score, 0.0).shown_score()).put(&mut item);
             result.push(&item);
         }
         result
