@@ -133,8 +133,7 @@ pub mod root {
         pub use crate::routes::scatter::{split, state as scatters};
 
         pub mod gatherings {
-            #[deprecated = "only a core starts trips"]
-            pub type Gatherings = crate::routes::trip::state::Trips;
+            pub use crate::routes::trip::state::Trips as Gatherings;
         }
     }
 
