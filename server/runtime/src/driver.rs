@@ -151,7 +151,10 @@ impl<M: Drives> Driver<M> {
         self.wait()?;
         // While this thread polled or was preempted, a message may have overtaken a disconnect that
         // the kernel has yet to report. It could hand an element to the client that has left.
-        if self.mesh.has_incoming() && self.machine.has_blocked_clients() && self.ring.has_work() {
+        if self.mesh.has_incoming()
+            && self.machine.has_blocked_clients()
+            && self.ring.has_unreported_events()
+        {
             self.enter(Wait::No)?;
         }
         self.collect();

@@ -206,6 +206,14 @@ impl Ring {
             Ring::Epoll(_) => true,
         }
     }
+
+    /// The kernel may know of events that only a system call would report.
+    pub(crate) fn has_unreported_events(&mut self) -> bool {
+        match self {
+            Ring::Uring(ring) => ring.has_unreported_events(),
+            Ring::Epoll(_) => true,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -305,10 +305,13 @@ impl Uring {
 
     /// Something has completed or is ready to, as far as can be seen without a system call.
     pub fn has_work(&mut self) -> bool {
+        self.has_unreported_events() || !self.ring.completion().is_empty()
+    }
+
+    /// The kernel has completions that it posts only at the next system call.
+    pub(crate) fn has_unreported_events(&mut self) -> bool {
         let submission = self.ring.submission();
-        let waiting = submission.taskrun() || submission.cq_overflow();
-        drop(submission);
-        waiting || !self.ring.completion().is_empty()
+        submission.taskrun() || submission.cq_overflow()
     }
 
     /// Queues an operation. If the queue is full, what it holds is submitted first.
