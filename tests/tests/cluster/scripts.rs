@@ -154,7 +154,7 @@ fn a_long_exec_without_a_script_outlasts_failover_and_nobody_is_told_busy() {
     client.send_raw(format!("MULTI\n{}", "INCR c\n".repeat(COUNT)).as_bytes()).unwrap();
     (0..=COUNT).for_each(|_| drop(client.read().unwrap()));
     client.send(&["EXEC"]).unwrap();
-    operator.await_reply("INFO commandstats", "cmdstat_exec").unwrap();
+    operator.await_reply("INFO commandstats", "cmdstat_incr").unwrap();
     assert_eq!(operator.run("FAILOVER").unwrap(), Value::ok());
     let count = operator.run("GET c").unwrap();
     assert!(matches!(client.read().unwrap(), Value::Array(replies) if replies.len() == COUNT));

@@ -115,6 +115,54 @@ fn a_script_that_stops_straying_runs_at_its_owner_again() {
 }
 
 #[test]
+fn commands_that_wait_or_start_again_count_once() {
+    let (server, _directory) = start("4");
+    let (client, blocked) = (&mut server.client().unwrap(), &mut server.client().unwrap());
+    run_all(client, "CONFIG SET large-command-elements 8; SADD s 1 2 3 4 5 6 7 8 9 10");
+    run_all(client, "CONFIG RESETSTAT");
+    blocked.send(&["BLMOVE", "k", "x", "LEFT", "LEFT", "0"]).unwrap();
+    client.await_reply("INFO clients", "blocked_clients:1").unwrap();
+    assert_eq!(counter(client, "cmdstat_blmove:calls="), 0);
+    pipeline(
+        client,
+        "RPUSH k a; PUBLISH c m; SET y 1; WAIT 0 0; SMEMBERS s; MULTI; SORT s; EXEC; \
+         EVAL for(syntax 0; EVAL redis.call('incr','k1')redis.call('incr','k2') 0",
+    );
+    assert_eq!(blocked.read().unwrap().flat(), "a");
+    for name in ["blmove", "rpush", "publish", "wait", "smembers", "sort", "exec"] {
+        assert_eq!(counter(client, &format!("cmdstat_{name}:calls=")), 1, "{name}");
+    }
+    assert_eq!(counter(client, "cmdstat_eval:calls="), 2);
+    assert_eq!(counter(client, "cmdstat_config|resetstat:calls="), 1);
+}
+
+#[test]
+fn a_delegated_script_leaves_its_owner_only_if_it_needs_its_connection() {
+    let (server, _directory) = start("4");
+    let (operator, client) = (&mut server.client().unwrap(), &mut server.client().unwrap());
+    run_all(operator, "ACL SETUSER app on nopass ~* &* +@all -append");
+    run_all(client, "AUTH app any; CLIENT SETNAME worker");
+    let mut run = |call: &str, expected: &str| {
+        run_all(operator, "FLUSHALL; CONFIG RESETSTAT");
+        for n in 0..20 {
+            let script = format!("redis.call('incr',KEYS[1])return(redis.call({call}))");
+            let reply = run_all(client, &format!("EVAL {script} 1 k{n}"));
+            assert!(reply.contains(expected), "{call}: {reply}");
+            assert_eq!(run_all(client, &format!("GET k{n}")), "1");
+        }
+        assert_eq!(counter(operator, "cmdstat_eval:calls="), 20);
+        counter(operator, "delegated_operations:")
+    };
+    for (call, expected) in [("'time'", " "), ("'publish','c','m'", "0"), ("'select',1", "OK")] {
+        assert!(run(call, expected) > 5, "{call}");
+    }
+    assert_eq!(run("'echo','text'", "text"), 0);
+    assert_eq!(run("'append',KEYS[1],'0'", "ACL failure in script"), 0);
+    let log = run_all(operator, "ACL LOG");
+    assert!(log.starts_with("count 20 ") && log.contains(" name=worker "), "{log}");
+}
+
+#[test]
 fn all_routes_at_once_keep_pairs_equal_and_let_a_checkpoint_finish() {
     const WRITES: [&str; 3] = [
         "MULTI; INCR k; INCR x; EXEC",

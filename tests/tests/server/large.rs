@@ -109,7 +109,7 @@ fn core_answers_others_meanwhile_and_nobody_is_told_busy() -> Result<()> {
     let is_overtaken = (0..20).any(|done| {
         slow.run("CONFIG RESETSTAT").unwrap();
         slow.send(&["KEYS", "*1*2*3*4*5*"]).unwrap();
-        other.await_reply("INFO commandstats", "cmdstat_keys").unwrap();
+        other.await_reply("CLIENT LIST", " cmd=keys ").unwrap();
         let is_overtaken = large_count(&mut other).unwrap() == 0;
         assert!(other.run("SCRIPT KILL").unwrap().flat().starts_with("NOTBUSY"));
         assert_eq!(other.run("INCR count").unwrap().flat(), (done + 1).to_string());
@@ -292,7 +292,7 @@ fn no_large_write_ends_after_the_reply_of_a_pause() -> Result<()> {
         writer.read()?;
         writer.run("CONFIG RESETSTAT")?;
         writer.send(&["SORT", key, "STORE", &format!("{key}sorted")])?;
-        other.await_reply("INFO commandstats", "cmdstat_sort")?;
+        other.await_reply("CLIENT LIST", " cmd=sort ")?;
         other.run("CLIENT PAUSE 600000 WRITE")?;
         let ended = large_count(&mut other)? as i64;
         assert_eq!(other.run(&format!("EXISTS {key}sorted"))?, Value::Integer(ended));
