@@ -361,6 +361,8 @@ pub enum Fault {
     SystemLeaseByStaleClock,
     /// A failed request for a segment is repeated only once the segment is due.
     SegmentRetryAwaitsDue,
+    /// A collector reports a transaction before it has decided it.
+    CollectorReportsEarly,
 }
 
 impl Fault {

@@ -11,6 +11,9 @@
 //! while an undecided transaction precedes a part, the part is reported only to participants of
 //! that earlier transaction, which wait for it themselves.
 //!
+//! That takes a report for each pair of participants. So those of a larger transaction report only
+//! to one of them, the collector, which reports to all once it has decided the transaction.
+//!
 //! In a cluster, each node decides this way from its own replicas. A node that has the other parts
 //! only in checkpoints waits until the leader's entries mark the transaction decided.
 //!
@@ -31,7 +34,11 @@ pub use transaction::{Participant, Transaction};
 use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, ShardId, TransactionId};
 
-/// Notifies another shard that the sender's part, and all entries before it, are committed.
+/// A larger transaction has a collector. That costs the delay of one more message between cores.
+const DIRECT_PARTICIPANTS_MAX: usize = 4;
+
+/// Notifies another shard that the sender's part, and all entries before it, are committed. From a
+/// collector it means that all parts are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CommitReport {
     pub transaction: TransactionId,
@@ -49,6 +56,7 @@ struct Undecided {
     awaited: Vec<ShardId>,
     /// Participants to which this part has not been reported yet.
     unreported: Vec<ShardId>,
+    is_collector: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -77,6 +85,7 @@ pub struct ReleaseTracker {
     early_count: usize,
     /// Further early reports are dropped; a lagging shard learns the decision from the leader.
     early_max: usize,
+    direct_participants_max: usize,
     /// To be sent.
     outgoing_reports: VecDeque<CommitReport>,
     /// Shards whose point moved since they were last asked for.
@@ -91,6 +100,7 @@ impl ReleaseTracker {
             early_reports: BTreeMap::new(),
             early_count: 0,
             early_max: usize::MAX,
+            direct_participants_max: DIRECT_PARTICIPANTS_MAX,
             outgoing_reports: VecDeque::new(),
             advanced_shards: Vec::new(),
         }
@@ -100,6 +110,12 @@ impl ReleaseTracker {
     /// supplies the decision.
     pub fn limit_early(&mut self, count_max: usize) {
         self.early_max = count_max;
+    }
+
+    /// Gives each transaction with more participants a collector, for models with few shards. All
+    /// trackers of a node must agree on it.
+    pub fn collect_above(&mut self, participants: usize) {
+        self.direct_participants_max = participants;
     }
 
     /// Drops the early reports, whose transactions must all be decided, and lifts their limit: from
@@ -153,8 +169,15 @@ impl ReleaseTracker {
     /// call.
     pub fn begin(&mut self, shard: ShardId, index: Index, transaction: Arc<Transaction>) {
         assert_eq!(transaction.index_in(shard), Some(index), "entry is not in its transaction");
-        let participants = || transaction.participants.iter().map(|part| part.shard);
-        let mut awaited: Vec<ShardId> = participants().filter(|other| *other != shard).collect();
+        let participants = &transaction.participants;
+        // Consecutive transactions have different collectors, so that no core does all the work.
+        let collector = (participants.len() > self.direct_participants_max).then(|| {
+            participants[(transaction.id.counter % participants.len() as u64) as usize].shard
+        });
+        let mut awaited: Vec<ShardId> = match collector {
+            Some(collector) if collector != shard => vec![collector],
+            _ => participants.iter().map(|part| part.shard).filter(|it| *it != shard).collect(),
+        };
         let unreported = awaited.clone();
         let early = self.early_reports.remove(&(shard, index)).unwrap_or_default();
         self.early_count -= early.len();
@@ -166,7 +189,14 @@ impl ReleaseTracker {
         let state = &mut self.shards[usize::from(shard.0)];
         state.last_part = index;
         assert!(index > state.committed, "a part must be registered before it commits");
-        state.undecided.push_back(Undecided { index, transaction, awaited, unreported });
+        let is_collector = collector == Some(shard);
+        state.undecided.push_back(Undecided {
+            index,
+            transaction,
+            awaited,
+            unreported,
+            is_collector,
+        });
     }
 
     /// Everything of the shard up to this entry is committed.
@@ -288,7 +318,9 @@ impl ReleaseTracker {
             if pending.index > state.committed {
                 break;
             }
-            pending.send_reports(shard, predecessor, &mut self.outgoing_reports);
+            if !pending.is_collector || is_injected(Fault::CollectorReportsEarly) {
+                pending.send_reports(shard, predecessor, &mut self.outgoing_reports);
+            }
             predecessor = Some(&pending.transaction);
         }
     }
@@ -301,11 +333,13 @@ impl ReleaseTracker {
             if pending.index > state.committed {
                 break;
             }
-            if decided {
-                // The predecessor is decided now, so all remaining reports may be sent.
+            let is_complete = pending.awaited.is_empty() || is_injected(Fault::DecidedEarly);
+            // A part may be reported to all once its predecessor is decided.
+            let may_report = if pending.is_collector { is_complete } else { decided };
+            if may_report {
                 pending.send_reports(shard, None, &mut self.outgoing_reports);
             }
-            if !pending.awaited.is_empty() && !is_injected(Fault::DecidedEarly) {
+            if !is_complete {
                 break;
             }
             state.undecided.pop_front();

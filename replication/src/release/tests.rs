@@ -59,11 +59,18 @@ struct Node {
     placed: BTreeMap<(u16, u64), u64>,
 }
 
+/// Transactions of two shards report directly, and larger ones have a collector.
+fn tracker() -> ReleaseTracker {
+    let mut tracker = ReleaseTracker::new(usize::from(SHARDS));
+    tracker.collect_above(2);
+    tracker
+}
+
 impl Node {
     fn new() -> Node {
         Node {
             logs: (0..CORES).map(|_| Log::default()).collect(),
-            releases: (0..CORES).map(|_| ReleaseTracker::new(usize::from(SHARDS))).collect(),
+            releases: (0..CORES).map(|_| tracker()).collect(),
             going_home: Vec::new(),
             wire: Vec::new(),
             next_index: vec![1; usize::from(SHARDS)],
@@ -192,7 +199,7 @@ impl Node {
         self.start += 1;
         self.wire.clear();
         self.going_home.clear();
-        self.releases = (0..CORES).map(|_| ReleaseTracker::new(usize::from(SHARDS))).collect();
+        self.releases = (0..CORES).map(|_| tracker()).collect();
         let mut found = BTreeMap::new();
         let endings =
             recover(&self.logs, &mut found).map_err(|e| TestCaseError::fail(e.to_string()))?;
@@ -326,6 +333,24 @@ fn report(transaction: &Transaction, from: u16, to: u16) -> CommitReport {
     let to = ShardId(to);
     let to_index = transaction.index_in(to).unwrap();
     CommitReport { transaction: transaction.id, from: ShardId(from), to, to_index }
+}
+
+#[test]
+fn a_large_transaction_takes_two_reports_for_each_shard() {
+    let mut release = ReleaseTracker::new(64);
+    let large = transaction(7, &(0..64).map(|shard| (shard, 1)).collect::<Vec<_>>());
+    (0..64).for_each(|shard| release.begin(ShardId(shard), Index(1), Arc::clone(&large)));
+    let mut report_count = 0;
+    for shard in 0..64 {
+        assert_eq!(release.poll_advanced(), None);
+        release.commit(ShardId(shard), Index(1));
+        while let Some(report) = release.poll_report() {
+            release.on_report(report);
+            report_count += 1;
+        }
+    }
+    assert!(release.is_idle());
+    assert_eq!(report_count, 2 * 63);
 }
 
 /// A release point stops at an undecided transaction, even if later entries are durable.

@@ -4,4 +4,5 @@
 mod claims;
 mod effects;
 mod lease;
+mod reports;
 mod takeover;

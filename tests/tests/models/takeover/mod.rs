@@ -13,7 +13,7 @@ use std::sync::Arc;
 use replication::fault::{Fault, plant};
 use replication::ids::{CoreId, Incarnation, Index, TransactionId};
 use replication::release::takeover::find_cuts;
-use replication::release::{Participant, ReleaseTracker, Transaction};
+use replication::release::{Participant, Transaction};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 mod nodes;
@@ -81,6 +81,8 @@ struct Takeover {
     whole_logs: bool,
     /// Answers to a leader get lost.
     lossy: bool,
+    /// Transactions have a collector.
+    collects: bool,
     broken: Option<Broken>,
 }
 
@@ -210,7 +212,7 @@ impl Takeover {
 
     fn restart(&self, state: &mut State, node: usize, lost: u8) -> Result<(), &'static str> {
         state.restarts += 1;
-        let mut release = ReleaseTracker::new(SHARDS);
+        let mut release = new_tracker(self.collects);
         for shard in 0..SHARDS {
             let replica = &mut state.nodes[node].replicas[shard];
             if lost & 1 << shard != 0 {
@@ -311,7 +313,7 @@ impl Model for Takeover {
             let step = |state: State, step: &Action| {
                 quick.next_state(&state, *step).expect("a step changes something")
             };
-            steps.iter().fold(first_state(), step)
+            steps.iter().fold(first_state(self.collects), step)
         };
         vec![behind(&[]), behind(&STALE), behind(&VOIDING)]
     }
@@ -402,6 +404,7 @@ const SMALL: Takeover = Takeover {
     restarts: 0,
     whole_logs: true,
     lossy: true,
+    collects: false,
     broken: None,
 };
 
@@ -420,7 +423,11 @@ fn states_max() -> Option<usize> {
 fn what_is_released_stays_and_is_whole() {
     let larger = Takeover { last_term: 4, transactions: 2, entries: 9, restarts: 1, ..SMALL };
     let models = match states_max() {
-        None => vec![("small", SMALL), ("with restarts", Takeover { restarts: 1, ..SMALL })],
+        None => vec![
+            ("small", SMALL),
+            ("with restarts", Takeover { restarts: 1, ..SMALL }),
+            ("with collectors", Takeover { collects: true, ..SMALL }),
+        ],
         Some(_) => vec![("larger", Takeover { whole_logs: false, ..larger })],
     };
     for (name, model) in models {

@@ -243,8 +243,14 @@ pub fn has_as_much(one: &Replica, other: &Replica) -> bool {
     key(one) >= key(other)
 }
 
+pub fn new_tracker(collects: bool) -> ReleaseTracker {
+    let mut release = ReleaseTracker::new(SHARDS);
+    release.collect_above(if collects { 1 } else { SHARDS });
+    release
+}
+
 /// The first node has served in term 1, and all nodes know it.
-pub fn first_state() -> State {
+pub fn first_state(collects: bool) -> State {
     let marker = Entry { term: 1, said: Index(0), kind: Kind::Marker };
     let follower = Replica {
         term: 1,
@@ -255,7 +261,7 @@ pub fn first_state() -> State {
         taken: 1,
         decided: Index(1),
     };
-    let mut release = ReleaseTracker::new(SHARDS);
+    let mut release = new_tracker(collects);
     (0..SHARDS).for_each(|shard| release.resume(shard_id(shard), Index(1)));
     let replicas = std::array::from_fn(|_| follower.clone());
     let node = Node { replicas, release, serves: false };
