@@ -3,14 +3,15 @@
 use crate::index::matching::Match;
 use crate::index::segment::DocId;
 use crate::limits::SEGMENT_DOCUMENTS_MAX;
+use crate::vector::probe::DocSet;
 
 const WORDS: usize = SEGMENT_DOCUMENTS_MAX / 64;
 
 #[derive(Default)]
 pub struct Eligible {
     by_slot: Vec<Part>,
-    /// By document id.
-    bits: Vec<u64>,
+    /// The probe removes its candidates.
+    pub set: DocSet,
     count: usize,
 }
 
@@ -31,9 +32,9 @@ impl Eligible {
 
     /// Slots are added in ascending order.
     pub fn add_segment(&mut self, slot: usize, len: usize, live: usize) {
-        self.bits.resize(slot * WORDS, 0);
-        self.bits.resize(slot * WORDS + len / 64, u64::MAX);
-        self.bits.push((1 << (len % 64)) - 1);
+        self.set.0.resize(slot * WORDS, 0);
+        self.set.0.resize(slot * WORDS + len / 64, u64::MAX);
+        self.set.0.push((1 << (len % 64)) - 1);
         self.add(slot, live, Part::Before(len));
     }
 
@@ -41,15 +42,16 @@ impl Eligible {
         if matches.is_empty() {
             return;
         }
-        self.bits.resize((slot + 1) * WORDS, 0);
-        let bits = &mut self.bits[slot * WORDS..];
-        matches.iter().for_each(|it| bits[usize::from(it.doc / 64)] |= 1 << (it.doc % 64));
+        self.set.0.resize((slot + 1) * WORDS, 0);
+        let bits = &mut self.set.0[slot * WORDS..];
+        // Matches ascend, so each word is built in a register and never read back.
+        let (mut at, mut word) = (0, 0);
+        for Match { doc, .. } in &matches {
+            word = if doc / 64 == at { word } else { 0 } | 1 << (doc % 64);
+            at = doc / 64;
+            bits[usize::from(at)] = word;
+        }
         self.add(slot, matches.len(), Part::Matches(matches));
-    }
-
-    #[inline]
-    pub fn contains(&self, id: DocId) -> bool {
-        self.bits.get(id.0 as usize / 64).is_some_and(|word| word >> (id.0 % 64) & 1 == 1)
     }
 
     /// Ends the selection with these documents, and returns them with their scores.

@@ -311,7 +311,7 @@ impl Scan {
         let probe = self.probe.get_or_insert_with(|| {
             Probe::new(vectors, query, (eligible.count(), shards), radius, budget)
         });
-        if let Some(found) = probe.run(vectors, query, |id| eligible.contains(id), budget) {
+        if let Some(found) = probe.run(vectors, query, &mut eligible.set, budget) {
             let (min_distances, ids) = found.into_iter().unzip();
             (self.min_distances, self.unranked) = (min_distances, eligible.take(ids));
         }

@@ -69,6 +69,27 @@ fn approximate_search_keeps_its_recall_when_lengths_differ_by_orders_of_magnitud
     assert!(recalls.iter().all(|it| it.3 >= 0.95), "{recalls:?}");
 }
 
+/// Vectors without clusters are guests of a second list, which must follow splits and deletions.
+#[test]
+fn approximate_search_with_full_effort_returns_each_live_vector_once() {
+    let mut shard = Shard::new("n NUMERIC v VECTOR HNSW 6 TYPE FLOAT32 DIM 24 DISTANCE_METRIC L2");
+    let mut rng = Rng(9);
+    for round in 1..=9000 {
+        let mut fields = hash(&format!("n={}", rng.below(4)));
+        fields.insert("v".into(), bytemuck::cast_slice(&rng.vector(24)).into());
+        let is_deletion = rng.below(9000) < round;
+        shard.set(rng.below(2000), if is_deletion { Hash::new() } else { fields });
+        for filter in ["*", "@n==1"].into_iter().filter(|_| round % 1000 == 0) {
+            let vector = rng.vector(24);
+            let [some, all] = ["EF_RUNTIME 1000", "HYBRID_POLICY ADHOC_BF"].map(|option| {
+                let query = format!("{filter}=>[KNN 2000 @v $q {option}]");
+                shard.search(&query, "LIMIT 0 2000", &vector).unwrap()
+            });
+            assert_eq!(some, all, "{filter} after {round}");
+        }
+    }
+}
+
 /// The total and the records of a pipeline, and the number of items that the shards have sent.
 fn aggregate_all(
     shards: &[Shard],

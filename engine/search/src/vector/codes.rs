@@ -5,21 +5,23 @@
 //! distance to `q` is about `|q - c|² + offset + slope (s·q)`, with `offset = |r|² + 2f (s·c)` and
 //! `slope = -2f`. One set of lookup tables for `s·q` serves all centroids.
 
-use super::kernels::{self, Group, LANES, squared_distance_bf16};
-use super::{Metric, VectorField, from_bf16};
+use smallvec::SmallVec;
+
+use super::kernels::{self, Group, LANES, set_bits, squared_distance_bf16};
+use super::{Metric, VectorField};
 use crate::index::segment::DocId;
 
 /// A rotated vector in bfloat16.
 pub type Centroid = Box<[u16]>;
 
-/// A bit for each block of codes, modulo 64.
-pub type Blocks = u64;
-pub const ALL_BLOCKS: Blocks = Blocks::MAX;
+/// For each block, a bit for each code to scan. If it is empty, all codes are scanned.
+pub type Selection = SmallVec<[u32; 16]>;
 
 /// A rotated vector, prepared for comparisons with codes.
 #[derive(Debug)]
 pub struct Target {
     pub values: Vec<f32>,
+    pub length: f32,
     tables: Vec<Group>,
     /// `s·q = scale * sum + shift`.
     scale: f32,
@@ -36,8 +38,6 @@ pub struct Codes {
     /// The offsets and slopes of each block.
     factors: Vec<[[f32; LANES]; 2]>,
     pub ids: Vec<DocId>,
-    /// No residual is longer.
-    pub radius: f32,
 }
 
 impl VectorField {
@@ -65,7 +65,9 @@ impl Target {
             spans.fold((0.0, 1e-30_f32), |(total, widest), it| (total + it, widest.max(it)));
         let mut tables = vec![Group::default(); groups.len()];
         kernels::fill_tables(groups, 255.0 / widest, &mut tables);
-        Target { values, tables, scale: 2.0 * widest / 255.0, shift: -total, is_product }
+        let scale = 2.0 * widest / 255.0;
+        let length = kernels::dot(&values, &values).sqrt();
+        Target { values, length, tables, scale, shift: -total, is_product }
     }
 
     /// A bound on the usual error of `s·q` from the rounding of the tables.
@@ -90,28 +92,20 @@ impl Codes {
         16 * self.groups.capacity() + 8 * LANES * self.factors.capacity() + 4 * self.ids.capacity()
     }
 
-    pub fn push(&mut self, id: DocId, values: &[f32], centroid: &[u16]) {
+    /// Returns the squared length of the residual.
+    pub fn push(&mut self, id: DocId, values: &[f32], centroid: &[u16]) -> f32 {
         let (block, lane, width) = (self.len() / LANES, self.len() % LANES, values.len() / 4);
         if lane == 0 {
             self.resize(block + 1, width);
         }
-        let fours = values.as_chunks::<4>().0.iter().zip(centroid.as_chunks::<4>().0);
-        for (group, (components, center)) in self.groups[block * width..].iter_mut().zip(fours) {
-            set_bits(
-                group,
-                lane,
-                (0..4).fold(0, |bits, at| {
-                    bits | u8::from(components[at] > from_bf16(center[at])) << at
-                }),
-            );
-        }
+        kernels::set_signs(values, centroid, &mut self.groups[block * width..], lane);
         let (square, (sum, product)) =
             (squared_distance_bf16(values, centroid), kernels::residual_sums(values, centroid));
         let slope = -2.0 * square / sum.max(f32::MIN_POSITIVE);
         let [offsets, slopes] = &mut self.factors[block];
         (offsets[lane], slopes[lane]) = (square - slope * product, slope);
         self.ids.push(id);
-        self.radius = self.radius.max(square.sqrt());
+        square
     }
 
     /// The last code takes its place.
@@ -134,12 +128,10 @@ impl Codes {
         }
     }
 
-    /// The number of codes that pass a test, and their blocks.
-    pub fn select(&self, passes: impl Fn(DocId) -> bool) -> (usize, Blocks) {
-        self.ids.chunks(LANES).enumerate().fold((0, 0), |(total, blocks), (at, ids)| {
-            let count = ids.iter().filter(|id| passes(**id)).count();
-            (total + count, blocks | Blocks::from(count > 0) << (at % 64))
-        })
+    pub fn select(&self, passes: impl Fn(DocId) -> bool) -> Selection {
+        let lanes =
+            |ids: &[DocId]| ids.iter().rfold(0, |all, id| all << 1 | u32::from(passes(*id)));
+        self.ids.chunks(LANES).map(lanes).collect()
     }
 
     /// Visits the codes whose estimated distance is below a bound, which `visit` may lower. `base`
@@ -148,18 +140,18 @@ impl Codes {
     #[inline]
     pub fn scan(
         &self,
-        blocks: Blocks,
-        (next, next_blocks): (&Codes, Blocks),
+        selection: &[u32],
+        (next, next_selection): (&Codes, &[u32]),
         target: &Target,
         (base, margin): (f32, f32),
         mut bound: f32,
         mut visit: impl FnMut([f32; 2], DocId) -> f32,
     ) {
         let (weight, mut estimates) = (if target.is_product { 0.0 } else { 1.0 }, [0.0; LANES]);
-        let (width, is_in) =
-            (target.tables.len(), |set: Blocks, at: &usize| set >> (at % 64) & 1 == 1);
-        let selected = (0..self.factors.len()).filter(|at| is_in(blocks, at));
-        let later = (0..next.factors.len()).filter(|at| is_in(next_blocks, at));
+        let width = target.tables.len();
+        let lanes = |selection: &[u32], at: usize| selection.get(at).copied().unwrap_or(u32::MAX);
+        let selected = (0..self.factors.len()).filter(|at| lanes(selection, *at) != 0);
+        let later = (0..next.factors.len()).filter(|at| lanes(next_selection, *at) != 0);
         let mut ahead =
             selected.clone().skip(1).map(|at| (self, at)).chain(later.map(|at| (next, at)));
         for at in selected {
@@ -167,11 +159,13 @@ impl Codes {
             let ids = &self.ids[at * LANES..self.len().min((at + 1) * LANES)];
             let ahead = ahead.next().map_or(groups, |(codes, at)| {
                 kernels::prefetch(&codes.factors[at]);
+                kernels::prefetch(&codes.ids[at * LANES..codes.len().min((at + 1) * LANES)]);
                 &codes.groups[at * width..][..width]
             });
             let terms = [weight, target.scale, target.shift + margin, bound - base];
             let mut below =
                 kernels::estimate([groups, ahead], &target.tables, factors, terms, &mut estimates);
+            below &= lanes(selection, at);
             while let Some(id) = ids.get(below.trailing_zeros() as usize) {
                 let lane = below.trailing_zeros() as usize;
                 let lower_bound = base + estimates[lane];
@@ -193,11 +187,6 @@ impl Codes {
         self.groups.resize(blocks * width, Group::default());
         self.factors.resize(blocks, Default::default());
     }
-}
-
-fn set_bits(group: &mut Group, lane: usize, bits: u8) {
-    let (byte, shift) = (&mut group[lane % 16], lane / 16 * 4);
-    *byte = *byte & !(15 << shift) | bits << shift;
 }
 
 /// Keeps the `count` smallest distances.

@@ -18,6 +18,18 @@ pub type Group = [u8; 16];
 /// So many table values fit a sum of 16 bits.
 const GROUPS_PER_SUM_MAX: usize = 256;
 
+/// The sign that each of a group's dimensions has in each combination of bits.
+const SIGNS: [[f32; 16]; 4] = {
+    let (mut signs, mut at) = ([[-1.0; 16]; 4], 0);
+    while at < 64 {
+        if (at % 16) >> (at / 16) & 1 == 1 {
+            signs[at / 16][at % 16] = 1.0;
+        }
+        at += 1;
+    }
+    signs
+};
+
 /// Compiles a function a second time for AVX2. Only the calls that it inlines profit.
 macro_rules! vectorized {
     ($($(#[$doc:meta])* pub fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?
@@ -59,6 +71,22 @@ vectorized! {
         (sum(a, b, |a, b| (a - from_bf16(b)).abs()), sum(a, b, signed))
     }
 
+    /// Writes the signs of the residual `a - b` into one lane of a block.
+    pub fn set_signs(a: &[f32], b: &[u16], block: &mut [Group], lane: usize) {
+        let parts = a.as_chunks::<LANES>().0.iter().zip(b.as_chunks::<LANES>().0);
+        for ((a, b), groups) in parts.zip(block.as_chunks_mut::<{ LANES / 4 }>().0) {
+            let mut signs = [0; LANES];
+            for at in 0..LANES {
+                signs[at] = u8::from(a[at] > from_bf16(b[at]));
+            }
+            for (group, four) in groups.iter_mut().zip(signs.as_chunks().0) {
+                // The product gathers the low bits of the four bytes in its top byte.
+                let bits = u32::from_le_bytes(*four).wrapping_mul(0x0102_0408) >> 24;
+                set_bits(group, lane, bits as u8);
+            }
+        }
+    }
+
     /// Applies a fixed orthogonal transform, which spreads each value over all dimensions. It is
     /// two rounds of sign flips and a Hadamard transform, in a form that suits any even length.
     pub fn rotate(values: &mut [f32]) {
@@ -79,12 +107,15 @@ vectorized! {
 
     /// Sums the magnitudes whose signs agree with each combination of bits, times `scale`.
     pub fn fill_tables(values: &[[f32; 4]], scale: f32, tables: &mut [Group]) {
-        for (table, four) in tables.iter_mut().zip(values) {
-            // Adding 2^23 leaves the rounded number in the low bits.
-            let [a, b, c, d] = four.map(|it| [(-it * scale).max(0.0), (it * scale).max(0.0)]);
-            for (bits, byte) in table.iter_mut().enumerate() {
-                let total = (a[bits & 1] + b[bits >> 1 & 1]) + (c[bits >> 2 & 1] + d[bits >> 3]);
-                *byte = (total + 8_388_608.0).to_bits() as u8;
+        for (table, [a, b, c, d]) in tables.iter_mut().zip(values) {
+            let four = [a * scale, b * scale, c * scale, d * scale];
+            for bits in 0..16 {
+                let term = |at: usize| four[at] * SIGNS[at][bits];
+                let positive = |it: f32| if it > 0.0 { it } else { 0.0 };
+                let total = (positive(term(0)) + positive(term(1)))
+                    + (positive(term(2)) + positive(term(3)));
+                // Adding 2^23 leaves the rounded number in the low bits.
+                table[bits] = (total + 8_388_608.0).to_bits() as u8;
             }
         }
     }
@@ -108,6 +139,12 @@ vectorized! {
             below | u32::from(out[lane] < bound) << lane
         })
     }
+}
+
+#[inline(always)]
+pub fn set_bits(group: &mut Group, lane: usize, bits: u8) {
+    let (byte, shift) = (&mut group[lane % 16], lane / 16 * 4);
+    *byte = *byte & !(15 << shift) | bits << shift;
 }
 
 /// Asks the processor to load the memory of `items`.
@@ -138,11 +175,9 @@ fn sum<T: Copy>(a: &[f32], b: &[T], term: impl Fn(f32, T) -> f32) -> f32 {
 /// If it were inlined, the compiler would narrow the vectors of the loop before it.
 #[inline(never)]
 fn total(sums: &[f32; LANES]) -> f32 {
-    let four = sums
-        .as_chunks::<4>()
-        .0
-        .iter()
-        .fold([0.0; 4], |a, b| std::array::from_fn(|at| a[at] + b[at]));
+    let add = |a: [f32; 4], b: [f32; 4]| [a[0] + b[0], a[1] + b[1], a[2] + b[2], a[3] + b[3]];
+    let [a, b, c, d, e, f, g, h] = bytemuck::cast(*sums);
+    let four = add(add(add(a, b), add(c, d)), add(add(e, f), add(g, h)));
     (four[0] + four[1]) + (four[2] + four[3])
 }
 
@@ -179,24 +214,29 @@ fn look_up_portably(codes: &[Group], tables: &[Group]) -> [u16; LANES] {
     })
 }
 
-/// Takes two groups a step. Pairs of bytes are added as words, and separated at the end.
+/// Takes four groups a step. Pairs of bytes are added as words, and separated at the end.
+///
+/// It avoids `map`, into which the compiler cannot inline a closure that has the feature.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 #[inline]
 fn look_up_avx2(codes: &[Group], tables: &[Group], ahead: &[Group]) -> [u16; LANES] {
     use std::arch::x86_64::*;
     let mut sums = [[_mm256_setzero_si256(); 2]; 2];
-    let [codes, tables, ahead] = [codes, tables, ahead].map(|it| it.as_chunks::<2>().0);
-    for ((codes, tables), ahead) in codes.iter().zip(tables).zip(ahead) {
+    let steps = codes.as_chunks::<4>().0.iter().zip(tables.as_chunks::<4>().0);
+    for ((codes, tables), ahead) in steps.zip(ahead.as_chunks::<4>().0) {
         prefetch(ahead);
-        let (codes, tables): (__m256i, __m256i) = (bytemuck::cast(*codes), bytemuck::cast(*tables));
-        for (half, bits) in [(0, codes), (1, _mm256_srli_epi16::<4>(codes))] {
-            let values = _mm256_shuffle_epi8(tables, _mm256_and_si256(bits, _mm256_set1_epi8(15)));
-            let [both, odd] = sums[half];
-            sums[half] = [
-                _mm256_add_epi16(both, values),
-                _mm256_add_epi16(odd, _mm256_srli_epi16::<8>(values)),
-            ];
+        let codes: [__m256i; 2] = bytemuck::cast(*codes);
+        let tables: [__m256i; 2] = bytemuck::cast(*tables);
+        for at in 0..2 {
+            for (half, bits) in [(0, codes[at]), (1, _mm256_srli_epi16::<4>(codes[at]))] {
+                let bits = _mm256_and_si256(bits, _mm256_set1_epi8(15));
+                let ([both, odd], values) = (sums[half], _mm256_shuffle_epi8(tables[at], bits));
+                sums[half] = [
+                    _mm256_add_epi16(both, values),
+                    _mm256_add_epi16(odd, _mm256_srli_epi16::<8>(values)),
+                ];
+            }
         }
     }
     let fold = |it| _mm_add_epi16(_mm256_castsi256_si128(it), _mm256_extracti128_si256::<1>(it));
@@ -232,13 +272,27 @@ mod tests {
     #[test]
     fn simd_versions_equal_the_portable_ones() {
         let mut rng = Rng(1);
-        for len in [2, 96, GROUPS_PER_SUM_MAX] {
+        for len in [4, 96, GROUPS_PER_SUM_MAX] {
             let [codes, tables] = [0, 0xc0].map(|high| {
                 Vec::from_iter((0..len).map(|_| [0; 16].map(|_| rng.below(256) as u8 | high)))
             });
             assert_eq!(look_up(&codes, &tables, &codes), look_up_portably(&codes, &tables));
             let [a, b] = [(); 2].map(|()| rng.vector(len + 1));
             assert_eq!(dot(&a, &b), sum(&a, &b, |a, b| a * b));
+        }
+    }
+
+    #[test]
+    fn tables_sum_the_magnitudes_whose_signs_agree_with_a_code() {
+        let mut rng = Rng(3);
+        let query = Vec::from_iter((0..64).map(|_| rng.below(121) as f32 - 60.0));
+        let (mut tables, mut block) = ([Group::default(); 16], [[0xff; 16]; 16]);
+        fill_tables(query.as_chunks().0, 1.0, &mut tables);
+        let vectors = [(); LANES].map(|()| rng.vector(64));
+        (0..LANES).for_each(|lane| set_signs(&vectors[lane], &[0; 64], &mut block, lane));
+        for (vector, sum) in vectors.iter().zip(look_up(&block, &tables, &block)) {
+            let agreeing = query.iter().zip(vector).filter(|(a, b)| (**a > 0.0) == (**b > 0.0));
+            assert_eq!(f32::from(sum), agreeing.map(|it| it.0.abs()).sum::<f32>());
         }
     }
 

@@ -1,30 +1,39 @@
 //! Clusters one shard's vectors into inverted lists (IVF), without a training phase.
 //!
 //! A vector joins the list with the nearest centroid, and a full list splits in two. Every change
-//! earns some steps of Lloyd's algorithm, so the lists follow the data as it grows or drifts.
+//! earns one step of Lloyd's algorithm, so the lists follow the data as it grows or drifts.
+//!
+//! A vector is a "member" of that list, and usually a "guest" of a second one, after SOAR (Sun et
+//! al., NeurIPS 2023). A query misses a list if it lies in the direction of the member's residual,
+//! so the second list is sought in that direction. Guests do not move a centroid.
 //!
 //! A vector is "listed" once it is in a list. A slot is the index of a segment, not a hash slot.
 
 use std::collections::VecDeque;
 
-use super::codes::{ALL_BLOCKS, Centroid, Codes, Nearest, Target};
-use super::kernels::{dot, prefetch, rotate, squared_distance};
-use super::{VectorField, is_moderate};
+use super::codes::{Centroid, Codes, Target};
+use super::kernels::{dot, rotate, squared_distance, squared_distance_bf16};
+use super::{VectorField, from_bf16, is_moderate};
 use crate::Budget;
 use crate::index::VectorReader;
 use crate::index::segment::{DocId, push};
 
-/// A split of 384 dimensions then takes half a millisecond.
+/// The members and guests of a list. A split of 384 dimensions then takes a millisecond at most.
 const LIST_LEN_MAX: usize = 192;
+const GUESTS_MAX: usize = 320;
+
+/// A second list is sought this many residuals beyond a vector. From 1 to 4, recall is the same.
+const GUEST_REACH: f32 = 2.0;
+
+/// A guest's squared residual exceeds that in its own list by at most this factor. A longer one
+/// would give estimates too rough to compete, and its own list is then easy to find.
+const GUEST_RATIO_MAX: f32 = 2.0;
 
 /// The members of a smaller list move to others.
 const LIST_LEN_MIN: usize = LIST_LEN_MAX / 8;
 
 /// With fewer dimensions, neighbors lie too close together for the codes to tell apart.
 const DIMENSIONS_MIN: usize = 8;
-
-/// The centroids that are compared exactly with a new vector.
-const CENTROIDS_CHECKED: usize = 12;
 
 /// Vectors get an offset if their squared lengths exceed their squared distances by this factor.
 const OFFSET_RATIO: f32 = 4.0;
@@ -35,12 +44,6 @@ const BAND_RATIO: f32 = 9.0;
 /// All shorter vectors share a band.
 const LENGTH_MIN: f32 = 1e-15;
 
-/// The assumed cosine between the best residual of a list and the direction to the query.
-const COSINE: f32 = 0.4;
-
-/// The reassignments that each change earns.
-const REFINEMENTS: usize = 2;
-
 /// States of a document that is in no list.
 const NO_VECTOR: u32 = u32::MAX;
 /// It is searched exactly: it has several vectors, was removed, or is in a FLAT field.
@@ -48,13 +51,16 @@ const EXACT: u32 = u32::MAX - 1;
 /// It is searched exactly until it is listed.
 const QUEUED: u32 = u32::MAX - 2;
 
+/// In place of a second list.
+const NO_HOST: u32 = u32::MAX;
+
 pub struct VectorIndex {
-    kind: VectorField,
+    pub(super) kind: VectorField,
     slots: Vec<Slot>,
     queue: VecDeque<DocId>,
     pub(super) lists: Vec<List>,
     free_lists: Vec<u32>,
-    bands: Vec<Band>,
+    pub(super) bands: Vec<Band>,
     /// It is subtracted from vectors that lie far from zero, since rounding grows with their
     /// length. Usually it is empty.
     pub(super) offset: Vec<f32>,
@@ -72,6 +78,8 @@ pub struct VectorIndex {
 struct Slot {
     /// For each document: its list, or `NO_VECTOR`, `EXACT` or `QUEUED`.
     assignments: Vec<u32>,
+    /// For each document: the list that has it as a guest, or `NO_HOST`.
+    hosts: Vec<u32>,
     /// The live documents that are searched exactly.
     unlisted: usize,
     /// Some document has no vector.
@@ -81,18 +89,25 @@ struct Slot {
 #[derive(Default)]
 pub(super) struct List {
     pub centroid: Centroid,
+    /// Of members and guests.
     pub codes: Codes,
-    band: usize,
+    /// Invariant: a list without members is free, and has no guests.
+    member_count: usize,
+    /// No member's residual is longer.
+    pub radius: f32,
+    /// The mean squared residual of the first members.
+    pub spread: f32,
+    pub band: usize,
 }
 
 /// The lists of vectors of about one length. A long vector among short ones would pull their
 /// centroid away, and the errors of codes grow with their residuals.
-struct Band {
+pub(super) struct Band {
     /// The typical squared length.
     squared_norm: f32,
     /// The codes of the centroids, relative to `origin`. Their ids are list numbers.
-    directory: Codes,
-    origin: Centroid,
+    pub directory: Codes,
+    pub origin: Centroid,
 }
 
 type Member = (DocId, Vec<f32>);
@@ -155,6 +170,7 @@ impl VectorIndex {
         let slot = &mut self.slots[id.slot()];
         slot.unlisted += usize::from(floats > 0);
         slot.has_gaps |= floats == 0;
+        self.bytes += push(&mut slot.hosts, NO_HOST);
         self.bytes += push(
             &mut slot.assignments,
             match floats {
@@ -170,18 +186,17 @@ impl VectorIndex {
             NO_VECTOR => return,
             EXACT | QUEUED => self.slots[id.slot()].unlisted -= 1,
             list => {
-                self.update_list(list, |it| it.codes.remove(id));
+                self.remove_guest(id);
+                self.remove_member(list, id);
                 self.adjust_listed(-1);
-                if self.lists[list as usize].codes.len() == 0 {
-                    self.free_list(list);
-                }
             }
         }
         self.slots[id.slot()].assignments[id.local()] = EXACT;
     }
 
     pub fn free_slot(&mut self, slot: usize) {
-        self.bytes -= 4 * std::mem::take(&mut self.slots[slot]).assignments.capacity();
+        let slot = std::mem::take(&mut self.slots[slot]);
+        self.bytes -= 4 * (slot.assignments.capacity() + slot.hosts.capacity());
     }
 
     /// Moves the newest queued vector to a list.
@@ -233,61 +248,6 @@ impl VectorIndex {
         self.lists.len() - self.free_lists.len()
     }
 
-    /// About the `count` nearest lists of one band or all, nearest first. After the first
-    /// `checked`, distances are estimates.
-    pub(super) fn nearest_lists(
-        &self,
-        target: &Target,
-        band: Option<usize>,
-        (count, checked): (usize, usize),
-        budget: &mut Budget,
-    ) -> Vec<(f32, DocId)> {
-        let mut nearest = Nearest::new(count, f32::INFINITY);
-        let list = |id: DocId| &self.lists[id.0 as usize];
-        // A wide list may hold a neighbor far from its centroid.
-        let (bands, length) = (
-            band.map_or(&self.bands[..], |it| &self.bands[it..=it]),
-            squared_norm(&target.values).sqrt(),
-        );
-        let is_plain = bands.len() == 1 && !target.is_product;
-        let optimistic_distance = |distance: f32, id| match () {
-            () if is_plain => distance,
-            () if target.is_product => distance - 2.0 * COSINE * length * list(id).codes.radius,
-            () => {
-                let along = COSINE * distance.max(0.0).sqrt();
-                let residual = along.min(list(id).codes.radius);
-                distance - residual * (2.0 * along - residual)
-            }
-        };
-        for Band { origin, directory, .. } in bands {
-            let (base, none) = ((target.distance_to(origin), 0.0), (&Codes::default(), 0));
-            directory.scan(ALL_BLOCKS, none, target, base, f32::INFINITY, |[distance, _], id| {
-                let bound = nearest.offer(optimistic_distance(distance, id), id);
-                if target.is_product {
-                    f32::INFINITY
-                } else {
-                    bound.max(bound / (1.0 - COSINE * COSINE))
-                }
-            });
-        }
-        let (mut found, order) = (nearest.take(), |a: &(f32, _), b: &(f32, _)| a.0.total_cmp(&b.0));
-        let checked = checked.min(found.len());
-        if checked < found.len() {
-            found.select_nth_unstable_by(checked, order);
-        }
-        found[..checked].iter().for_each(|it| prefetch(std::slice::from_ref(list(it.1))));
-        for at in 0..checked {
-            found.get(at + 2).into_iter().for_each(|next| prefetch(&list(next.1).centroid));
-            found[at].0 =
-                optimistic_distance(target.distance_to(&list(found[at].1).centroid), found[at].1);
-        }
-        found.sort_unstable_by(order);
-        budget.spend(
-            target.values.len() * (self.list_count() / 100 + checked / 3 + 1) + 30 * found.len(),
-        );
-        found
-    }
-
     /// A lower bound on the squared distances between a list and a shorter vector of this length.
     pub(super) fn min_distance(&self, list: &List, length: f32) -> f32 {
         ((self.bands[list.band].squared_norm / BAND_RATIO).sqrt() - LENGTH_MIN - length)
@@ -329,10 +289,13 @@ impl VectorIndex {
         self.slots[id.slot()].assignments.get(id.local()).copied().unwrap_or(NO_VECTOR)
     }
 
+    fn host(&mut self, id: DocId) -> &mut u32 {
+        &mut self.slots[id.slot()].hosts[id.local()]
+    }
+
     fn adjust_listed(&mut self, delta: isize) {
         self.listed = self.listed.saturating_add_signed(delta);
-        self.refinements_due = (self.refinements_due + REFINEMENTS * delta.unsigned_abs())
-            .min(REFINEMENTS * self.listed);
+        self.refinements_due = (self.refinements_due + delta.unsigned_abs()).min(self.listed);
     }
 
     fn read(&self, vectors: &VectorReader<'_>, id: DocId, budget: &mut Budget) -> Member {
@@ -375,32 +338,47 @@ impl VectorIndex {
                 self.bands.len() - 1
             });
         let Some(&any) = self.bands[band].directory.ids.first() else {
-            return self.create_list(band, &[(id, values)]);
+            self.create_list(band, &[(id, values)]);
+            return;
         };
         let target = Target::new(values, false);
-        let nearest = self
-            .nearest_lists(&target, Some(band), (CENTROIDS_CHECKED, CENTROIDS_CHECKED), budget)
-            .into_iter()
-            .find(|it| Some(it.1.0) != from);
-        let (distance, DocId(to)) = nearest.unwrap_or((f32::INFINITY, any));
+        let nearest = self.nearest_in_band(&target, band, budget);
+        let other = nearest.into_iter().find(|it| Some(it.1.0) != from);
+        let (distance, DocId(mut to)) = other.unwrap_or((f32::INFINITY, any));
         if let Some(from) = from {
-            let List { centroid, codes, .. } = &self.lists[from as usize];
-            if to == from || codes.len() >= LIST_LEN_MIN && target.distance_to(centroid) <= distance
-            {
-                return;
-            }
-            self.update_list(from, |it| it.codes.remove(id));
-            if self.lists[from as usize].codes.len() == 0 {
-                self.free_list(from);
+            let List { centroid, member_count, .. } = &self.lists[from as usize];
+            if *member_count >= LIST_LEN_MIN && target.distance_to(centroid) <= distance {
+                to = from;
             }
         }
-        self.update_list(to, |it| it.codes.push(id, &target.values, &it.centroid));
-        self.slots[id.slot()].assignments[id.local()] = to;
-        if self.lists[to as usize].codes.len() > LIST_LEN_MAX {
-            let mut members = self.dissolve(vectors, to, budget);
-            let at = bisect(&mut members);
-            self.create_list(band, &members[..at]);
-            self.create_list(band, &members[at..]);
+        if Some(to) != from {
+            self.remove_guest(id);
+            from.into_iter().for_each(|from| self.remove_member(from, id));
+            self.add_member(to, id, &target.values);
+        }
+        self.assign_guest(id, &target.values, budget);
+        if self.lists[to as usize].member_count > LIST_LEN_MAX {
+            self.rebuild(vectors, to, bisect, budget);
+        }
+    }
+
+    /// Chooses the second list of a member.
+    fn assign_guest(&mut self, id: DocId, values: &[f32], budget: &mut Budget) {
+        let (own, old) = (self.assignment(id), *self.host(id));
+        let List { centroid, band, .. } = &self.lists[own as usize];
+        let distance_max = GUEST_RATIO_MAX * squared_distance_bf16(values, centroid);
+        budget.spend(4 * values.len());
+        let target = Target::new(beyond(values, centroid), false);
+        let nearest = self.nearest_in_band(&target, *band, budget);
+        let new = nearest.iter().map(|it| it.1.0).find(|&list| {
+            let List { centroid, codes, member_count, .. } = &self.lists[list as usize];
+            list != own
+                && (list == old || codes.len() - member_count < GUESTS_MAX)
+                && squared_distance_bf16(values, centroid) < distance_max
+        });
+        if new != Some(old) {
+            self.remove_guest(id);
+            new.into_iter().for_each(|list| self.add_guest(list, id, values));
         }
     }
 
@@ -409,13 +387,12 @@ impl VectorIndex {
         let list = self.refining_list as u32;
         budget.spend(50);
         let Some(id) = self.unrefined.pop() else {
-            if self.lists[self.refining_list].codes.len() > 0 {
-                let band = self.lists[self.refining_list].band;
-                let members = self.dissolve(vectors, list, budget);
-                self.create_list(band, &members);
+            if self.lists[self.refining_list].member_count > 0 {
+                self.rebuild(vectors, list, |members| members.len(), budget);
             }
             self.refining_list = (self.refining_list + 1) % self.lists.len();
-            return self.unrefined.clone_from(&self.lists[self.refining_list].codes.ids);
+            self.unrefined = self.members_and_guests(self.refining_list as u32).0;
+            return;
         };
         self.refinements_due -= 1;
         if self.assignment(id) == list {
@@ -423,22 +400,44 @@ impl VectorIndex {
         }
     }
 
-    fn dissolve(
+    fn members_and_guests(&self, list: u32) -> (Vec<DocId>, Vec<DocId>) {
+        self.lists[list as usize].codes.ids.iter().partition(|id| self.assignment(**id) == list)
+    }
+
+    /// Replaces a list by one or two. `divide` orders the members, and counts those of the first.
+    fn rebuild(
         &mut self,
         vectors: &VectorReader<'_>,
         list: u32,
+        divide: fn(&mut [Member]) -> usize,
         budget: &mut Budget,
-    ) -> Vec<Member> {
-        let mut members = Vec::new();
-        for ids in self.lists[list as usize].codes.ids.chunks(16) {
-            vectors.prefetch(ids.iter().copied());
-            members.extend(ids.iter().map(|id| self.read(vectors, *id, budget)));
-        }
+    ) {
+        let (band, (members, guests)) =
+            (self.lists[list as usize].band, self.members_and_guests(list));
+        let [mut members, guests] = [members, guests].map(|ids| {
+            let mut all = Vec::with_capacity(ids.len());
+            for ids in ids.chunks(16) {
+                vectors.prefetch(ids.iter().copied());
+                all.extend(ids.iter().map(|id| self.read(vectors, *id, budget)));
+            }
+            all
+        });
         self.free_list(list);
-        members
+        let at = divide(&mut members);
+        let first = self.create_list(band, &members[..at]);
+        let second = (at < members.len()).then(|| self.create_list(band, &members[at..]));
+        for (id, values) in guests {
+            let centroid = |list: u32| &self.lists[list as usize].centroid;
+            let nearer = second.filter(|second| {
+                let aim = beyond(&values, centroid(self.assignment(id)));
+                squared_distance_bf16(&aim, centroid(*second))
+                    < squared_distance_bf16(&aim, centroid(first))
+            });
+            self.add_guest(nearer.unwrap_or(first), id, &values);
+        }
     }
 
-    fn create_list(&mut self, band: usize, members: &[Member]) {
+    fn create_list(&mut self, band: usize, members: &[Member]) -> u32 {
         let list = self.free_lists.pop().unwrap_or_else(|| {
             self.bytes += push(&mut self.lists, List::default());
             self.lists.len() as u32 - 1
@@ -446,27 +445,59 @@ impl VectorIndex {
         let center = mean(members);
         let Band { directory, origin, .. } = &mut self.bands[band];
         directory.push(DocId(list), &center, origin);
-        self.update_list(list, |it| {
-            it.band = band;
-            it.centroid = to_centroid(&center);
-            members.iter().for_each(|(id, values)| it.codes.push(*id, values, &it.centroid));
-        });
-        members.iter().for_each(|(id, _)| self.slots[id.slot()].assignments[id.local()] = list);
+        self.update_list(list, |it| (it.band, it.centroid) = (band, to_centroid(&center)));
+        let squares = members.iter().map(|(id, values)| self.add_member(list, *id, values));
+        self.lists[list as usize].spread = squares.sum::<f32>() / members.len() as f32;
+        list
     }
 
+    /// Its guests have no second list until they are reassigned.
     fn free_list(&mut self, list: u32) {
+        self.members_and_guests(list).1.into_iter().for_each(|id| *self.host(id) = NO_HOST);
         self.bands[self.lists[list as usize].band].directory.remove(DocId(list));
         self.update_list(list, |it| *it = List::default());
         self.free_lists.push(list);
     }
 
-    fn update_list(&mut self, list: u32, change: impl FnOnce(&mut List)) {
+    /// Returns the squared length of the residual.
+    fn add_member(&mut self, list: u32, id: DocId, values: &[f32]) -> f32 {
+        self.slots[id.slot()].assignments[id.local()] = list;
+        self.update_list(list, |it| {
+            let square = it.codes.push(id, values, &it.centroid);
+            it.radius = it.radius.max(square.sqrt());
+            it.member_count += 1;
+            square
+        })
+    }
+
+    fn remove_member(&mut self, list: u32, id: DocId) {
+        self.update_list(list, |it| it.codes.remove(id));
+        self.lists[list as usize].member_count -= 1;
+        if self.lists[list as usize].member_count == 0 {
+            self.free_list(list);
+        }
+    }
+
+    fn add_guest(&mut self, list: u32, id: DocId, values: &[f32]) {
+        *self.host(id) = list;
+        self.update_list(list, |it| it.codes.push(id, values, &it.centroid));
+    }
+
+    fn remove_guest(&mut self, id: DocId) {
+        let host = std::mem::replace(self.host(id), NO_HOST);
+        if host != NO_HOST {
+            self.update_list(host, |it| it.codes.remove(id));
+        }
+    }
+
+    fn update_list<T>(&mut self, list: u32, change: impl FnOnce(&mut List) -> T) -> T {
         let (list, bytes) = (&mut self.lists[list as usize], |it: &List| {
             2 * it.centroid.len() + it.codes.memory_bytes()
         });
         self.bytes -= bytes(list);
-        change(list);
+        let result = change(list);
         self.bytes += bytes(list);
+        result
     }
 }
 
@@ -486,6 +517,15 @@ impl Band {
 
 fn squared_norm(values: &[f32]) -> f32 {
     dot(values, values).max(LENGTH_MIN * LENGTH_MIN)
+}
+
+/// The point near which a member's second list is sought.
+fn beyond(values: &[f32], centroid: &[u16]) -> Vec<f32> {
+    values
+        .iter()
+        .zip(centroid)
+        .map(|(it, center)| it + GUEST_REACH * (it - from_bf16(*center)))
+        .collect()
 }
 
 fn mean(members: &[Member]) -> Vec<f32> {

@@ -1,10 +1,12 @@
 //! Vector fields, and exact distances.
 //!
 //! FLAT compares a query with every vector. HNSW is served without a graph (ADR 83): `lists`
-//! clusters the vectors, `codes` keeps one bit per dimension, and `probe` scans the nearest lists
-//! for candidates, which are then compared exactly. `kernels` has the SIMD loops.
+//! clusters the vectors, `codes` keeps one bit per dimension, `directory` finds the nearest lists,
+//! and `probe` scans them for candidates, which are then compared exactly. `kernels` has the SIMD
+//! loops.
 
 mod codes;
+mod directory;
 mod kernels;
 pub(crate) mod lists;
 pub(crate) mod probe;
