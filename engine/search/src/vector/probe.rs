@@ -22,12 +22,12 @@ const QUOTA_MIN: f64 = 1500.0;
 const PRODUCT_QUOTA: f64 = 2.0;
 
 /// At the default effort, `k + CANDIDATES_PER_NEIGHBOR * k + CANDIDATES_MIN` candidates are kept.
-/// Their margins usually spare two thirds of them the exact comparison.
-const CANDIDATES_PER_NEIGHBOR: f64 = 5.0;
-const CANDIDATES_MIN: f64 = 80.0;
+/// Their margins spare most of them the exact comparison. Data without structure needs them all.
+const CANDIDATES_PER_NEIGHBOR: f64 = 8.0;
+const CANDIDATES_MIN: f64 = 130.0;
 
 /// The quota grows by so many codes for each candidate, which matters when K is large.
-const CODES_PER_CANDIDATE: usize = 2;
+const CODES_PER_CANDIDATE: usize = 1;
 
 /// A shard's part of a count exceeds its mean by more deviations than these once in 100 times.
 const SHARE_DEVIATIONS: f64 = 2.5;
