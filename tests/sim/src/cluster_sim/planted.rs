@@ -46,8 +46,8 @@ planted! {
     bloom_edit_unlogged BloomEditUnlogged 0 WRONG_DATA
     suggestion_edit_unlogged SuggestionEditUnlogged 0 WRONG_DATA
     follower_unindexed FollowerUnindexed 0 "search: "
-    search_unfenced SearchUnfenced 2 "search: "
-    search_partial SearchPartial 4 "search: "
+    search_unfenced SearchUnfenced 8 "search: "
+    search_partial SearchPartial 6 "search: "
     follower_expires FollowerExpires 0 WRONG_DATA
     sends_only_serving SendsOnlyServing 42 NO_PROGRESS
     pieces_mixed PiecesMixed 1496 "no valid checkpoint reaches it"

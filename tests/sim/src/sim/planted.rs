@@ -14,25 +14,25 @@ const LOST_ENTRIES: &str = "in no log|had been acknowledged";
 
 planted! {
     20_000;
-    reply_before_sync ReplyBeforeSync 0 WRONG_DATA
+    reply_before_sync ReplyBeforeSync 1 WRONG_DATA
     long_entry_durable_early LongEntryDurableEarly 2480 WRONG_DATA
     read_unreleased ReadUnreleased 173 WRONG_DATA
     durable_out_of_order DurableOutOfOrder 18 LOST_ENTRIES
     failed_write_taken FailedWriteTaken 103 LOST_ENTRIES
     corruption_cut CorruptionCut 125 WRONG_DATA
-    chain_unchecked ChainUnchecked 5511 LOST_ENTRIES
+    chain_unchecked ChainUnchecked 5641 LOST_ENTRIES
     link_forgotten LinkForgotten 24 WRONG_DATA
-    witness_forgotten WitnessForgotten 1552 WRONG_DATA
+    witness_forgotten WitnessForgotten 2362 WRONG_DATA
     decided_early DecidedEarly 94 LOST_ENTRIES
-    predecessor_ignored PredecessorIgnored 1182 LOST_ENTRIES
-    marked_early MarkedEarly 11 LOST_ENTRIES
+    predecessor_ignored PredecessorIgnored 1214 LOST_ENTRIES
+    marked_early MarkedEarly 12 LOST_ENTRIES
     halves_taken HalvesTaken 9 WRONG_DATA
     cut_once CutOnce 846 LOST_ENTRIES
     void_forgotten VoidForgotten 26 LOST_ENTRIES
     checkpoint_unsynced CheckpointUnsynced 2 "damaged by a power cut"
     checkpoint_unreleased CheckpointUnreleased 806 "are of different times"
     segments_released_early SegmentsReleasedEarly 44 LOST_ENTRIES
-    no_fallback NoFallback 11 ".ckpt: corrupt"
+    no_fallback NoFallback 12 ".ckpt: corrupt"
     line_jumped LineJumped 3824 WRONG_DATA
     notified_unreleased NotifiedUnreleased 0 "marks, of which"
     untracked_silently UntrackedSilently 11 "a cache keeps old values"
