@@ -109,7 +109,7 @@ impl Core {
             }
         };
         connection.last_command = Some(spec);
-        if !self.passes_check(connection, spec, args)
+        if !self.passes_check(connection, spec, &args)
             || spec.has(SHARD_CURSOR | NO_AUTH | INDEX)
                 && !self.prepare_rare_command(connection, spec, args)
         {
@@ -128,10 +128,10 @@ impl Core {
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
-        args: Args<'_>,
+        args: &Args<'_>,
     ) -> bool {
         let result = check(self, Operation::Command(connection, spec, args));
-        result.map_err(|obstacle| self.turn_away(connection, (spec, args), obstacle)).is_ok()
+        result.map_err(|obstacle| self.turn_away(connection, (spec, *args), obstacle)).is_ok()
     }
 
     /// Refuses or postpones a command of this core's client.
@@ -209,7 +209,7 @@ impl Core {
     ) -> bool {
         // WATCH changes nothing, and may be a piece of a command that has begun.
         matches!(spec.run, Run::Server(ServerCommand::Watch))
-            || self.passes_check(connection, spec, args)
+            || self.passes_check(connection, spec, &args)
     }
 
     /// A command on the Sentinel port. It never reaches a key.

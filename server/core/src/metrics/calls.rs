@@ -67,10 +67,11 @@ impl Calls {
     #[inline]
     pub(crate) fn slot(&mut self, spec: &'static CommandSpec) -> CallSlot {
         let address = std::ptr::from_ref(spec) as usize;
-        let mut index = (address >> 3).wrapping_mul(0x9E37_79B9) >> 16;
+        let mut index = address.wrapping_mul(0x9E37_79B9) >> 19;
         loop {
             index %= TABLE_SLOTS;
-            if std::ptr::eq(*self.0[index].0.get_or_insert(spec), spec) {
+            let occupant = &mut self.0[index].0;
+            if occupant.is_some_and(|it| std::ptr::eq(it, spec)) || claim_if_free(occupant, spec) {
                 return CallSlot(index);
             }
             index += 1;
@@ -129,6 +130,10 @@ impl Calls {
         let used = self.0.iter().filter(|(_, c)| c.calls + c.rejected + c.failed > 0);
         used.filter_map(|(spec, counts)| Some(((*spec)?.full_name.into(), *counts))).collect()
     }
+}
+
+fn claim_if_free(occupant: &mut Option<&'static CommandSpec>, spec: &'static CommandSpec) -> bool {
+    std::ptr::eq(*occupant.get_or_insert(spec), spec)
 }
 
 pub fn info_commandstats(calls: &BTreeMap<String, CallCounts>) -> String {

@@ -21,9 +21,9 @@ use crate::routes::scatter::messages::Scatter;
 #[derive(Clone, Copy)]
 pub(crate) enum Operation<'a> {
     /// A command of this core's client, on arrival and again after a wait for shards.
-    Command(&'a Connection, &'static CommandSpec, Args<'a>),
+    Command(&'a Connection, &'static CommandSpec, &'a Args<'a>),
     /// A blocked command whose key is ready.
-    Woken(&'a Connection, &'static CommandSpec, Args<'a>),
+    Woken(&'a Connection, &'static CommandSpec, &'a Args<'a>),
     /// A long job before each slice, or before its thread. A forwarded one has no connection.
     Job(&'a LongJob, Option<&'a Connection>),
     /// Commands of a pipeline that are about to be scattered or delegated.
@@ -63,7 +63,11 @@ pub(crate) fn check(core: &mut Core, operation: Operation<'_>) -> Result<(), Obs
 fn check_rights(Core { context, .. }: &mut Core, operation: Operation<'_>) -> Result<(), Obstacle> {
     let revision = match operation {
         Operation::Command(connection, spec, args) | Operation::Woken(connection, spec, args) => {
-            return check_permissions(context, connection, spec, args, CheckSite::Direct)
+            // The test here saves most commands a copy of their arguments.
+            if !connection.login.is_limited() {
+                return Ok(());
+            }
+            return check_permissions(context, connection, spec, *args, CheckSite::Direct)
                 .map_err(Obstacle::Denied);
         }
         Operation::Delegated(delegation) => delegation.acl_revision,
@@ -105,7 +109,7 @@ fn is_held_by_pause(Core { context, scripts, .. }: &Core, operation: Operation<'
     context.pause.is_on()
         && match operation {
             Operation::Command(connection, spec, args) => {
-                is_paused(context, scripts, connection, spec, args)
+                is_paused(context, scripts, connection, spec, *args)
             }
             Operation::Job(job, Some(connection)) => {
                 job.may_write()

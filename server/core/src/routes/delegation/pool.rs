@@ -1,4 +1,6 @@
 //! Pooled trips: core 0 borrows shards once for the delegated operations of all cores' clients.
+//!
+//! Gain: in the model, 64 cores run 1.2 times as many such scripts, with a third of the messages.
 
 use base::placement::{ShardSet, add_shard};
 

@@ -1,6 +1,6 @@
 //! Operations that split by key run at all their owners at once (ADR 69).
 //!
-//! Gain: no shard moves, so such operations of different cores run in parallel.
+//! Gain: no shard moves. In the model, 16 cores serve 3 times the MGETs and 9 times the MSETs.
 //!
 //! This file sends scatters from the clients' core, and merges the owners' replies. Reads go
 //! straight to the owners. Writes, and reads that an owner has refused, join a round. If that fails

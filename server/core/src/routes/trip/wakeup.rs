@@ -178,7 +178,7 @@ impl Core {
             && !blocked.retrying
             && let args = blocked.command.as_args()
             && let Ok(spec) = find_command(args)
-            && let Err(obstacle) = check(self, Operation::Woken(&connection, spec, args))
+            && let Err(obstacle) = check(self, Operation::Woken(&connection, spec, &args))
             && let Some(command) = self.cancel_wait(&mut connection)
         {
             self.turn_away(&mut connection, (spec, command.as_args()), obstacle);
