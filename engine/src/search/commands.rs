@@ -90,7 +90,9 @@ pub fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
         .ok_or(CommandError::new(UNKNOWN_TO_DROP))?;
     let query: &[u8] = match call.args.get(2) {
         None | Some(b"") => b"*",
-        _ if call.args.is(2, "keepdocs") => b"",
+        // The name may have passed to another index since FT.DROPINDEX was admitted.
+        _ if call.args.is(2, "iftemporary") && schema.idle_ms.is_some() => b"*",
+        _ if call.args.is(2, "keepdocs") || call.args.is(2, "iftemporary") => b"",
         _ => return Err(CommandError::new("Unknown argument")),
     };
     let request = Request::parse(schema.clone(), Command::Aggregate, &[query])

@@ -46,6 +46,13 @@ impl IdleTimers {
         }
     }
 
+    /// Records a use that no shard sees, such as a read of a cursor.
+    pub fn note_use(&mut self, name: &[u8], now_ms: i64) {
+        if let Some(timer) = self.0.get_mut(name).filter(|it| !it.is_dropping) {
+            timer.used_ms = timer.used_ms.max(now_ms);
+        }
+    }
+
     /// The Unix time at which [`IdleTimers::expire`] has work.
     pub fn due_ms(&self) -> Option<i64> {
         self.0.values().map(Timer::due_ms).min()
@@ -58,8 +65,9 @@ impl IdleTimers {
         let name = self.0.iter_mut().find_map(|(name, it)| it.is_idle(space).then_some(name))?;
         let name = name.clone();
         let timer = self.0.get_mut(&name)?;
-        timer.is_dropping = true;
-        if !delete_documents(space, &timer.schema) {
+        let (count, is_complete) = delete_documents(space, &timer.schema);
+        timer.is_dropping |= count > 0;
+        if !is_complete {
             return None;
         }
         let first = space.shards.get_mut(SYSTEM_SHARD.into())?;
@@ -85,8 +93,8 @@ impl Timer {
     }
 }
 
-/// Returns whether none is left.
-fn delete_documents(space: &mut Space<'_>, schema: &Schema) -> bool {
+/// Returns their number, and whether none is left.
+fn delete_documents(space: &mut Space<'_>, schema: &Schema) -> (usize, bool) {
     let (mut keys, mut bytes, mut is_complete) = (Vec::new(), 0, true);
     let (mut budget, now_ms) = (Budget(STEP_INDEXING_NS), space.now_ms());
     for shard in space.shards.held_mut() {
@@ -104,5 +112,5 @@ fn delete_documents(space: &mut Space<'_>, schema: &Schema) -> bool {
         }
     }
     keys.iter().for_each(|key| _ = space.delete(key));
-    is_complete
+    (keys.len(), is_complete)
 }

@@ -330,6 +330,17 @@ fn each_use_restarts_the_idle_time_of_a_temporary_index() {
 }
 
 #[test]
+fn a_cursor_read_restarts_the_idle_time_of_a_temporary_index() {
+    let (mut fixture, timers) = (Fixture::new(3), &mut IdleTimers::default());
+    fixture.run("FT.CREATE i TEMPORARY 10 SCHEMA n NUMERIC");
+    fixture.expire_indexes(timers);
+    let due_ms = timers.due_ms().unwrap();
+    timers.note_use(b"other", due_ms);
+    timers.note_use(b"i", due_ms - 1);
+    assert_eq!(timers.due_ms(), Some(due_ms + 9999));
+}
+
+#[test]
 fn ambiguous_fields_are_refused_and_short_paths_read() {
     prose().check_flat(&[
         (

@@ -126,6 +126,19 @@ fn an_idle_temporary_index_goes_with_its_documents_at_all_nodes_also_after_a_fai
     for command in ["FT.CREATE own TEMPORARY 1 SCHEMA n TAG", "FT.DROPINDEX long"] {
         assert!(client.run(command).unwrap().flat().starts_with("NOPERM"), "{command}");
     }
+    // The alias names a temporary index when the command is queued, but not when it runs.
+    let mut owner = cluster.reader(leader).unwrap();
+    for command in [
+        "FT.CREATE lasting PREFIX 1 kept SCHEMA n NUMERIC",
+        "FT.ALIASADD a long",
+        "MULTI",
+        "FT.ALIASUPDATE a lasting",
+        "FT.DROPINDEX a",
+        "EXEC",
+    ] {
+        owner.run(command).unwrap();
+    }
+    assert_eq!(cluster.ask("FT._LIST").unwrap().flat(), "long");
     assert_eq!(cluster.ask("EXISTS kept").unwrap().flat(), "1");
     assert_eq!(cluster.ask("FT.DROPINDEX long").unwrap().flat(), "OK");
     assert_eq!(cluster.ask("EXISTS kept").unwrap().flat(), "0");

@@ -186,10 +186,9 @@ impl Core {
         }
         let drops_temporary = self.context.settings.catalog.drops_temporary(spec.name, args);
         if deletes_documents(spec, args) || drops_temporary && !self.store.shards.are_spread() {
-            self.check_and_admit(
-                connection,
-                OwnedArgs::from_words([b"FT.DROP", args.at(1)]).as_args(),
-            );
+            let condition = drops_temporary.then_some(&b"IFTEMPORARY"[..]);
+            let words = [b"FT.DROP", args.at(1)].into_iter().chain(condition);
+            self.check_and_admit(connection, OwnedArgs::from_words(words).as_args());
             return false;
         }
         let Some(delay) = login_delay(&mut self.context, connection, spec, args) else {

@@ -39,6 +39,8 @@ pub enum SearchMessage {
         id: u64,
         result: Result<Vec<u8>, Failure>,
     },
+    /// To the coordinator: a cursor of the TEMPORARY index of this name was read.
+    IndexUsed(Vec<u8>),
 }
 
 /// One pass over all shards.

@@ -103,6 +103,9 @@ impl Core {
                 }
                 is_other
             }),
+            SearchMessage::IndexUsed(name) => {
+                self.searches.idle.timers.note_use(&name, self.context.now.unix_ms)
+            }
             SearchMessage::Cursor { origin, id, request } => {
                 let result =
                     self.searches.cursors.handle_request(&request, self.context.now.mono_ns);

@@ -21,6 +21,7 @@ use super::state::{PendingQuery, QUERIES_MAX, SLICE_NS, cursors, too_many_querie
 use crate::connection::Connection;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
+use crate::context::COORDINATOR;
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
 
@@ -90,6 +91,9 @@ pub(crate) fn start_cursor(
                 count: count.map(|it| it as usize),
                 is_deletion: args.is(1, "del"),
             };
+            if let Some(name) = schema.idle_ms.map(|_| schema.name.clone()) {
+                core.searches.send(&mut core.context, COORDINATOR, SearchMessage::IndexUsed(name));
+            }
             let (origin, id) = (core.context.id, suspend_client(core, connection, spec));
             let to = cursors::core_of(&core.context, cursor);
             return core.searches.send(
