@@ -55,7 +55,7 @@ impl Matcher<'_> {
             let found = &found[..found.partition_point(|it| value(it) <= max)];
             if found.len() * 8 < sorted.len() {
                 let newer = (sorted.len()..column.numbers.len()).filter(|at| passes(*at));
-                let all = found.iter().map(|at| usize::from(*at)).chain(newer);
+                let all = ascending(found, sorted.len()).chain(newer);
                 return union(unscored(all.map(|at| column.docs[at])));
             }
         }
@@ -139,4 +139,16 @@ impl Matcher<'_> {
             )),
         }
     }
+}
+
+/// Sorts distinct positions below `end` through a bitmap, which is faster than comparing them.
+fn ascending(positions: &[u16], end: usize) -> impl Iterator<Item = usize> {
+    let mut words = vec![0_u64; if positions.is_empty() { 0 } else { end.div_ceil(64) }];
+    positions.iter().for_each(|at| words[usize::from(at / 64)] |= 1 << (at % 64));
+    words.into_iter().enumerate().flat_map(|(index, word)| {
+        let rests = std::iter::successors(Some(word), |rest| Some(rest & rest.wrapping_sub(1)));
+        rests
+            .take_while(|rest| *rest != 0)
+            .map(move |rest| 64 * index + rest.trailing_zeros() as usize)
+    })
 }
