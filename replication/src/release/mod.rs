@@ -12,7 +12,8 @@
 //! that earlier transaction, which wait for it themselves.
 //!
 //! That takes a report for each pair of participants. So those of a larger transaction report only
-//! to one of them, the collector, which reports to all once it has decided the transaction.
+//! to one of them, the collector, which reports to all once it has decided the transaction. This
+//! relies on transactions having the same order in all logs.
 //!
 //! In a cluster, each node decides this way from its own replicas. A node that has the other parts
 //! only in checkpoints waits until the leader's entries mark the transaction decided.

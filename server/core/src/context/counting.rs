@@ -19,13 +19,13 @@ use crate::metrics::turns::TurnTimes;
 /// The bytes that RESP adds to an argument.
 const FRAMING_BYTES_MAX: usize = 16;
 
-/// A command that has begun. It counts only once it completes, so an attempt that has to wait, or
-/// is rolled back, leaves no trace in the statistics.
+/// A command that has begun. It counts only once it is sure to complete, so an attempt that has to
+/// wait is no call. The commands within a job count even if the job is rolled back.
 #[derive(Clone, Copy)]
 #[must_use]
 pub(crate) struct Started {
     slot: CallSlot,
-    timing: Option<Timing>,
+    pub timing: Option<Timing>,
 }
 
 /// The client in whose name a slow or large command is logged.
@@ -79,15 +79,7 @@ impl Context {
         self.measures.calls.begin(spec);
     }
 
-    /// Charges the turn for an attempt that has not completed.
-    pub(crate) fn abandon_command(&mut self, started: Started) {
-        if let Some(Timing { began_ns, .. }) = started.timing {
-            let ns = self.host.monotonic_ns().saturating_sub(began_ns);
-            self.budget.spend_time((ns / COMMAND_NS) as usize);
-        }
-    }
-
-    /// Records the cost of a command that is counted already.
+    /// Records the cost of a command, or of one of its steps, without counting it.
     #[inline(always)]
     pub(crate) fn record_outcome(
         &mut self,

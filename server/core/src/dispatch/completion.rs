@@ -1,7 +1,7 @@
 //! The end of an operation, on every route: its reply is held until the entries that it shows are
 //! released (durable and decided), and the clients that wait for its keys are woken.
 //!
-//! A fence is such an entry. `Context::complete_command` counts each command of the operation.
+//! Such an entry is called a fence. A scatter holds the replies of its parts itself.
 
 use base::machine::io::ConnId;
 use engine::shared::SharedBytes;

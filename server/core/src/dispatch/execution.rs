@@ -105,7 +105,8 @@ impl Core {
         outcome
     }
 
-    /// Runs one engine command within an operation, and counts it. Returns where its reply begins.
+    /// Runs one engine command within an operation, and counts it if it completes. Returns where
+    /// its reply begins.
     #[inline(always)]
     pub(crate) fn execute(
         &mut self,
@@ -164,12 +165,12 @@ impl Core {
         if let Some(text) = connection.replied_error.take() {
             self.context.count_failed(spec, &text);
         }
-        if may_wait && !connection.may_run() && self.is_unfinished(connection) {
-            return self.context.abandon_command(started);
+        if !may_wait || connection.may_run() || !self.is_unfinished(connection) {
+            self.context.count_started(started);
         }
         let bytes = connection.replies.unsent_bytes().saturating_sub(unsent_before);
-        self.context.complete_command(
-            started,
+        self.context.record_outcome(
+            started.timing,
             (spec, args),
             bytes,
             LoggedClient::Local(connection),

@@ -1,9 +1,7 @@
 //! Messages between the cores of one node. Only pointers and small values move.
 //!
-//! A trip borrows shards from their owning cores to run one operation. A scatter instead
-//! splits operations by key and runs them at the owners; a round runs several scatters as one
-//! transaction. An entry is released once it is committed and its transaction is decided, so that
-//! clients may see it. A ticket matches a reply to its request.
+//! `routes` describes trips, scatters and rounds. An entry is released once it is committed and its
+//! transaction is decided, so that clients may see it. A ticket matches a reply to its request.
 
 use std::sync::Arc;
 

@@ -2,8 +2,9 @@
 //! architecture page has a table of them. `choice` picks one for operations on several cores.
 //!
 //! Each folder has its route's `state` and `messages`, which never name `Core`, and its steps.
-//! Every route checks an operation in `dispatch::admission::checks`, and ends it in
-//! `dispatch::completion`. Only `trip` moves shards between cores.
+//! All operations pass `dispatch::admission::checks` on arrival, and again if they take effect
+//! later or elsewhere. Those on keys end in `dispatch::completion`. Only `trip` moves shards
+//! between cores.
 
 pub(crate) mod choice;
 pub mod delegation;

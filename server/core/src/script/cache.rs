@@ -45,9 +45,22 @@ pub struct RunHints {
     undeclared_score: u8,
     /// The last run took more than one time slice, so the next starts as a long job.
     pub is_long: bool,
+    /// The next runs that are not delegated, because one could not finish at another core.
+    local_runs: u8,
 }
 
 impl RunHints {
+    pub(crate) fn record_failed_delegation(&mut self) {
+        self.local_runs = u8::MAX;
+    }
+
+    /// Whether the next run may be delegated. Call once for each.
+    pub(crate) fn allows_delegation(&mut self) -> bool {
+        let is_local = self.local_runs > 0;
+        self.local_runs -= u8::from(is_local);
+        !is_local && !self.is_long
+    }
+
     /// Sets `roams` after three runs in a row that used undeclared shards. Eight runs without clear
     /// it.
     pub fn record_run(&mut self, used_undeclared: bool) {

@@ -1,4 +1,4 @@
-//! The scripts of a core: their cache and their sandbox. They run as [`crate::routes::job::state`].
+//! The scripts of a core: their cache and their sandbox. They run as jobs.
 //!
 //! - [`source`]: shebang and compilation. [`cache`]: known scripts. [`command`]: SCRIPT.
 //! - [`sharing`]: copies the cache to other nodes.

@@ -72,7 +72,7 @@ fn check_rights(Core { context, .. }: &mut Core, operation: Operation<'_>) -> Re
         }
         Operation::Delegated(delegation) => delegation.acl_revision,
         Operation::Scatter(scatter, _) => scatter.acl_revision,
-        // These follow their arrival at once, or check each of their commands.
+        // These were checked on arrival, and a script checks each of its calls.
         Operation::Departure { .. } | Operation::Forwarded(_) | Operation::Job(..) => return Ok(()),
     };
     if revision == context.system.released.revision() { Ok(()) } else { Err(Obstacle::Outdated) }

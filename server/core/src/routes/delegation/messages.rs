@@ -23,7 +23,7 @@ pub struct Delegation {
     pub follows_commands: bool,
     pub command: OwnedArgs,
     pub transaction: Option<Transaction>,
-    // The client, for ACL checks and logs.
+    // The client, for ACL checks and MONITOR.
     pub user: Arc<User>,
     /// The revision of the users that `user` is from.
     pub acl_revision: u64,

@@ -45,7 +45,7 @@ pub(crate) fn can_delegate(
         _ if needed.iter().all(|shard| core.context.owns_shard((*shard).into())) => false,
         _ if needed.len() > 1 && core.replication.leadership.routes_by_slot() => false,
         None if spec.is_script() => {
-            core.scripts.mark_used(spec, args).is_some_and(|it| !it.is_long)
+            core.scripts.mark_used(spec, args).is_some_and(|it| it.allows_delegation())
         }
         None => spec.names_keys() && args.span_bytes() < core.context.settings.shared_bytes_min,
         Some(transaction) => {
@@ -226,6 +226,13 @@ fn on_result(core: &mut Core, delegation: Delegation) {
             connection.replies.open_answer(header.ticket);
             connection.transaction = transaction;
             if let DelegationResult::NeedsOtherShards(shards) = result {
+                // Without shards, it needs its connection or a thread, and probably will again.
+                if shards.is_empty()
+                    && header.spec.is_script()
+                    && let Some(hints) = core.scripts.mark_used(header.spec, command.as_args())
+                {
+                    hints.record_failed_delegation();
+                }
                 shards.into_iter().for_each(|shard| add_shard(&mut needed, shard));
             }
             let reason = match header.period == core.replication.leadership.epoch() {

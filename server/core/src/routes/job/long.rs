@@ -1,6 +1,5 @@
-//! Drives long jobs: scripts, transactions and large commands that outlast one event loop
-//! iteration. A long job borrows its shards by a trip, holds them exclusively
-//! while it runs in time slices, and then commits or is undone.
+//! Drives long jobs: scripts, transactions and large commands that outlast one turn. A long job
+//! borrows its shards, holds them while it runs in time slices, and then commits or is undone.
 
 use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use base::machine::io::ConnId;
@@ -173,7 +172,7 @@ impl Core {
         self.store.custody.withdraw(Holder::Job(trip))
     }
 
-    /// Completes a long job in the same way as a gathered operation.
+    /// Completes a long job in a trip on its shards.
     pub(super) fn end_long_job(&mut self, mut connection: Box<Connection>, mut long_job: LongJob) {
         let is_long = long_job.ran_ns > SCRIPT_SLICE_NS_MAX;
         self.scripts.learn(&long_job.job, |hints| hints.is_long = is_long);
