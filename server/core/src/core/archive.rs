@@ -210,10 +210,12 @@ pub(crate) fn on_cut_shards(core: &mut Core, loan: Loan, gather: &Gather) {
         core.return_loan(loan);
         return skip_cut(core, reason);
     }
-    let (mark, requester) = core.checkpoints.archiving.marks.pop_front().unzip();
+    let mut requester = None;
     core.run_trip(loan, |Core { context, store, checkpoints, .. }, held| {
         let changes = store.shards.held().map(|shard| shard.stats.changes).sum();
         checkpoints.archiving.on_cut(context, changes, context.now.unix_ms);
+        let mark;
+        (mark, requester) = checkpoints.archiving.marks.pop_front().unzip();
         store.shards.log_cut(&mark.unwrap_or_default(), context.now.unix_ms);
         store.mark_touched(0);
         if held.len() > 1 {
