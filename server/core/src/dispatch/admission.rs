@@ -156,10 +156,9 @@ impl Core {
         }
     }
 
-    /// Checks all operations again that wait because of [`Obstacle::Wait`], oldest first.
-    pub(super) fn readmit_waiting(&mut self) {
+    /// Checks all commands again that wait because of [`Obstacle::Wait`], oldest first.
+    pub(crate) fn readmit_waiting(&mut self) {
         self.waiting.wake_paused();
-        self.context.local_shards().for_each(|shard| self.waiting.wake_line(shard));
     }
 
     /// Scan cursors, search commands and logins. False if the command was rewritten or delayed.

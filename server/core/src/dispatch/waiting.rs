@@ -43,10 +43,7 @@ impl Core {
                     self.context.spend_commands(1);
                 }
                 Some(QueuedWork::Forwarded { from, head: header, command }) => {
-                    if !self.run_forwarded(from, &header, command.as_args()) {
-                        let work = QueuedWork::Forwarded { from, head: header, command };
-                        return self.waiting.line(shard).push_front(work);
-                    }
+                    self.run_forwarded(from, &header, command.as_args());
                     self.context.spend_forwarded(1);
                 }
                 Some(QueuedWork::Delegated(delegation)) => {

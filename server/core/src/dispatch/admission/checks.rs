@@ -1,7 +1,8 @@
 //! The one check that an operation passes before it takes effect, whatever its route.
 //!
-//! To make commands wait for a new reason, let [`must_wait`] return true while it applies, and call
-//! [`Core::readmit_waiting`] when it ends. Every route knows what to do with [`Obstacle::Wait`].
+//! To make commands wait for a new reason, add a condition to [`must_wait`], and call
+//! [`Core::readmit_waiting`] on each core when it ends. It holds every operation that has not
+//! begun, on any route. Those that have begun complete, since a wait would reorder or starve them.
 
 use engine::args::Args;
 use engine::command::call::Run;
@@ -40,8 +41,7 @@ pub(crate) enum Operation<'a> {
 pub(crate) enum Obstacle {
     /// The client gets this error.
     Denied(CommandError),
-    /// It waits until [`Core::readmit_waiting`]. A route without the client's connection sends it
-    /// back to the client's core first; only a forwarded command waits in its shard's queue.
+    /// It waits at its client's core until [`Core::readmit_waiting`].
     Wait,
     /// Users, leadership or free space have changed. The client's core decides again.
     Outdated,
@@ -53,7 +53,14 @@ pub(crate) fn check(core: &mut Core, operation: Operation<'_>) -> Result<(), Obs
     if !has_leadership(core, operation) {
         return Err(Obstacle::Outdated);
     }
-    if must_wait(core, operation) {
+    let is_held = match operation {
+        // The reply to CLIENT PAUSE follows these.
+        Operation::Forwarded(_) | Operation::Woken(..) | Operation::Job(_, None) => false,
+        // Only a pause undoes a job, since it promises that no data changes.
+        Operation::Job(..) => is_held_by_pause(core, operation),
+        _ => must_wait(core, operation),
+    };
+    if is_held {
         return Err(Obstacle::Wait);
     }
     if has_capacity(core, operation) { Ok(()) } else { Err(Obstacle::Outdated) }
@@ -97,7 +104,7 @@ pub(crate) fn can_serve(core: &Core, head: &ForwardedHead) -> bool {
         && !core.replication.must_refuse(&core.context, head)
 }
 
-/// All reasons for which an operation waits.
+/// All reasons for which an operation that has not begun waits.
 #[inline(always)]
 fn must_wait(core: &Core, operation: Operation<'_>) -> bool {
     is_held_by_pause(core, operation)
@@ -115,10 +122,9 @@ fn is_held_by_pause(Core { context, scripts, .. }: &Core, operation: Operation<'
                 job.may_write()
                     || is_paused(context, scripts, connection, job.spec, job.command.as_args())
             }
-            Operation::Departure { .. } | Operation::Delegated(_) => true,
             Operation::Scatter(scatter, _) => scatter.has_writes,
-            // The reply to CLIENT PAUSE follows these.
-            Operation::Forwarded(_) | Operation::Woken(..) | Operation::Job(_, None) => false,
+            // Without the connection it is unknown whether the pause applies.
+            _ => true,
         }
 }
 

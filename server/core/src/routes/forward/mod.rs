@@ -136,11 +136,8 @@ impl Core {
             if let (Some(key), Some(location)) = (args.get(1), header.key_place) {
                 self.store.shards.know(key, location);
             }
-            let is_handled = self.run_forwarded(from, header, args);
-            self.store.shards.forget_known();
-            if is_handled {
-                return;
-            }
+            self.run_forwarded(from, header, args);
+            return self.store.shards.forget_known();
         }
         self.waiting.park(header.shard, QueuedWork::forwarded(from, *header, args));
         if self.store.is_frozen(header.shard) {
@@ -182,16 +179,11 @@ impl Core {
         }
     }
 
-    /// Runs one command of another core's client: its shard is held here. False if it must wait.
-    pub(crate) fn run_forwarded(
-        &mut self,
-        from: u16,
-        header: &ForwardedHead,
-        args: Args<'_>,
-    ) -> bool {
+    /// Runs one command of another core's client: its shard is held here.
+    pub(crate) fn run_forwarded(&mut self, from: u16, header: &ForwardedHead, args: Args<'_>) {
         match check(self, Operation::Forwarded(header)) {
             Ok(()) => self.execute_forwarded(from, header, args),
-            Err(Obstacle::Wait) => return false,
+            Err(Obstacle::Wait) => unreachable!("a forwarded command has begun"),
             Err(Obstacle::Outdated)
                 if self.replication.leadership.routes_by_slot()
                     || header.period == LeaderEpoch::SPREAD =>
@@ -201,7 +193,6 @@ impl Core {
             Err(Obstacle::Outdated) => self.refuse_forwarded(from, header, READ_ONLY.as_bytes()),
             Err(Obstacle::Denied(CommandError(text))) => self.refuse_forwarded(from, header, &text),
         }
-        true
     }
 
     #[cold]
