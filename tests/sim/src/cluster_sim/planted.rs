@@ -24,7 +24,7 @@ planted! {
     lease_for_ever LeaseForEver 7354 WRONG_DATA
     answers_uncommitted AnswersUncommitted 119 WRONG_DATA
     replies_unleased RepliesUnleased 160 WRONG_DATA
-    effects_kept EffectsKept 93 WRONG_DATA
+    effects_kept EffectsKept 120 WRONG_DATA
     applies_uncommitted AppliesUncommitted 0 WRONG_DATA
     decided_ahead DecidedAhead 710 "which had been decided"
     serves_at_once ServesAtOnce 0 WRONG_DATA
