@@ -199,7 +199,7 @@ fn start_deleting_relay(server: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
-        for near in listener.incoming().take(100).map(Result::unwrap) {
+        for near in listener.incoming().take(1000).map(Result::unwrap) {
             let (mut far, mut count) = (TcpStream::connect(server).unwrap(), 0);
             let [mut from, mut to] = [&far, &near].map(|stream| stream.try_clone().unwrap());
             std::thread::spawn(move || std::io::copy(&mut from, &mut to));
