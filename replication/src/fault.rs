@@ -363,6 +363,22 @@ pub enum Fault {
     SegmentRetryAwaitsDue,
     /// A collector reports a transaction before it has decided it.
     CollectorReportsEarly,
+    /// A command on held shards is not linked with its connection's earlier writes.
+    CommandUnordered,
+    /// A round leaves out the shards of its connections' earlier writes.
+    RoundUnordered,
+    /// A script is not linked with its connection's earlier writes.
+    ScriptUnordered,
+    /// Keys of a reserved shard expire after the time of its round.
+    ReservedKeysExpire,
+    /// A follower applies entries beyond its read point.
+    ReadPointIgnored,
+    /// A read point lacks the other parts of its transactions.
+    ReadPointIncomplete,
+    /// A follower's read overtakes earlier reads, or a new read point.
+    ReadOvertakes,
+    /// A follower forgets that a connection has seen the leader's data.
+    LeaderReplyForgotten,
 }
 
 impl Fault {

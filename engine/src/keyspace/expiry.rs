@@ -7,7 +7,7 @@ use crate::limits::ENTRY_CLOSED_BYTES;
 use crate::table::Table;
 
 impl Shard {
-    /// Whether a key has been deleted that was still alive at this time.
+    /// Whether a key or hash field has been deleted that may have been alive at this time.
     pub fn has_expired_since(&self, unix_ms: i64) -> bool {
         self.last_expired_ms >= Some(unix_ms)
     }

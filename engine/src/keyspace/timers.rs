@@ -79,6 +79,7 @@ impl Shard {
         match count {
             0 => {}
             _ if is_watched => {
+                self.last_expired_ms = self.last_expired_ms.max(Some(now_ms - 1));
                 self.key_changed(db, hash, key);
                 self.notices.record_field_expiry(db, key, is_empty);
             }

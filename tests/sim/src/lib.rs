@@ -8,6 +8,7 @@
 
 pub mod cluster_sim;
 mod compat;
+mod ordering;
 pub mod planted;
 #[cfg(test)]
 mod rot;

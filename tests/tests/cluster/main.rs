@@ -22,6 +22,7 @@ mod members;
 mod metrics;
 mod moves;
 mod network;
+mod order;
 mod scripts;
 mod search;
 mod sessions;

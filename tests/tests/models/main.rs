@@ -4,5 +4,7 @@
 mod claims;
 mod effects;
 mod lease;
+mod prefixes;
+mod read_points;
 mod reports;
 mod takeover;

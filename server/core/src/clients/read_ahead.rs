@@ -4,6 +4,8 @@
 use base::limits::{COMMANDS_AHEAD_MAX, HASHED_AHEAD_BYTES_MAX, IDLE_RANGES_MAX};
 use base::resp::parser::{ParseLimits, Parsed, Parser, ProtocolError};
 use engine::args::{ArgRange, Args};
+use engine::command::spec::flag::WRITE;
+use engine::command::table;
 use engine::keyspace::KeyPlace;
 
 use crate::connection::Connection;
@@ -123,6 +125,23 @@ impl ReadAhead {
         self.commands[index].key_location
     }
 
+    /// Whether two of the commands write, and have their first arguments in different shards.
+    pub(crate) fn writes_to_several_shards(&self, bytes: &[u8]) -> bool {
+        let (mut written_shard, mut last_reader) = (None, &b""[..]);
+        (0..self.count()).any(|index| {
+            let shard = self.key_place(index).map(|place| place.shard);
+            if shard.is_none() || shard == written_shard {
+                return false;
+            }
+            let name = self.get(index, bytes).0.at(0);
+            if name == last_reader || !table::find(name).is_some_and(|spec| spec.has(WRITE)) {
+                last_reader = name;
+                return false;
+            }
+            std::mem::replace(&mut written_shard, shard).is_some()
+        })
+    }
+
     /// The offset of the command at `index`. Commands that do not run are parsed again from there.
     pub fn start_of(&self, index: usize) -> usize {
         self.commands[index].start
@@ -165,6 +184,19 @@ pub(crate) fn read_ahead(
     let parsed = ahead.read(&mut connection.parser, bytes, limits, commands_max);
     prefetch_keys(store, ahead, bytes, connection.db);
     parsed
+}
+
+/// Calls `run` with the arguments of [`Next::Inline`], and resets the parser.
+pub(crate) fn with_inline_args<T>(
+    connection: &mut Connection,
+    run: impl FnOnce(&mut Connection, Args<'_>) -> T,
+) -> T {
+    let ranges = std::mem::take(&mut connection.parser.ranges);
+    let words = std::mem::take(&mut connection.parser.inline_words);
+    let result = run(connection, Args::new(&words, &ranges));
+    (connection.parser.inline_words, connection.parser.ranges) = (words, ranges);
+    connection.parser.reset();
+    result
 }
 
 #[doc(hidden)]

@@ -49,6 +49,8 @@ pub enum QueuedWork {
         waiter: Waiter,
     },
     Unwatch(Vec<UnwatchedKey>),
+    /// At a follower: the shard advances to a new read point.
+    ApplyThrough(replication::ids::Index),
 }
 
 impl QueuedWork {

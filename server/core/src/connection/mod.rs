@@ -4,6 +4,7 @@
 pub mod filter;
 pub mod listener;
 pub mod login;
+pub(crate) mod order;
 pub mod pieces;
 pub mod publication;
 pub mod query;

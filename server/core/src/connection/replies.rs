@@ -134,6 +134,9 @@ pub struct Replies {
     /// Large strings to splice into the buffers, and their total size.
     shared_strings: Option<Box<shared::SharedStrings>>,
     shared_bytes: usize,
+    /// Replies of unknown size that scatters owe, although the client's next commands run.
+    pub(crate) scattered_unsized: usize,
+    pub(crate) order: super::order::Order,
 }
 
 impl Replies {
@@ -259,7 +262,8 @@ impl Replies {
     /// How many answers of unknown size may be awaited at once, judging by earlier ones.
     pub fn unsized_answers_max(&self) -> usize {
         let answer_bytes = self.answer_size_estimate.unwrap_or(FIRST_ANSWER_BYTES).max(1);
-        (UNSENT_REPLY_BYTES_MAX / answer_bytes).min(EXPECTED_ANSWERS_MAX)
+        let count_max = (UNSENT_REPLY_BYTES_MAX / answer_bytes).min(EXPECTED_ANSWERS_MAX);
+        count_max.saturating_sub(self.scattered_unsized)
     }
 
     pub fn record_answer_size(&mut self, bytes: usize) {

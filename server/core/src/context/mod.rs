@@ -74,6 +74,8 @@ pub struct Context {
     pub(crate) lifecycle: Lifecycle,
     /// A client has sent READONLY to this node since its start.
     pub(crate) has_readers: bool,
+    /// See `Core::disable_ordering`.
+    pub(crate) is_ordering_disabled: bool,
 
     #[deprecated = "a core neither reads nor writes this"]
     pub is_spread: bool,
@@ -131,6 +133,7 @@ impl Context {
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),
             has_readers: false,
+            is_ordering_disabled: false,
             is_spread: false,
             mesh_pressed: false,
             was_pressed: false,

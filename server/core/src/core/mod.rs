@@ -57,6 +57,7 @@ use crate::replica::replicas::Replicas;
 use crate::routes::delegation::state::Delegations;
 use crate::routes::fan_out::messages::Requester;
 use crate::routes::fan_out::state::FanOuts;
+use crate::routes::follower_read::state::ReadPoints;
 use crate::routes::job::state::LongJobs;
 use crate::routes::scatter::state::Scatters;
 use crate::routes::search::state::Searches;
@@ -84,6 +85,7 @@ pub struct Core {
     /// Multi-key commands that are split by key and sent to the owning cores.
     pub(crate) scatters: Scatters,
     pub(crate) delegations: Delegations,
+    pub(crate) read_points: ReadPoints,
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
     pub(crate) searches: Searches,
@@ -158,6 +160,7 @@ impl Core {
             trips: Trips::default(),
             scatters: Scatters::default(),
             delegations: Delegations::default(),
+            read_points: ReadPoints::default(),
             scripts: Scripts::default(),
             jobs: LongJobs::default(),
             searches: Default::default(),
@@ -186,6 +189,11 @@ impl Core {
     /// Asks for commit notices from the start, as earlier releases did. For simulations.
     pub fn assume_readers(&mut self) {
         self.context.has_readers = true;
+    }
+
+    /// Orders neither a connection's writes nor its reads at a follower. For simulations.
+    pub fn disable_ordering(&mut self) {
+        self.context.is_ordering_disabled = true;
     }
 
     /// Adds a flush event to the cluster's event history, for simulations.

@@ -25,6 +25,7 @@ use crate::mesh::message::Message;
 use crate::replica::members::hung_disk::has_pending_writes;
 use crate::routes::delegation::pool;
 use crate::routes::fan_out::messages::{CoreResponse, Requester};
+use crate::routes::follower_read;
 use crate::routes::forward::messages::Answers;
 use crate::store::Store;
 use crate::store::custody::{Holder, Loan};
@@ -35,6 +36,9 @@ impl Machine for Core {
     type LogOperation = StorageOperation;
 
     fn begin_turn(&mut self, now: Now, mesh_waiting: &[u32]) {
+        if now.unix_ms != self.context.now.unix_ms && !self.store.custody.reserved().is_empty() {
+            self.suspend_volatile_reserved();
+        }
         let Core { context, replication, .. } = self;
         context.now = now;
         if context.config.started.mono_ns == 0 {
@@ -289,6 +293,7 @@ impl Core {
         self.close_entries();
         if self.replication.replicas.is_grouped() {
             self.drive_raft_groups();
+            follower_read::shards::drive(self);
         }
         if self.store.custody.has_aligning() {
             let aligning = self.store.custody.take_aligning();
@@ -426,6 +431,7 @@ impl Core {
             Message::Archive(update) => archive::on_message(self, *update),
             Message::Standby(update) => standby::on_message(self, *update),
             Message::Spread(update) => spread::on_message(self, *update),
+            Message::ReadPoint(step) => follower_read::shards::on_message(self, *step),
             Message::WaitEnded(requester) => replication.holders.forget(requester),
         }
     }
@@ -468,6 +474,7 @@ impl Core {
             .min(archiving.cutting.wake_ns())
             .min(self.memory.defrag.wake_ns())
             .min(self.standby.due_ns)
+            .min(self.read_points.exchange.wake_ns.unwrap_or(u64::MAX))
             .min(self.searches.wake_ns())
             .max(self.context.now.mono_ns);
         Some(

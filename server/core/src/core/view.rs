@@ -157,6 +157,14 @@ impl<'a> Inspection<'a> {
         })
     }
 
+    /// Whether this core follows a single leader, and a number that grows with each change of that,
+    /// and with each read that it has answered without a read point although it needed one.
+    pub fn read_order(self) -> (bool, u64) {
+        let leadership = &self.0.replication.leadership;
+        let changes = u64::from(leadership.epoch().0) + self.0.read_points.unordered_count;
+        (leadership.needs_read_alignment(), changes)
+    }
+
     /// Commands that this core has sent to others.
     pub fn forwarded(self) -> u64 {
         self.0.context.stats.forwarded

@@ -21,6 +21,7 @@ use engine::reply::Protocol;
 use replication::fault::{Fault, is_injected};
 
 use self::checks::{Obstacle, Operation, check};
+use super::order::may_write;
 use crate::admin::debug::check_debug_allowed;
 use crate::admin::login::login_delay;
 use crate::admin::permissions::is_permitted;
@@ -281,26 +282,20 @@ impl Core {
         {
             return crate::routes::search::start(self, connection, (spec, command), args);
         }
-        let is_compound = matches!(
-            spec.run,
-            Run::Server(ServerCommand::Eval | ServerCommand::Exec | ServerCommand::Watch)
-        );
         if self.store.shards.count() == 1 && self.store.shards.holds(0) {
             return self.run_locally(connection, spec, args, &[0]);
         }
-        let single_shard = self.store.single_key_shard(spec, args).filter(|_| !is_compound);
-        if let Some(shard) = single_shard.filter(|shard| self.store.shards.holds((*shard).into())) {
-            return self.run_locally(connection, spec, args, &[shard]);
+        self.forget_durable_writes(connection);
+        let is_ordered = self.orders_writes() && may_write(connection, spec);
+        let needed = self.shards_of_operation(connection, spec, args);
+        if is_ordered && self.dispatch_after_writes(connection, (spec, args), &needed) {
+            return;
         }
-        let needed = match single_shard {
-            Some(shard) => ShardSet::from_slice(&[shard]),
-            None if is_compound => self.initial_job_shards(connection, spec, args),
-            None => self.store.shards_needed(spec, args),
-        };
         match self.route(&needed) {
             Route::Here if !are_aligned(self, &needed) => {
                 self.queue_for_routing(connection, needed, args)
             }
+            Route::Here if is_ordered => self.run_in_order(connection, (spec, args), &needed),
             Route::Here => self.run_locally(connection, spec, args, &needed),
             Route::Core { core, shard } if connection.scope.is_some() => {
                 self.redirect_from_core_port(connection, (core, shard), spec, args);
@@ -319,6 +314,75 @@ impl Core {
         }
     }
 
+    #[inline(always)]
+    pub(crate) fn shards_of_operation(
+        &self,
+        connection: &Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> ShardSet {
+        use ServerCommand::{Eval, Exec, Watch};
+        if matches!(spec.run, Run::Server(Eval | Exec | Watch)) {
+            return self.initial_job_shards(connection, spec, args);
+        }
+        match self.store.single_key_shard(spec, args) {
+            Some(shard) => ShardSet::from_slice(&[shard]),
+            None => self.store.shards_needed(spec, args),
+        }
+    }
+
+    /// Dispatches a write that must be ordered with writes to other shards. False if it need not.
+    #[inline]
+    fn dispatch_after_writes(
+        &mut self,
+        connection: &mut Connection,
+        (spec, args): (&'static CommandSpec, Args<'_>),
+        needed: &[u16],
+    ) -> bool {
+        let order = &mut connection.replies.order;
+        // A pipeline's first write joins the round of the others, which saves a log write.
+        let starts_round = std::mem::take(&mut order.has_writes_ahead) && !needed.is_empty();
+        let earlier = &order.written_shards[..];
+        if !starts_round
+            && (earlier.is_empty() || matches!((earlier, needed), ([a], [b]) if a == b))
+        {
+            return false;
+        }
+        // The earlier write will be durable long before another client's job frees its shard.
+        if self.jobs.is_occupied(earlier) && self.store.waits_for_log(&self.context) {
+            self.waiting.enter(connection, Waiting::for_release(args));
+            return true;
+        }
+        let mut linked = ShardSet::from_slice(needed);
+        self.add_earlier_writes(connection, spec, &mut linked);
+        if !starts_round && self.store.holds_all(&linked) {
+            self.run_in_order(connection, (spec, args), needed);
+            return true;
+        }
+        let is_at_wrong_port = connection.scope.is_some()
+            && matches!(self.route(&self.store.shards_needed(spec, args)), Route::Core { .. });
+        if !is_at_wrong_port || !self.is_redirected(connection, spec, args) {
+            self.queue_for_routing(connection, linked, args);
+        }
+        true
+    }
+
+    /// Answers MOVED to a command for another core's shard, if a cluster client has sent it.
+    fn is_redirected(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> bool {
+        let Core { context, replication, .. } = self;
+        let Some(text) = redirect_to_core(context, replication, connection, spec, args) else {
+            return false;
+        };
+        self.context.measures.calls.reject(spec);
+        self.reject_command(connection, args, text.into_bytes().into());
+        true
+    }
+
     /// Handles a command on a per-core port whose only shard belongs to another core.
     #[inline(never)]
     fn redirect_from_core_port(
@@ -328,11 +392,10 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let Core { context, replication, .. } = self;
-        if let Some(text) = redirect_to_core(context, replication, connection, spec, args) {
-            self.context.measures.calls.reject(spec);
-            self.reject_command(connection, args, text.into_bytes().into());
-        } else if may_forward(spec) && !spec.is_per_endpoint() {
+        if self.is_redirected(connection, spec, args) {
+            return;
+        }
+        if may_forward(spec) && !spec.is_per_endpoint() {
             self.forward(connection, (core, shard), spec, args);
         } else {
             self.queue_for_routing(connection, ShardSet::from_slice(&[shard]), args);
@@ -401,6 +464,7 @@ impl Core {
     }
 
     /// Decides where a command that needs these shards runs.
+    #[inline]
     pub(crate) fn route(&self, needed: &[u16]) -> Route {
         if self.store.holds_all(needed) {
             return Route::Here;

@@ -11,14 +11,13 @@ use base::limits::{
 use base::machine::io::{ConnId, Output};
 use base::placement::ShardSet;
 use base::resp::parser::ProtocolError;
-use engine::args::Args;
 use engine::reply::Reply;
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 use replication::log::LogWriter;
 
 use crate::admin::transaction::unwatch_keys;
-use crate::clients::read_ahead::{Next, ReadAhead, read_ahead};
+use crate::clients::read_ahead::{Next, ReadAhead, read_ahead, with_inline_args};
 use crate::clients::unread::{UNAUTHENTICATED_LIMIT, exceeds_output_limit};
 use crate::clients::{note_received, note_sending};
 use crate::connection::tunnel::TunnelWait;
@@ -215,7 +214,12 @@ impl Core {
             let rest = &bytes[used_bytes..];
             let (parsed_bytes, next) =
                 read_ahead(&self.context, &self.store, connection, &mut ahead, rest);
+            if ahead.count() > 1 && self.context.config.cores > 1 && connection.scope.is_none() {
+                connection.replies.order.has_writes_ahead =
+                    self.orders_writes() && ahead.writes_to_several_shards(rest);
+            }
             let executed = self.run_parsed_commands(connection, &ahead, rest);
+            connection.replies.order.has_writes_ahead = false;
             commands += executed + 1;
             self.context.spend_commands(executed + 1);
             if executed < ahead.count() {
@@ -237,7 +241,8 @@ impl Core {
                     self.waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
                 }
                 Next::Inline { consumed } => {
-                    self.run_inline(connection);
+                    with_inline_args(connection, |client, args| self.run_command(client, args));
+                    self.run_ready();
                     used_bytes += consumed;
                 }
                 Next::Broken(ProtocolError(text)) => {
@@ -278,16 +283,6 @@ impl Core {
             self.run_ready();
         }
         ahead.count()
-    }
-
-    fn run_inline(&mut self, connection: &mut Connection) {
-        let ranges = std::mem::take(&mut connection.parser.ranges);
-        let inline_args = std::mem::take(&mut connection.parser.inline_words);
-        self.run_command(connection, Args::new(&inline_args, &ranges));
-        connection.parser.inline_words = inline_args;
-        connection.parser.ranges = ranges;
-        connection.parser.reset();
-        self.run_ready();
     }
 
     pub(crate) fn may_continue(&mut self, connection: &Connection) -> bool {

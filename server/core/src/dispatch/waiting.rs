@@ -50,6 +50,11 @@ impl Core {
                     crate::routes::delegation::run(self, delegation, &[shard])
                 }
                 Some(QueuedWork::Claim(claim)) => self.waiting.claims.push((shard, claim)),
+                Some(work @ QueuedWork::ApplyThrough(index)) => {
+                    if !crate::routes::follower_read::shards::advance(self, shard, index) {
+                        return self.waiting.line(shard).push_front(work);
+                    }
+                }
                 Some(QueuedWork::OverdueClaim) => self.grant_claims(Some(shard)),
                 Some(QueuedWork::Forget { db, keys, waiter }) => {
                     self.waiting.unregister_waiter(&mut self.store, db, &keys, waiter);

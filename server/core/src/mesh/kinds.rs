@@ -32,6 +32,7 @@
 //! | 29 | the core of the shard's leader may stall | none |
 //! | 30 | the sender's health | unheard peers: u64 each; `SyncState` u8; is locating a peer u8 |
 //! | 31 | the offset of the sender's replica ports, if any, sent before kind 9 | u16 |
+//! | 34 | query for a read point | a time u64; in the response also each shard's index u64 |
 //!
 //! Kinds 32 and 33 carry a search request and its result.
 
@@ -68,6 +69,7 @@ pub(crate) const HEALTH: u8 = 30;
 pub(crate) const REPLICA_PORT: u8 = 31;
 pub(crate) const SEARCH_REQUEST: u8 = 32;
 pub(crate) const SEARCH_RESULT: u8 = 33;
+pub(crate) const READ_POINT: u8 = 34;
 /// In place of an offset in kind 2: the receiver has stored the checkpoint, or does not need it.
 pub(crate) const TRANSFER_DONE: u64 = u64::MAX;
 /// In place of an offset in kind 2: the received file failed verification.

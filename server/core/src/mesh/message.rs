@@ -25,6 +25,7 @@ use crate::connection::publication::Publication;
 use crate::metrics::slowlog::SlowCommand;
 use crate::routes::delegation::messages::Delegation;
 use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
+use crate::routes::follower_read::messages::ReadPointMessage;
 use crate::routes::forward::messages as forward;
 use crate::routes::job::messages::JobUpdate;
 use crate::routes::scatter::messages::{PartReplies, Round, Scatter};
@@ -181,6 +182,7 @@ pub enum Message {
     Archive(Box<ArchiveMessage>),
     Standby(Box<super::standby::StandbyMessage>),
     Spread(Box<SpreadMessage>),
+    ReadPoint(Box<ReadPointMessage>),
 }
 
 impl Message {
@@ -208,7 +210,7 @@ impl Message {
                 | Unwatch(_)
                 | Ask { .. }
                 | WaitEnded(_)
-        )
+        ) || matches!(self, Message::ReadPoint(it) if it.moves_shards())
     }
 }
 

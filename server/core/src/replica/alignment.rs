@@ -68,15 +68,7 @@ impl Replicas {
             if is_injected(Fault::CheckpointUnaligned) { 0 } else { dependencies.loaded_ns };
         alignment
             .set_position(ShardPosition { shard, applied, floor: dependencies.floor }, loaded_ns);
-        dependencies
-            .required
-            .iter()
-            .enumerate()
-            .for_each(|(other, index)| alignment.require(other, *index));
-        let recent = dependencies.recent.iter().take_while(|(index, _)| *index <= applied);
-        for part in recent.flat_map(|(_, transaction)| &transaction.participants) {
-            alignment.require(part.shard.0.into(), part.index);
-        }
+        dependencies.for_each_required(applied, |other, index| alignment.require(other, index));
     }
 }
 

@@ -56,6 +56,15 @@ impl Dependencies {
         self.recent.push_back((index, transaction));
     }
 
+    /// Visits at least each shard's last part of the transactions up to `applied`.
+    pub(super) fn for_each_required(&self, applied: Index, mut visit: impl FnMut(usize, Index)) {
+        self.required.iter().enumerate().for_each(|(shard, index)| visit(shard, *index));
+        let recent = self.recent.iter().take_while(|(index, _)| *index <= applied);
+        for part in recent.flat_map(|(_, transaction)| &transaction.participants) {
+            visit(part.shard.0.into(), part.index);
+        }
+    }
+
     /// Drops the entries from `from` on, which are aborted or will be delivered again.
     pub fn truncate(&mut self, from: Index) {
         self.recent.truncate(self.recent.partition_point(|(index, _)| *index < from));

@@ -57,9 +57,13 @@ impl Replication {
         };
 
         // A deposed leader must stop serving the shard and notify its clients before a checkpoint
-        // may replace it.
-        let is_serving = replica.is_executing();
-        let can_install = |index| checkpoints.has(shard, index) && !is_serving;
+        // may replace it. A follower must give up its read point.
+        let is_serving = replica.is_executing() || replica.limit.is_pinned;
+        let is_offer = std::cell::Cell::new(false);
+        let can_install = |index| {
+            is_offer.set(true);
+            checkpoints.has(shard, index) && !is_serving
+        };
         let result = match block {
             Some(block) => replica.group.receive_shared(&block.slice_ref(bytes), can_install),
             None => replica.group.receive(bytes, can_install),
@@ -76,6 +80,7 @@ impl Replication {
         if let Some(loss) = replica.group.loss() {
             self.membership.on_log_loss(&mut self.links, context, ShardId(shard), loss);
         }
+        self.replicas.was_offered_checkpoint |= is_offer.get();
     }
 
     /// Reports durable writes to the groups, which unblocks their messages. A follower with a large

@@ -12,9 +12,10 @@
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
-//! - [`events`]: the cluster's event history.
+//! - [`events`]: the cluster's event history. `apply_limit`: a follower's read point.
 
 mod alignment;
+pub(crate) mod apply_limit;
 pub mod catchup;
 mod clock;
 mod commit_notices;

@@ -6,13 +6,15 @@ use replication::ids::ShardId;
 use super::Replication;
 use super::alignment::on_floor_message;
 use crate::checkpoint::Checkpoints;
-use crate::context::Context;
+use crate::context::{COORDINATOR, Context};
 use crate::mesh::kinds::{
     ADDRESS_CHANGED, ANNOUNCEMENT, CHECKPOINT_CHUNK, CLIENT_ENDPOINT, COMMIT_INDEX_QUERY,
-    CORE_PORTS, CUT, DISK_FULL, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, REMOVED, REPLICA_PORT,
-    ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SHARD_REPORTS, SPLIT_VOTE,
-    STALL_WARNING, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS,
+    CORE_PORTS, CUT, DISK_FULL, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, READ_POINT, REMOVED,
+    REPLICA_PORT, ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SHARD_REPORTS,
+    SPLIT_VOTE, STALL_WARNING, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS,
 };
+use crate::mesh::message::Message;
+use crate::routes::follower_read::messages::decode;
 use crate::store::Store;
 
 impl Replication {
@@ -42,6 +44,10 @@ impl Replication {
             SYSTEM_REPORT..=SYSTEM_CHUNK | SETTINGS | SCRIPTS => {
                 self.system.on_system_message(&mut self.settings, context, from, kind, body)
             }
+            READ_POINT => match decode(from, body, context.shard_count()) {
+                Some(step) => context.outbox.send(COORDINATOR, Message::ReadPoint(Box::new(step))),
+                None => context.stats.group_messages_unknown += 1,
+            },
             EVENTS => self.events.on_message(context, from, body),
             SHARD_REPORTS..=CUT | SEARCH_REQUEST | SEARCH_RESULT => {
                 self.on_spread_message(context, (from, shard), kind, body)

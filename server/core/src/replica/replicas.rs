@@ -46,6 +46,8 @@ pub struct Replicas {
     large_entries_in_flight: usize,
     /// Shards whose memory was thrown away in this turn.
     pub(super) discarded: Vec<u16>,
+    /// The leader has tried to replace a shard since the read point was last checked.
+    pub(super) was_offered_checkpoint: bool,
 }
 
 /// A summary of all replicas of a core.
@@ -85,6 +87,7 @@ impl Replicas {
                 applied_ns: 0,
                 pending: VecDeque::new(),
                 pending_bytes: 0,
+                limit: super::shard::ApplyLimit::NONE,
                 retention: Default::default(),
                 dependencies: Dependencies::recovered(applied),
                 append_failed: false,

@@ -20,6 +20,7 @@ pub struct Replica {
     pub(crate) unsynced_writes: VecDeque<(Lsn, u64)>,
     /// The last released entry that is reflected in memory.
     pub(crate) applied: Index,
+    pub(crate) limit: ApplyLimit,
     /// Start time of the last turn that applied an entry.
     pub(crate) applied_ns: u64,
     /// Committed entries after `applied`, and their total size.
@@ -42,6 +43,21 @@ pub struct Replica {
     /// How often entries of incomplete transactions were aborted.
     pub(crate) abort_count: u64,
     pub(crate) lag: Lag,
+}
+
+/// A follower's share of its node's read point.
+pub(crate) struct ApplyLimit {
+    /// No later entry is applied.
+    pub current: Index,
+    /// The limit once the reads in the shard's queue have run.
+    pub published: Index,
+    /// Reads may rely on the limit, so no checkpoint may replace the shard.
+    pub is_pinned: bool,
+}
+
+impl ApplyLimit {
+    pub const NONE: ApplyLimit =
+        ApplyLimit { current: Index(u64::MAX), published: Index(u64::MAX), is_pinned: false };
 }
 
 /// Whether a replica keeps up with its leader.

@@ -145,7 +145,7 @@ impl Replicas {
         if replica.pending.is_empty() {
             return;
         }
-        let released = store.release.point(shard).min(through);
+        let released = store.release.point(shard).min(through).min(replica.limit.current);
         let position = usize::from(shard.0);
         let bytes_max = buggify::limit(Point::AppliesLittle, APPLIED_BYTES_PER_TURN_MAX, 1);
         while (self.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)

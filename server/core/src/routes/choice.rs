@@ -12,14 +12,15 @@ use base::limits::{
     COMMANDS_AHEAD_MAX, CONCURRENT_CLIENTS_MIN, POOLING_NS, SCATTER_BYTES_MAX,
     SCATTER_COMMANDS_MAX, SCATTER_PARTS_MAX, SCATTERS_SENT_MAX, TRIP_SHARERS_MIN,
 };
-use base::placement::ShardSet;
+use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::classes::Classes;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{ADMIN, BLOCKING};
+use engine::command::spec::flag::{ADMIN, BLOCKING, WRITE};
 use engine::command::table::find_command;
 use replication::buggify::{Point, takes_rare_path};
+use replication::fault::{Fault, is_injected};
 
 use crate::clients::read_ahead::ReadAhead;
 use crate::connection::waiting::Waiting;
@@ -31,6 +32,7 @@ use crate::routes::scatter;
 use crate::routes::scatter::batch::{BatchPlan, scatter_bytes_max};
 use crate::routes::scatter::rounds;
 use crate::routes::scatter::split::Batch;
+use crate::routes::scatter::state::Resumption;
 
 impl Core {
     /// Suspends a client until its operation has run on the `needed` shards.
@@ -108,8 +110,7 @@ fn choose_route(
         () => COMMANDS_AHEAD_MAX,
     };
     let input = ahead.peek(&core.context, connection, (commands_max, SCATTER_BYTES_MAX));
-    let plan = can_scatter
-        .then(|| BatchPlan::new(&core.context, connection, (spec, args), (ahead, input)));
+    let plan = can_scatter.then(|| BatchPlan::new(core, connection, (spec, args), (ahead, input)));
     let plan = plan.flatten().filter(|plan| needed.len() > 1 || plan.totals.input_commands > 0);
     let planned = plan.as_ref().map_or(0, |plan| plan.totals.input_commands);
     let sharers_min = match is_contended {
@@ -126,6 +127,7 @@ fn choose_route(
             .nth(min_count - 1)
             .is_some()
     });
+    let shares_trip = shares_trip || has_inline_writes(core, connection);
     let plan = plan.filter(|plan| {
         !shares_trip && check(core, Operation::Departure { writes: plan.totals.writes }).is_ok()
     });
@@ -202,6 +204,8 @@ fn add_batch(
         let epoch = core.replication.leadership.epoch();
         scatter::send(&mut core.context, &mut core.scatters, epoch, totals.writes);
     }
+    let (is_ordered, earlier) =
+        (totals.writes && core.orders_writes(), core.earlier_writes(connection));
     let (builder, ticket) =
         (&mut core.scatters.builders[builder_index], core.context.next_ticket());
     let first = builder.layout.steps.len();
@@ -213,6 +217,20 @@ fn add_batch(
         builder.add(&core.store.shards, connection, *key_layout, *args);
     }
     builder.scatter.follows_commands |= connection.replies.awaited_of_cores() > 0;
+    if is_ordered && !is_injected(Fault::RoundUnordered) {
+        earlier.iter().for_each(|shard| add_shard(&mut builder.scatter.shards, *shard));
+    }
+    // Without room for further replies of unknown size, the next command waits for these.
+    let has_room = is_ordered && totals.unsized_replies < connection.replies.unsized_answers_max();
+    builder.layout.resumptions.push(Resumption {
+        is_early: totals.writes && (totals.unsized_replies == 0 || has_room),
+        written_shard: builder
+            .scatter
+            .parts
+            .last()
+            .filter(|_| is_ordered)
+            .map(|it| it.key_location.shard),
+    });
     builder.layout.batches.push(Batch {
         conn: connection.id,
         ticket,
@@ -246,9 +264,17 @@ pub(super) fn pipelined_operations<'a>(
             in_multi = matches!(command, ServerCommand::Multi);
             Some((in_multi, ShardSet::new()))
         }
-        _ => Some((!in_multi, core.store.shards_needed(spec, args)))
-            .filter(|(_, shards)| in_multi || shards.len() > 1),
+        _ => Some((!in_multi, core.store.shards_needed(spec, args))).filter(|(_, shards)| {
+            in_multi || shards.len() > 1 || spec.has(WRITE) && core.orders_writes()
+        }),
     })
+}
+
+/// Whether a writing client goes on with inline commands, as from a text file. Those cannot be read
+/// ahead, so only a trip with all shards runs many of them at once.
+pub(super) fn has_inline_writes(core: &Core, connection: &Connection) -> bool {
+    connection.query.as_slice().first().is_some_and(u8::is_ascii_alphabetic)
+        && !core.earlier_writes(connection).is_empty()
 }
 
 pub(super) fn may_share_trip(spec: &CommandSpec, args: Args<'_>) -> bool {

@@ -9,6 +9,7 @@
 pub(crate) mod choice;
 pub mod delegation;
 pub mod fan_out;
+pub(crate) mod follower_read;
 pub mod forward;
 pub mod job;
 pub mod scatter;

@@ -113,6 +113,7 @@ impl World {
             shards.put(shard);
         }
         self.history.check_causes(&values_of(&shards))?;
+        self.check_restored_chains(&shards)?;
         let half = |name: String| {
             let key = if self.plan.spreads { with_tags(&name) } else { name };
             value_of(&shards, &key).map(digest_of_value)
@@ -124,7 +125,7 @@ impl World {
     }
 }
 
-fn value_of<'s>(shards: &'s Shards, key: &str) -> Option<ValueRef<'s>> {
+pub(super) fn value_of<'s>(shards: &'s Shards, key: &str) -> Option<ValueRef<'s>> {
     let key = key.as_bytes();
     shards.get(shards.shard_of(key))?.live_value(0, shards.hash(key), key, 0)
 }

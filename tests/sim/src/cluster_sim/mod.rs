@@ -12,6 +12,7 @@
 //! - [`machine`]: a node's disk, clock and sockets. [`wires`]: connections. [`crowd`]: many nodes.
 //! - [`client`]: client state; [`talk`]: client behaviour; [`operation`] and [`transaction`]:
 //!   requests. [`caches`]: client-side caching. [`rights`]: users and libraries.
+//! - `chains`: the order of a connection's writes and reads.
 //! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
 //! - [`standby`]: two clusters, and the switches between them.
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
@@ -23,6 +24,7 @@
 pub mod archive_slips;
 pub mod archives;
 pub mod caches;
+mod chains;
 pub mod client;
 pub mod clocks;
 pub mod crowd;

@@ -199,6 +199,7 @@ impl World {
         match effect {
             Effect::Send { conn, bytes } => {
                 if let Some((wire, end)) = self.find_wire(machine, conn) {
+                    self.note_chain_refusal(wire, &bytes);
                     self.send_bytes(wire, end, bytes, took_ns);
                 }
             }

@@ -29,6 +29,10 @@ pub enum Probe {
     /// Reads that setting in a transaction with a write.
     ReadsConfig,
     Search(Role),
+    /// Writes rising numbers to keys of different shards.
+    WritesChain,
+    /// Reads those keys after READONLY.
+    ReadsChain,
 }
 
 impl Probe {
@@ -43,13 +47,18 @@ impl Probe {
     }
 
     pub fn think_ns_max(self) -> u64 {
-        if self == Probe::SetsConfig { 1_500_000_000 } else { 120_000_000 }
+        match self {
+            Probe::SetsConfig => 1_500_000_000,
+            Probe::WritesChain | Probe::ReadsChain => 30_000_000,
+            _ => 120_000_000,
+        }
     }
 }
 
 #[derive(Default)]
 pub struct Probes {
     searches: Searches,
+    pub(super) chains: super::chains::Chains,
     last_value_sent: u64,
     /// Ascending. An unanswered CONFIG SET may take effect at any later time.
     confirmed: Vec<u64>,
@@ -79,6 +88,8 @@ impl World {
                 (0, format!("MULTI;DECRBY account{from} {amount};INCRBY account{to} {amount};EXEC"))
             }
             Probe::Search(role) => self.probes.searches.begin(role, rng, is_new),
+            Probe::WritesChain => (0, self.extend_chain(connection)),
+            Probe::ReadsChain => (connection, self.read_chain(connection)),
             Probe::Sums => (0, format!("READONLY;{}", read_accounts(rng))),
             Probe::Script => {
                 let source = format!("return({connection})");
@@ -145,7 +156,7 @@ impl World {
             _ => {}
         }
         self.outcome.probed += 1;
-        Ok(probe == Probe::Script || self.rng.below(10) > 0)
+        Ok(matches!(probe, Probe::Script | Probe::WritesChain) || self.rng.below(10) > 0)
     }
 }
 

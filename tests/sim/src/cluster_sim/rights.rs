@@ -191,7 +191,13 @@ impl World {
         let (error, n) = (first_error(&step.replies), step.grant);
         if let (Some(probe), Some(last)) = (actor.probe, step.replies.last()) {
             actor.user = Some(n);
-            let think_ns = self.rng.below(probe.think_ns_max());
+            let mut think_ns = self.rng.below(probe.think_ns_max());
+            if probe == Probe::ReadsChain {
+                self.check_chain(n, step.sent_ns, &step.replies);
+            }
+            if matches!(probe, Probe::WritesChain | Probe::ReadsChain) && self.rng.below(2) == 0 {
+                think_ns = 0;
+            }
             match self.check_probe(probe, (n, step.sent_ns), last)? {
                 true => self.after(think_ns, Event::Step { client }),
                 false => self.drop_client(client),

@@ -194,7 +194,8 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
         buggify::begin(plan.seed);
     }
     let mut world = World::new(plan)?;
-    world.live().map(|()| world.outcome)
+    world.live()?;
+    world.audit_chains().map(|()| world.outcome)
 }
 
 impl World {
@@ -268,6 +269,7 @@ impl World {
         }
         if plan.probes {
             self.add_probes(Probe::ALL);
+            self.add_chain_probes();
         }
         if plan.searches {
             self.add_probes(Probe::of_searches());

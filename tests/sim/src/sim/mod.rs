@@ -51,6 +51,8 @@ mod parked;
 #[cfg(test)]
 mod pipelines;
 #[cfg(test)]
+mod prefixes;
+#[cfg(test)]
 mod published;
 #[cfg(test)]
 mod routes;

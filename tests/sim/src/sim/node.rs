@@ -287,6 +287,9 @@ impl Node {
         if disk.journal.is_of_earlier_release() {
             cores.iter_mut().for_each(Core::assume_readers);
         }
+        if !crate::ordering::is_enabled() {
+            cores.iter_mut().for_each(Core::disable_ordering);
+        }
         Ok((cores.into_iter().map(sim_core).collect(), keys))
     }
 

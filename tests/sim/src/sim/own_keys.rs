@@ -1,5 +1,5 @@
 //! Models the allowed values of keys with a single writer. Of the writes whose replies were lost in
-//! a crash, only a prefix per shard may survive.
+//! a crash, only a prefix per shard may survive. With ordered writes, all keys count as one shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -74,10 +74,8 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     // These need short slices or a crowded node.
     let buggify = matches!(fault, Fault::ScriptWaitsHolding | Fault::PooledUnfenced);
     let encrypts = fault == Fault::SaltsRepeated;
-    try_plan_expecting(
-        (fault, expected_violation(fault)),
-        seed,
-        Plan { clients, buggify, caches, streams, encrypts, ..plan_to_find(seed) },
-        run,
-    )
+    let plan = Plan { clients, buggify, caches, streams, encrypts, ..plan_to_find(seed) };
+    crate::ordering::with(false, || {
+        try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
+    })
 }

@@ -33,6 +33,40 @@ fn a_scattered_read_sees_keys_with_one_deadline_both_or_neither() {
     assert_eq!(run(driver, 0, "PING"), "*2 $-1 $-1 +PONG ");
 }
 
+/// The other core expires its key after `turns` turns of an operation that began before that.
+fn sees_one_time(setup: &str, operation: &str, turns: u16) -> bool {
+    let driver = &mut ManualDriver::start(config(2), 1);
+    driver.node.add(1, QueuedInput::Accepted(client(1)));
+    run(driver, 0, setup);
+    send(driver, 0, operation);
+    (0..turns).for_each(|turn| _ = driver.turn(turn % 2));
+    let early_ns = driver.now_ns;
+    driver.now_ns += 2_000_000_000;
+    driver.node.add(1, QueuedInput::Received(client(1), encode(&["TYPE", &key(1, "key")])));
+    driver.turn(1);
+    // The client's core has read its clock before, and without the messages of that turn.
+    driver.now_ns = early_ns;
+    driver.turn(0);
+    driver.now_ns += 3_000_000_000;
+    run(driver, 0, "PING").matches("alive").count() != 1
+}
+
+#[test]
+fn a_round_sees_keys_with_one_deadline_both_or_neither() {
+    assert_finds(Fault::ReservedKeysExpire, || {
+        let operations =
+            ["MSET {NEAR}a 1 {FAR}a 1; MGET NEAR FAR", "MULTI; GETDEL NEAR; GETDEL FAR; EXEC"];
+        // After six turns the coordinator has both grants, and has yet to send the round.
+        operations.iter().all(|it| sees_one_time("MSETEX 2 NEAR alive FAR alive PX 1000", it, 6))
+    });
+}
+
+#[test]
+fn a_scattered_read_sees_fields_with_one_deadline_both_or_neither() {
+    let setup = "HSETEX NEAR PX 1000 FIELDS 1 f alive; HSETEX FAR PX 1000 FIELDS 1 f alive";
+    assert!(sees_one_time(setup, "MULTI; HGET NEAR f; HGET FAR f; EXEC", 0));
+}
+
 #[test]
 fn time_does_not_go_back_within_a_pipeline() {
     let driver = &mut ManualDriver::start(config(2), 1);

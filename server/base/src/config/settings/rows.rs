@@ -263,6 +263,14 @@ static DISK: &[Setting] = &[
     )
     .changes(If(|c, v| check_durability_change(c, word(v)?))),
     Setting::new(
+        "ordered-writes",
+        "yes|no",
+        "A crash never keeps a connection's write without its earlier ones; `no`: only in a shard",
+        |c| yes_no(c.discovery.orders_writes),
+        Text(|c, v| put(&mut c.discovery.orders_writes, switch(v))),
+    )
+    .changes_everywhere(),
+    Setting::new(
         "appendfsync",
         "always|everysec|no",
         "Redis's words for `sync`, `interval` and `none`",

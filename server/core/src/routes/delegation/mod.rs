@@ -31,6 +31,7 @@ use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, can_serve, check};
 use crate::dispatch::completion::HeldReply;
+use crate::dispatch::order::{is_writer, may_write};
 use crate::routes::forward::messages::ForwardedHead;
 use crate::routes::job::slice::{Halt, JobClient, JobSlice};
 use crate::routes::job::state::job::Job;
@@ -44,6 +45,13 @@ pub(crate) fn can_delegate(
     match &connection.transaction {
         _ if needed.iter().all(|shard| core.context.owns_shard((*shard).into())) => false,
         _ if needed.len() > 1 && core.replication.leadership.routes_by_slot() => false,
+        // Only the client's own trip links an operation with its earlier writes.
+        _ if may_write(connection, spec)
+            && let earlier @ [_, ..] = core.earlier_writes(connection)
+            && (needed.len() > 1 || earlier != needed) =>
+        {
+            false
+        }
         None if spec.is_script() => {
             core.scripts.mark_used(spec, args).is_some_and(|it| it.allows_delegation())
         }
@@ -214,6 +222,10 @@ fn on_result(core: &mut Core, delegation: Delegation) {
                 if let Some(hints) = core.scripts.mark_used(header.spec, command.as_args()) {
                     hints.record_run(touched.iter().any(|shard| !declared.contains(shard)));
                 }
+            }
+            let mut queued = transaction.iter().flat_map(|it| &it.specs);
+            if core.orders_writes() && (is_writer(header.spec) || queued.any(|it| is_writer(it))) {
+                connection.replies.order.record_write(&touched);
             }
             core.context.stats.delegated += 1;
             connection.commands_total += commands;

@@ -22,6 +22,7 @@ use crate::connection::replies::Hold;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Obstacle, Operation, check};
 use crate::dispatch::caller::{Outcome, Recipient};
+use crate::dispatch::order::is_writer;
 use crate::mesh::lead::LeaderEpoch;
 use crate::replica::lead::serving::READ_ONLY;
 use crate::routes::job::large;
@@ -41,6 +42,9 @@ impl Core {
             ..self.forward_header(connection, spec, shard)
         };
         connection.expect_forwarded(header.ticket, spec.answers_briefly(args), args.span_bytes());
+        if is_writer(spec) && self.orders_writes() {
+            connection.replies.order.record_write(&[shard]);
+        }
         self.context.stats.forwarded += 1;
         let now_ns = self.context.now.mono_ns;
         match self.store.shards.received.as_ref().and_then(|it| ArgsBatch::take_over(args, it)) {

@@ -97,10 +97,12 @@ impl Core {
         spec: &CommandSpec,
         args: Args<'_>,
     ) -> ShardSet {
-        match spec.is_script() {
+        let mut shards = match spec.is_script() {
             true => self.store.shards_needed(spec, args),
             false => self.store.shards_of_session_command(connection, spec, args),
-        }
+        };
+        self.add_earlier_writes(connection, spec, &mut shards);
+        shards
     }
 
     /// A job's first attempt, with the shards held now. For EXEC, `connection` has the transaction.
@@ -263,6 +265,9 @@ impl Core {
     /// Keeps a finished job's changes, and holds its reply until they commit on all its shards.
     pub(crate) fn commit_job(&mut self, connection: &mut Connection, mut job: Box<Job>) {
         self.drop_undo_logs(&job.touched);
+        if job.has_written && self.orders_writes() {
+            self.order_job(connection, &job.touched);
+        }
         let linked =
             is_injected(Fault::ScriptHalfLogged).then(|| self.store.transactions.linked.clone());
         match connection.transaction.take() {

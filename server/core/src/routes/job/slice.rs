@@ -38,6 +38,7 @@ use crate::eviction::OUT_OF_MEMORY;
 use crate::mesh::scripts::Flags;
 use crate::pubsub::monitor::Origin;
 use crate::replica::lead::serving::READ_ONLY;
+use crate::routes::follower_read::are_at_read_point;
 use crate::routes::trip::alignment::are_aligned;
 
 pub(crate) const NOT_IN_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
@@ -348,6 +349,12 @@ impl<'a> JobSlice<'a> {
             false => self.core.log_write_error(spec),
         };
         rejection.map_or(Ok(()), |error| Err(Halt::Failed(error)))?;
+        if !self.job.has_written
+            && let Some(connection) = self.client.connection()
+            && let earlier @ [_, ..] = self.core.earlier_writes(connection)
+        {
+            self.enlist_shards(&ShardSet::from_slice(earlier), can_resume)?;
+        }
         // The size limit of transactions. It also bounds the undo log, which can grow without
         // effects.
         self.job.written_bytes += bytes_of_words(args);
@@ -363,7 +370,9 @@ impl<'a> JobSlice<'a> {
                 let mut combined = self.job.touched.clone();
                 needed.iter().for_each(|shard| add_shard(&mut combined, *shard));
                 combined.len() == self.job.touched.len()
-                    || self.core.store.holds_all(needed) && are_aligned(self.core, &combined)
+                    || self.core.store.holds_all(needed)
+                        && are_aligned(self.core, &combined)
+                        && are_at_read_point(self.core, needed)
             }
             None if !self.core.store.custody.reserved().is_empty() => {
                 let mut combined = self.job.touched.clone();

@@ -19,6 +19,7 @@ use crate::admin::permissions::is_permitted;
 use crate::clients::read_ahead::ReadAhead;
 use crate::connection::{Connection, CostClass};
 use crate::context::Context;
+use crate::core::Core;
 use crate::store::keys::single_key_position;
 
 /// A writing transaction with more replies of unknown size is not scattered: it may need a
@@ -44,24 +45,32 @@ pub(crate) struct BatchPlan<'a> {
     connection: &'a Connection,
     pub commands: SmallVec<[(KeyLayout, Args<'a>); 12]>,
     pub totals: Totals,
+    orders_writes: bool,
     /// Keys that may wake blocked clients. Those are served only after the batch has run, so later
-    /// operations on these keys must wait. The first `earlier_waking_keys` belong to earlier
-    /// operations.
-    waking_keys: Vec<&'a [u8]>,
+    /// operations on these keys must wait, unless they add to them in the same way. Each has its
+    /// command. The first `earlier_waking_keys` belong to earlier operations.
+    waking_keys: Vec<(&'a [u8], &'static CommandSpec)>,
     earlier_waking_keys: usize,
 }
 
 impl<'a> BatchPlan<'a> {
     /// `None` if the first operation cannot be scattered. `ahead` has the commands of `input`.
     pub fn new(
-        context: &Context,
+        core: &Core,
         connection: &'a Connection,
         (spec, args): (&'static CommandSpec, Args<'a>),
         (ahead, input): (&'a ReadAhead, &'a [u8]),
     ) -> Option<BatchPlan<'a>> {
         let (commands, totals, waking_keys) = Default::default();
-        let mut plan =
-            BatchPlan { connection, commands, totals, waking_keys, earlier_waking_keys: 0 };
+        let (context, orders_writes) = (&core.context, core.orders_writes());
+        let mut plan = BatchPlan {
+            connection,
+            commands,
+            totals,
+            orders_writes,
+            waking_keys,
+            earlier_waking_keys: 0,
+        };
         match &connection.transaction {
             None => plan.add(context, spec, args)?,
             Some(queued) => {
@@ -79,13 +88,17 @@ impl<'a> BatchPlan<'a> {
             return None;
         }
         let unsized_max = connection.replies.unsized_answers_max();
-        // Commands on one key are cheaper to forward, so the batch does not end with them.
+        // Commands on one key are cheaper to forward, so the batch does not end with them. A
+        // write that must follow the batch's writes cannot be forwarded.
         let mut accepted = plan.totals;
         while plan.totals.input_commands < accepted.input_commands + COMMANDS_AHEAD_MAX
             && let Some(is_multi_key) = plan.add_next_operation(context, ahead, input)
             && (!plan.totals.writes || plan.totals.unsized_replies <= unsized_max)
         {
-            accepted = if is_multi_key { plan.totals } else { accepted };
+            let is_write = || plan.commands.last().is_some_and(|(last, _)| last.spec.has(WRITE));
+            if is_multi_key || orders_writes && accepted.writes && is_write() {
+                accepted = plan.totals;
+            }
         }
         plan.commands.truncate(accepted.commands);
         plan.totals = accepted;
@@ -150,18 +163,22 @@ impl<'a> BatchPlan<'a> {
         totals.may_be_large |=
             key_layout.merge == Merge::Unsplit && CostClass::of(spec, args) > CostClass::Small;
         let earlier = &self.waking_keys[..self.earlier_waking_keys];
+        let may_repeat = |other| self.orders_writes && std::ptr::eq(other, spec);
+        let is_waking = |key| earlier.iter().any(|it| !may_repeat(it.1) && it.0 == key);
         if totals.parts > SCATTER_PARTS_MAX
             || totals.bytes > scatter_bytes_max(context)
             || totals.writes && totals.may_be_large
             || context.config.entry.check_words(totals.bytes).is_err()
-            || !earlier.is_empty()
-                && key_layout.key_positions().any(|at| earlier.contains(&args.at(at)))
+            || !earlier.is_empty() && key_layout.key_positions().any(|at| is_waking(args.at(at)))
             || !is_permitted(self.connection, spec, args, self.connection.db)
         {
             return None;
         }
         if spec.has(DENYOOM) && spec.categories & (LIST | SORTEDSET | STREAM) != 0 {
-            self.waking_keys.push(args.at(key_layout.first_key));
+            let key = args.at(key_layout.first_key);
+            if self.waking_keys.last().is_none_or(|last| !may_repeat(last.1) || last.0 != key) {
+                self.waking_keys.push((key, spec));
+            }
         }
         self.push(key_layout, args);
         Some(())

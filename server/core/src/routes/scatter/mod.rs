@@ -71,15 +71,20 @@ pub(super) fn send(
 }
 
 /// Called once a round includes these writes. Later commands can no longer overtake them, so
-/// clients that expect only small replies resume.
+/// clients that expect few large replies resume.
 pub(crate) fn on_scheduled(core: &mut Core, id: u64) {
     let Some(mut sent) = core.scatters.sent.remove(&id) else { return };
     core.scatters.queued_writes -= 1;
     count_commands(&mut core.context, &mut sent);
-    for batch in sent.layout.batches.iter().filter(|batch| batch.unsized_replies == 0) {
-        if let Some(mut connection) = core.clients.connections.take(batch.conn) {
+    for (batch, resumption) in sent.layout.batches.iter().zip(&sent.layout.resumptions) {
+        let Some(mut connection) = core.clients.connections.take(batch.conn) else { continue };
+        connection.replies.order.record_write(resumption.written_shard.as_slice());
+        if resumption.is_early {
+            connection.replies.scattered_unsized += batch.unsized_replies;
             resume_client(&mut connection, &sent, batch);
             core.reschedule_connection(connection);
+        } else {
+            core.clients.connections.put_back(connection);
         }
     }
     core.scatters.sent.insert(id, sent);
@@ -166,7 +171,7 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
     // Commands that were not timed individually get a share of the owners' time.
     let part_ns = replies.iter().map(|it| it.elapsed_ns).sum::<u64>() / scatter.parts.len() as u64;
     let mut out = std::mem::take(&mut core.waiting.forwards.reply_buffer);
-    for batch in &layout.batches {
+    for (batch, resumption) in layout.batches.iter().zip(&layout.resumptions) {
         let connection = core.clients.connections.take(batch.conn);
         out.clear();
         for step in &layout.steps[batch.steps.clone()] {
@@ -189,9 +194,14 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
         let Some(mut connection) = connection else { continue };
         connection.replies.answer(batch.ticket, Hold::Open, &out);
         if let Some(bytes) = out.len().checked_div(batch.unsized_replies) {
-            connection.replies.record_answer_size(bytes);
+            // A pipeline's replies count as they would if its commands had been forwarded.
+            let count = if resumption.written_shard.is_some() { batch.unsized_replies } else { 1 };
+            (0..count).for_each(|_| connection.replies.record_answer_size(bytes));
         }
-        if !scatter.has_writes || batch.unsized_replies > 0 {
+        if resumption.is_early {
+            let owed = &mut connection.replies.scattered_unsized;
+            *owed = owed.saturating_sub(batch.unsized_replies);
+        } else {
             resume_client(&mut connection, &sent, batch);
         }
         core.reschedule_connection(connection);

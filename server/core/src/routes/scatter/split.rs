@@ -60,7 +60,7 @@ pub struct Batch {
     /// The commands after the first operation stay in the input until the batch takes effect.
     pub input_bytes: usize,
     pub input_commands: usize,
-    /// Parts whose reply may be large. If there is any, the client's next command waits for it.
+    /// Parts whose reply may be large.
     pub unsized_replies: usize,
 }
 

@@ -56,9 +56,20 @@ impl Scatters {
 #[derive(Default)]
 pub(crate) struct ReplyLayout {
     pub batches: Vec<Batch>,
+    /// One for each batch.
+    pub resumptions: Vec<Resumption>,
     pub steps: Vec<Step>,
     /// The core of each part, in the clients' order.
     pub owners: Vec<u16>,
+}
+
+/// How a client goes on after its batch.
+#[derive(Clone, Copy)]
+pub(crate) struct Resumption {
+    /// Once the batch is in a round, without waiting for its replies.
+    pub is_early: bool,
+    /// A shard of the batch, which stands for its whole transaction (ADR 90).
+    pub written_shard: Option<u16>,
 }
 
 #[derive(Default)]

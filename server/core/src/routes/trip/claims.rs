@@ -172,6 +172,19 @@ impl Core {
         self.store.custody.deposit(Holder::Round, loan);
     }
 
+    /// Suspends the reserved shards whose keys could expire, once the clock has moved on. The round
+    /// has a time after their reservation, but perhaps before this one.
+    #[inline(never)]
+    pub(crate) fn suspend_volatile_reserved(&mut self) {
+        for shard in ShardSet::from_slice(self.store.custody.reserved()) {
+            if self.store.shards.get(shard.into()).is_some_and(Shard::has_volatile)
+                && !is_injected(Fault::ReservedKeysExpire)
+            {
+                self.suspend_reserved(shard);
+            }
+        }
+    }
+
     /// Ends all reservations and puts suspended shards back. Returns the reserved shards' IDs.
     pub(crate) fn end_reservations(&mut self) -> ShardSet {
         let suspended = self.store.custody.withdraw(Holder::Round);

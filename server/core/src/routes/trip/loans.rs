@@ -119,6 +119,7 @@ impl Core {
     pub(crate) fn run_trip(&mut self, loan: Loan, run: impl FnOnce(&mut Core, &[u16])) {
         let (held, trip) = (self.attach(loan), self.trips.begin_run());
         self.memory.record_borrowed_size(&self.context, &self.store);
+        self.trips.held.clone_from(&held);
         run(self, &held);
         self.serve_blocked_clients();
         self.finish_trip(trip, &held);

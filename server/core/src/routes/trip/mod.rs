@@ -26,12 +26,14 @@ use replication::buggify::{self, Point};
 
 use self::messages::Gather;
 use self::state::Purpose;
-use crate::clients::read_ahead::{Next, read_ahead};
+use crate::clients::read_ahead::{Next, read_ahead, with_inline_args};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::dispatch::admission::spread;
-use crate::routes::choice::{may_share_trip, pipelined_operations};
+use crate::dispatch::order::may_write;
+use crate::routes::choice::{has_inline_writes, may_share_trip, pipelined_operations};
+use crate::routes::follower_read::has_read_points;
 use crate::store::custody::Loan;
 
 impl Core {
@@ -60,6 +62,9 @@ impl Core {
                     connection,
                     (COMMANDS_AHEAD_MAX, WAITING_QUERY_BYTES_MAX),
                 );
+                if has_inline_writes(self, connection) {
+                    needed = self.store.all_shards();
+                }
                 for (_, shards) in pipelined_operations(self, connection, (&ahead, input), 0) {
                     shards.iter().for_each(|shard| add_shard(&mut needed, *shard));
                     if needed.len() == self.context.shard_count() {
@@ -75,6 +80,7 @@ impl Core {
 
     /// Runs the queued operations that need only the `claimed` shards. One behind the first
     /// `queued` runs only if its client has no command in flight, which might need these shards.
+    /// At a follower it never runs, since its client may have seen a later read point.
     pub(crate) fn run_queued_operations(
         &mut self,
         loan: Loan,
@@ -102,7 +108,8 @@ impl Core {
         self.run_trip(loan, |core, held| {
             let queue = std::mem::take(&mut core.waiting.for_trip);
             for (position, (conn, needed)) in queue.into_iter().enumerate() {
-                let is_in_order = position < queued || !core.clients.has_pending_replies(conn);
+                let is_in_order = position < queued
+                    || !core.clients.has_pending_replies(conn) && !has_read_points(core);
                 if !is_in_order
                     || !needed.iter().all(|shard| claimed.contains(shard))
                     || core.trips.held_replies.len() >= GATHERED_OPERATIONS_MAX
@@ -158,7 +165,12 @@ impl Core {
         {
             let needed = self.store.held_shards_needed(spec, command.as_args());
             self.trips.hold_next_reply(&mut self.context, &mut connection);
-            self.run_locally(&mut connection, spec, command.as_args(), &needed);
+            let earlier = self.earlier_writes(&connection);
+            if may_write(&connection, spec) && !earlier.iter().all(|it| held.contains(it)) {
+                // `ordered-writes` was off when the operation was queued.
+                connection.replies.order.written_shards.clear();
+            }
+            self.run_in_order(&mut connection, (spec, command.as_args()), &needed);
             if connection.may_run() {
                 self.run_pipeline(&mut connection, held);
             }
@@ -175,13 +187,19 @@ impl Core {
             let bytes = query.as_slice();
             let (parsed_bytes, next) =
                 read_ahead(&self.context, &self.store, connection, &mut ahead, bytes);
-            connection.parser.reset();
             let first_not_run = (0..ahead.count()).find(|position| {
                 !self.run_in_trip(connection, ahead.get(*position, bytes).0, held)
             });
-            query.consume(first_not_run.map_or(parsed_bytes, |position| ahead.start_of(position)));
-            commands += ahead.count() + 1;
+            let mut used_bytes = first_not_run.map_or(parsed_bytes, |it| ahead.start_of(it));
             may_continue = first_not_run.is_none() && matches!(next, Next::More);
+            if let (None, Next::Inline { consumed }) = (first_not_run, next)
+                && with_inline_args(connection, |client, args| self.run_in_trip(client, args, held))
+            {
+                (used_bytes, may_continue) = (used_bytes + consumed, true);
+            }
+            connection.parser.reset();
+            query.consume(used_bytes);
+            commands += ahead.count() + 1;
         }
         (self.clients.ahead, connection.query) = (ahead, query);
     }
@@ -192,7 +210,7 @@ impl Core {
         self.serve_blocked_clients();
         let can_run = find_command(args).is_ok_and(|spec| may_share_trip(spec, args))
             && args.span_bytes() < self.context.settings.shared_bytes_min
-            && connection.reply_mode == ReplyMode::On
+            && matches!(connection.reply_mode, ReplyMode::On | ReplyMode::Off)
             && self.may_continue(connection)
             && !self.context.budget.is_spent()
             && !self.store.has_large_entry(&self.context, held)

@@ -33,6 +33,8 @@ pub struct Trips {
     last_id: u64,
     /// An operation is running on shards borrowed from other cores.
     pub(crate) running: bool,
+    /// The shards of the running trip.
+    pub(crate) held: ShardSet,
     /// Backoff after a rejected trip: no trip starts before this time.
     pub(crate) not_before_ns: u64,
     /// The last trip failed, so the next claims no more than it needs.

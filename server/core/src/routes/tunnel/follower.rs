@@ -17,6 +17,7 @@ use super::session::session_of;
 use super::state::Tunnels;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
+use crate::connection::order::Seen;
 use crate::connection::timeout::BlockingTimeout;
 use crate::connection::tunnel::queue::{Kind, ProxiedCommand};
 use crate::connection::tunnel::words::write_command;
@@ -77,6 +78,9 @@ impl Tunnels {
         proxied: ProxiedCommand,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
+        if !(proxied.silent && proxied.harmless || is_injected(Fault::LeaderReplyForgotten)) {
+            connection.replies.order.seen = Seen::Leader;
+        }
         let id = connection.id;
         let mut tunnel = connection.tunnel.take().unwrap_or_else(|| {
             self.clients.insert(id);

@@ -47,6 +47,7 @@ use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::mesh::message::Message;
 use crate::replica::lead::Serving;
+use crate::routes::follower_read;
 
 impl Core {
     /// Runs a command where another node leads.
@@ -83,14 +84,7 @@ impl Core {
         if is_login(spec) && !self.prepare_login(connection) {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
         }
-        let kills_local_script = matches!(spec.full_name, "script|kill" | "function|kill")
-            && self.jobs.kill_at_follower(&mut self.context);
-        let target = match execution_site(connection, spec) {
-            _ if kills_local_script => Place::Node,
-            // Answer locally: the node list matters most when there is no leader.
-            Place::Primary if self.is_leaderless_nodes_query(spec, args) => Place::Node,
-            target => target,
-        };
+        let target = self.choose_node(connection, spec, args);
         if target != Place::Primary
             && affects_tracking(connection, spec)
             && !connection.replies.has_held()
@@ -117,6 +111,25 @@ impl Core {
                     tunnels.proxy_command(context, waiting, connection, spec, args)
                 }
             },
+        }
+    }
+
+    fn choose_node(
+        &mut self,
+        connection: &Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Place {
+        let kills_local_script = matches!(spec.full_name, "script|kill" | "function|kill")
+            && self.jobs.kill_at_follower(&mut self.context);
+        match execution_site(connection, spec) {
+            _ if kills_local_script => Place::Node,
+            // Answer locally: the node list matters most when there is no leader.
+            Place::Primary if self.is_leaderless_nodes_query(spec, args) => Place::Node,
+            Place::Node if follower_read::needs_leader(self, connection, spec, args) => {
+                Place::Primary
+            }
+            target => target,
         }
     }
 
@@ -169,7 +182,7 @@ impl Core {
         if let Some(tunnel) = &mut connection.tunnel {
             tunnel.session_stale = true;
         }
-        self.admit(connection, spec, args);
+        follower_read::admit(self, connection, spec, args);
     }
 
     /// Changes the session of a client subscribed at the leader. Pushes before the reply must use
@@ -240,7 +253,10 @@ impl Core {
             execution_site(connection, spec) == Place::Primary
                 || connection.hears_upstream() && spec.changes_session()
         };
-        if !watches && !queued().any(needs_leader) {
+        if !watches
+            && !queued().any(needs_leader)
+            && !follower_read::needs_leader(self, connection, spec, args)
+        {
             return self.run_without_proxy(connection, spec, args);
         }
         if connection.replies.has_held() {

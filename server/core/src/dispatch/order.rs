@@ -1,0 +1,136 @@
+//! A connection's writes survive a crash as a prefix (ADR 90).
+//!
+//! A shard's log keeps its own order. So a write needs more only if its connection's last write
+//! went to another shard, and could still be lost. It then runs in a transaction with that shard,
+//! whose entry may be empty. A round does this for a whole pipeline (`routes/scatter`).
+
+use base::placement::{ShardSet, add_shard};
+use engine::args::Args;
+use engine::command::call::{Run, ServerCommand};
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::{READONLY, SYSTEM, WRITE};
+use replication::fault::{Fault, is_injected};
+
+use crate::connection::Connection;
+use crate::core::Core;
+
+impl Core {
+    /// Whether writes to different shards are kept in order now.
+    #[inline]
+    pub(crate) fn orders_writes(&self) -> bool {
+        let Core { context, store, replication, .. } = self;
+        store.shards.count() > 1
+            && store.log.is_some()
+            && context.config.discovery.orders_writes
+            && !context.is_ordering_disabled
+            && !context.pause.is_read_only()
+            && !replication.leadership.routes_by_slot()
+            && !replication.leadership.has_lost_leadership()
+    }
+
+    /// The shards with which a connection's next write must be linked.
+    #[inline]
+    pub(crate) fn earlier_writes<'a>(&self, connection: &'a Connection) -> &'a [u16] {
+        if self.orders_writes() { &connection.replies.order.written_shards } else { &[] }
+    }
+
+    /// Forgets the writes that are durable. With `durability interval` no reply proves that.
+    #[inline]
+    pub(super) fn forget_durable_writes(&self, connection: &mut Connection) {
+        if !connection.replies.order.written_shards.is_empty()
+            && self.store.waits_for_log(&self.context)
+            && !connection.has_unreleased(&self.store.released)
+        {
+            connection.replies.order.written_shards.clear();
+        }
+    }
+
+    /// Adds the shards of earlier writes to those of an operation, if it may write.
+    #[inline]
+    pub(crate) fn add_earlier_writes(
+        &self,
+        connection: &Connection,
+        spec: &CommandSpec,
+        shards: &mut ShardSet,
+    ) {
+        let earlier = self.earlier_writes(connection);
+        if !earlier.is_empty() && may_write(connection, spec) {
+            earlier.iter().for_each(|shard| add_shard(shards, *shard));
+        }
+    }
+
+    /// Runs an operation whose shards are held here, with those of [`Core::add_earlier_writes`].
+    ///
+    /// The shards are linked first, so a command that blocks or moves to a thread is in order too.
+    /// A script links its shards when it ends, since only then they are known.
+    pub(crate) fn run_in_order(
+        &mut self,
+        connection: &mut Connection,
+        (spec, args): (&'static CommandSpec, Args<'_>),
+        needed: &[u16],
+    ) {
+        if self.orders_writes() && !spec.is_script() && may_write(connection, spec) {
+            let transaction = connection.transaction.as_ref();
+            let written = ShardSet::from_slice(transaction.map_or(needed, |it| &it.shards));
+            let mut linked = written.clone();
+            self.add_earlier_writes(connection, spec, &mut linked);
+            if linked.len() < 2 || self.earlier_writes(connection).is_empty() {
+                connection.replies.order.record_write(&written);
+            } else if !self.is_refused_by_log(connection, spec) {
+                if !is_injected(Fault::CommandUnordered) {
+                    self.close_sealed_entries(&linked);
+                    self.link_open_entries(&linked);
+                }
+                connection.replies.order.record_write(&written);
+            }
+        }
+        self.run_locally(connection, spec, args, needed);
+    }
+
+    /// Orders a job that has written. It has enlisted the shards of earlier writes in `touched`.
+    pub(crate) fn order_job(&mut self, connection: &mut Connection, touched: &[u16]) {
+        if touched.len() > 1
+            && !self.earlier_writes(connection).is_empty()
+            && !is_injected(Fault::ScriptUnordered)
+        {
+            self.link_open_entries(touched);
+        }
+        connection.replies.order.record_write(touched);
+    }
+
+    /// A full log must not grow by the empty entries of refused writes.
+    fn is_refused_by_log(&mut self, connection: &Connection, spec: &'static CommandSpec) -> bool {
+        let own = [spec];
+        let specs = connection.transaction.as_ref().map_or(&own[..], |it| &it.specs);
+        specs.iter().any(|spec| self.log_write_error(spec).is_some())
+    }
+
+    fn link_open_entries(&mut self, shards: &[u16]) {
+        for &shard in shards {
+            assert!(self.store.is_available(shard), "a write holds the shards that it follows");
+            add_shard(&mut self.store.transactions.linked, shard);
+            if self.context.owns_shard(shard.into()) {
+                self.store.mark_touched(shard);
+            } else if let Some(borrowed) = self.store.shards.get(shard.into()) {
+                // A hand-over relies on this core staying busy until the entry is committed.
+                self.trips.note_foreign(shard, borrowed.open_index());
+            }
+        }
+    }
+}
+
+/// Whether a command, or the transaction that EXEC ends, may change a shard.
+#[inline]
+pub(crate) fn may_write(connection: &Connection, spec: &CommandSpec) -> bool {
+    match &connection.transaction {
+        Some(transaction) if matches!(spec.run, Run::Server(ServerCommand::Exec)) => {
+            !transaction.failed && transaction.specs.iter().any(|spec| is_writer(spec))
+        }
+        _ => is_writer(spec),
+    }
+}
+
+#[inline]
+pub(crate) fn is_writer(spec: &CommandSpec) -> bool {
+    spec.has(WRITE | SYSTEM) || spec.is_script() && !spec.has(READONLY)
+}
