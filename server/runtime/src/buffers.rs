@@ -6,8 +6,6 @@
 //! no safe interface for shared memory of that kind.
 #![allow(unsafe_code)]
 
-use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
-use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::types::BufRingEntry;
@@ -17,10 +15,8 @@ use super::limits::RECEIVE_BUFFER_STAGGER_BYTES;
 use super::ring::Ring;
 
 pub struct Buffers {
-    entries: NonNull<BufRingEntry>,
-    memory: NonNull<u8>,
-    entries_layout: Layout,
-    memory_layout: Layout,
+    entries: Pages<BufRingEntry>,
+    memory: Pages<u8>,
     count: u16,
     size_bytes: usize,
     stride_bytes: usize,
@@ -39,20 +35,9 @@ impl Buffers {
         assert!(count.is_power_of_two() && count <= 1 << 15, "the kernel's rule for buffer rings");
         assert!((1..=1 << 24).contains(&size_bytes));
         let stride_bytes = size_bytes.next_multiple_of(64) + RECEIVE_BUFFER_STAGGER_BYTES;
-        let invalid = |_| RuntimeError::Ring {
-            what: "receive buffers",
-            error: std::io::ErrorKind::OutOfMemory.into(),
-        };
-        let entries_layout =
-            Layout::from_size_align(usize::from(count) * size_of::<BufRingEntry>(), 4096)
-                .map_err(invalid)?;
-        let memory_layout =
-            Layout::from_size_align(usize::from(count) * stride_bytes, 4096).map_err(invalid)?;
         let mut buffers = Self {
-            entries: allocate(entries_layout).cast(),
-            memory: allocate(memory_layout),
-            entries_layout,
-            memory_layout,
+            entries: Pages::map(count.into())?,
+            memory: Pages::map(usize::from(count) * stride_bytes)?,
             count,
             size_bytes,
             stride_bytes,
@@ -125,28 +110,37 @@ impl Buffers {
     }
 }
 
-impl Drop for Buffers {
-    fn drop(&mut self) {
-        // SAFETY: both were allocated with these layouts and are freed once; the ring that knew
-        // them is gone by the contract of `new`.
-        unsafe {
-            dealloc(self.entries.as_ptr().cast(), self.entries_layout);
-            dealloc(self.memory.as_ptr(), self.memory_layout);
+/// Zeroed memory that becomes resident as it is used. It begins at a page of whatever size the
+/// kernel has, which io_uring requires of the entries.
+struct Pages<T> {
+    start: *mut T,
+    bytes: usize,
+}
+
+impl<T> Pages<T> {
+    fn map(count: usize) -> Result<Pages<T>, RuntimeError> {
+        let bytes = count * size_of::<T>();
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+        // SAFETY: the kernel chooses the address, so no other mapping is replaced.
+        match unsafe { libc::mmap(std::ptr::null_mut(), bytes, access, flags, -1, 0) } {
+            libc::MAP_FAILED => {
+                let error = std::io::Error::last_os_error();
+                Err(RuntimeError::Ring { what: "receive buffers", error })
+            }
+            start => Ok(Pages { start: start.cast(), bytes }),
         }
+    }
+
+    fn as_ptr(&self) -> *mut T {
+        self.start
     }
 }
 
-const PAGE_BYTES: usize = 4096;
-
-fn allocate(layout: Layout) -> NonNull<u8> {
-    assert!(layout.size() > 0);
-    // SAFETY: the size is not zero.
-    let pointer = unsafe { alloc_zeroed(layout) };
-    let pointer = NonNull::new(pointer).unwrap_or_else(|| handle_alloc_error(layout));
-    // Prefault all pages: no faults while serving, and no RSS growth that looks like data.
-    for page in (0..layout.size()).step_by(PAGE_BYTES) {
-        // SAFETY: within the allocation, which nobody else knows yet.
-        unsafe { pointer.as_ptr().add(page).write_volatile(0) };
+impl<T> Drop for Pages<T> {
+    fn drop(&mut self) {
+        // SAFETY: this is the whole mapping, which is unmapped once. The ring that knew it is gone
+        // by the contract of `Buffers::new`.
+        unsafe { libc::munmap(self.start.cast(), self.bytes) };
     }
-    pointer
 }

@@ -18,7 +18,7 @@ pub const TURN_COMPLETIONS_MAX: usize = 2048;
 /// Receive buffers per core. They are recycled within a turn, so the pool must cover one: at most
 /// about 40 receives per `enter` (twice the kernel's `IO_LOCAL_TW_DEFAULT_MAX` of 20), plus
 /// re-armed multishots. 512 leaves room for large values; running out costs one more submission per
-/// connection. 512 × 16 KiB = 8 MiB per core, all resident from startup.
+/// connection. 512 × 16 KiB = 8 MiB per core, resident only once they are used.
 pub const RECEIVE_BUFFERS: u16 = 512;
 
 /// Bytes of one receive buffer: Redis's own read size (`PROTO_IOBUF_LEN`).
