@@ -364,7 +364,8 @@ impl Field {
                 },
             }
         }
-        if matches!(kind, FieldKind::Numeric) && flags >> Flag::Sortable as u8 & 1 == 1 {
+        let keeps_case = matches!(kind, FieldKind::Numeric) || key_type != KeyType::Hash;
+        if keeps_case && flags >> Flag::Sortable as u8 & 1 == 1 {
             flags |= 1 << Flag::Unnormalized as u8;
         }
         let (identifier, name) = (identifier.into(), name.into());
