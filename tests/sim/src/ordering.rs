@@ -14,8 +14,8 @@ pub(crate) fn is_enabled() -> bool {
 }
 
 /// Applies to the nodes that `run` starts.
-pub(crate) fn with<T>(is_enabled: bool, run: impl FnOnce() -> T) -> T {
-    let before = IS_ENABLED.replace(is_enabled);
+pub(crate) fn disabled<T>(run: impl FnOnce() -> T) -> T {
+    let before = IS_ENABLED.replace(false);
     let result = run();
     IS_ENABLED.set(before);
     result

@@ -88,6 +88,9 @@ fn a_core_serves_its_slots_and_names_the_core_of_any_other() -> Result<()> {
     converse(&mut first, "SET b 1 => OK");
     converse(&mut second, "SET a 2 => OK");
     assert!(ask(&mut node, "INFO stats").contains("forwarded_commands:0\r"));
+    // A borrowed shard must not let a command overtake a redirected one on its key.
+    first.send_raw(b"MSET {a}x 1 {b}x 1\r\nSET a 9\r\n")?;
+    assert_eq!([first.read()?.flat(), first.read()?.flat()], ["OK", &moved]);
     // Keys of several cores, and transactions, work at any port.
     converse(&mut first, "MGET a b => 2 1; MULTI => OK; INCR a => QUEUED; EXEC => 3");
     converse(&mut first, "WATCH a => OK; GET a => 3; UNWATCH => OK");

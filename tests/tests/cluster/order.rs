@@ -79,8 +79,9 @@ fn a_failover_keeps_a_prefix_of_a_pipeline() {
         let leader = cluster.leader().unwrap();
         let seen =
             kill_while_enqueuing(cluster.addresses()[leader], || cluster.kill(leader).unwrap());
-        let successor = cluster.addresses()[cluster.leader().unwrap()];
-        assert!(assert_prefix(&mut Client::connect(successor).unwrap()) >= seen);
+        let mut survivor = Client::connect(cluster.addresses()[0]).unwrap();
+        survivor.await_reply("EXISTS queue", "1").unwrap();
+        assert!(assert_prefix(&mut survivor) >= seen);
         cluster.start_node(leader).unwrap();
     }
 }

@@ -254,16 +254,25 @@ impl Replies {
         if self.forwarded_slots == 0 {
             self.forwarded_bytes = 0;
         }
-        let Some(bytes) = bytes else { return };
-        self.pipeline_answers += 1;
-        self.record_answer_size(bytes);
+        bytes.into_iter().for_each(|bytes| self.record_pipeline_answer(bytes));
     }
 
     /// How many answers of unknown size may be awaited at once, judging by earlier ones.
     pub fn unsized_answers_max(&self) -> usize {
+        self.room_for_scattered(false)
+    }
+
+    /// The same for a scatter. With `may_grow`, a pipeline deepens as a forwarded one does.
+    pub(crate) fn room_for_scattered(&self, may_grow: bool) -> usize {
         let answer_bytes = self.answer_size_estimate.unwrap_or(FIRST_ANSWER_BYTES).max(1);
-        let count_max = (UNSENT_REPLY_BYTES_MAX / answer_bytes).min(EXPECTED_ANSWERS_MAX);
-        count_max.saturating_sub(self.scattered_unsized)
+        let extra = if may_grow { PIPELINE_GROWTH * self.pipeline_answers } else { 0 };
+        let count_max = (EXPECTED_ANSWERS_MAX + extra).min(EXPECTED_BRIEF_ANSWERS_MAX);
+        count_max.min(UNSENT_REPLY_BYTES_MAX / answer_bytes).saturating_sub(self.scattered_unsized)
+    }
+
+    pub(crate) fn record_pipeline_answer(&mut self, bytes: usize) {
+        self.pipeline_answers += 1;
+        self.record_answer_size(bytes);
     }
 
     pub fn record_answer_size(&mut self, bytes: usize) {
@@ -325,7 +334,7 @@ impl Replies {
 
     /// Resets the pipeline depth of an idle client, whose next replies may be larger.
     pub fn end_pipeline(&mut self) {
-        if self.forwarded_slots == 0 {
+        if self.forwarded_slots + self.scattered_unsized == 0 {
             self.pipeline_answers = 0;
         }
     }

@@ -74,6 +74,8 @@ pub struct Context {
     pub(crate) lifecycle: Lifecycle,
     /// A client has sent READONLY to this node since its start.
     pub(crate) has_readers: bool,
+    /// A client of this node has blocked on a key, now or earlier.
+    pub(crate) has_blocking_clients: bool,
     /// See `Core::disable_ordering`.
     pub(crate) is_ordering_disabled: bool,
 
@@ -133,6 +135,7 @@ impl Context {
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),
             has_readers: false,
+            has_blocking_clients: false,
             is_ordering_disabled: false,
             is_spread: false,
             mesh_pressed: false,
@@ -272,6 +275,13 @@ impl Context {
     pub(crate) fn announce_readers(&mut self) {
         if !std::mem::replace(&mut self.has_readers, true) {
             self.other_cores().for_each(|core| self.outbox.send(core, Message::HasReaders));
+        }
+    }
+
+    /// Tells all cores that a write may have to serve blocked clients before the next one runs.
+    pub(crate) fn announce_blocking_clients(&mut self) {
+        if !std::mem::replace(&mut self.has_blocking_clients, true) {
+            self.other_cores().for_each(|core| self.outbox.send(core, Message::HasBlockingClients));
         }
     }
 

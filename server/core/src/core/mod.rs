@@ -193,7 +193,7 @@ impl Core {
 
     /// Orders neither a connection's writes nor its reads at a follower. For simulations.
     pub fn disable_ordering(&mut self) {
-        self.context.is_ordering_disabled = true;
+        (self.context.is_ordering_disabled, self.context.has_blocking_clients) = (true, true);
     }
 
     /// Adds a flush event to the cluster's event history, for simulations.

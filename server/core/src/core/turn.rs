@@ -399,6 +399,7 @@ impl Core {
             Message::Disk { from, report } => replication.membership.on_disk_report(from, report),
             Message::DiskUsage(report) => checkpoints.on_disk_usage(context, store, *report),
             Message::Journaled(range) => self.on_journaled(range),
+            Message::HasBlockingClients => context.has_blocking_clients = true,
             Message::HasReaders => context.has_readers = true,
             #[expect(deprecated)]
             Message::CheckHeap | Message::LogLatency { .. } => {}

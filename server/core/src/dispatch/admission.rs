@@ -13,7 +13,7 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::export;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
-    ALLOW_BUSY, BLOCKING, INDEX, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR,
+    ALLOW_BUSY, BLOCKING, INDEX, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR, WRITE,
 };
 use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::CommandError;
@@ -285,9 +285,19 @@ impl Core {
         if self.store.shards.count() == 1 && self.store.shards.holds(0) {
             return self.run_locally(connection, spec, args, &[0]);
         }
-        self.forget_durable_writes(connection);
-        let is_ordered = self.orders_writes() && may_write(connection, spec);
-        let needed = self.shards_of_operation(connection, spec, args);
+        let single_shard =
+            self.store.single_key_shard(spec, args).filter(|_| matches!(spec.run, Run::Engine(_)));
+        if let Some(shard) = single_shard
+            && self.store.shards.holds(shard.into())
+            && (!spec.has(WRITE) || self.order_without_link(connection, shard))
+        {
+            return self.run_locally(connection, spec, args, &[shard]);
+        }
+        let needed = match single_shard {
+            Some(shard) => ShardSet::from_slice(&[shard]),
+            None => self.shards_of_operation(connection, spec, args),
+        };
+        let is_ordered = may_write(connection, spec) && self.orders_writes();
         if is_ordered && self.dispatch_after_writes(connection, (spec, args), &needed) {
             return;
         }
@@ -314,7 +324,7 @@ impl Core {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn shards_of_operation(
         &self,
         connection: &Connection,
@@ -322,23 +332,21 @@ impl Core {
         args: Args<'_>,
     ) -> ShardSet {
         use ServerCommand::{Eval, Exec, Watch};
-        if matches!(spec.run, Run::Server(Eval | Exec | Watch)) {
-            return self.initial_job_shards(connection, spec, args);
-        }
-        match self.store.single_key_shard(spec, args) {
-            Some(shard) => ShardSet::from_slice(&[shard]),
-            None => self.store.shards_needed(spec, args),
+        match spec.run {
+            Run::Server(Eval | Exec | Watch) => self.initial_job_shards(connection, spec, args),
+            _ => self.store.shards_needed(spec, args),
         }
     }
 
     /// Dispatches a write that must be ordered with writes to other shards. False if it need not.
-    #[inline]
+    #[inline(never)]
     fn dispatch_after_writes(
         &mut self,
         connection: &mut Connection,
         (spec, args): (&'static CommandSpec, Args<'_>),
         needed: &[u16],
     ) -> bool {
+        self.forget_durable_writes(connection);
         let order = &mut connection.replies.order;
         // A pipeline's first write joins the round of the others, which saves a log write.
         let starts_round = std::mem::take(&mut order.has_writes_ahead) && !needed.is_empty();
@@ -359,12 +367,27 @@ impl Core {
             self.run_in_order(connection, (spec, args), needed);
             return true;
         }
-        let is_at_wrong_port = connection.scope.is_some()
-            && matches!(self.route(&self.store.shards_needed(spec, args)), Route::Core { .. });
-        if !is_at_wrong_port || !self.is_redirected(connection, spec, args) {
+        if !self.is_for_other_port(connection, spec, args)
+            || !self.is_redirected(connection, spec, args)
+        {
             self.queue_for_routing(connection, linked, args);
         }
         true
+    }
+
+    /// Whether a command at a per-core port needs just one shard, of another core. It gets MOVED
+    /// even if that shard is borrowed, or it could overtake a redirected command on its key.
+    pub(crate) fn is_for_other_port(
+        &self,
+        connection: &Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> bool {
+        let is_foreign = |shard: u16| !self.context.owns_shard(shard.into());
+        connection.is_at_core_port()
+            && connection.transaction.is_none()
+            && spec.arity_fits(args.len())
+            && matches!(self.store.shards_needed(spec, args)[..], [shard] if is_foreign(shard))
     }
 
     /// Answers MOVED to a command for another core's shard, if a cluster client has sent it.

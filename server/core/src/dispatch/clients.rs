@@ -205,6 +205,7 @@ impl Core {
         let mut ahead = std::mem::take(&mut self.clients.ahead);
         let mut used_bytes = 0;
         let mut commands = 0;
+        self.forget_durable_writes(connection);
         while used_bytes < bytes.len() && connection.may_run() {
             let is_budget_spent =
                 commands >= COMMANDS_PER_CLIENT_AND_TURN_MAX || self.context.budget.is_spent();

@@ -58,6 +58,7 @@ impl Core {
                 Outcome::Blocked(block) => {
                     let Core { context, store, waiting, .. } = self;
                     let command = OwnedArgs::copy_of(args);
+                    context.announce_blocking_clients();
                     waiting.block_on_keys(context, store, connection, *block, command);
                 }
                 Outcome::Large => large::offload(self, connection, spec, args, needed),

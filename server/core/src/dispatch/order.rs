@@ -45,6 +45,23 @@ impl Core {
         }
     }
 
+    /// Records a write to one held shard, if it needs no new link to follow the earlier ones.
+    #[inline(always)]
+    pub(super) fn order_without_link(&self, connection: &mut Connection, shard: u16) -> bool {
+        let (order, transactions) = (&mut connection.replies.order, &self.store.transactions);
+        match &mut order.written_shards[..] {
+            _ if order.has_writes_ahead => return false,
+            [last] if *last == shard => {}
+            [last] if transactions.is_linked(*last) && transactions.is_linked(shard) => {
+                *last = shard
+            }
+            _ if !self.orders_writes() => {}
+            [] => order.written_shards.push(shard),
+            _ => return false,
+        }
+        true
+    }
+
     /// Adds the shards of earlier writes to those of an operation, if it may write.
     #[inline]
     pub(crate) fn add_earlier_writes(
@@ -63,6 +80,7 @@ impl Core {
     ///
     /// The shards are linked first, so a command that blocks or moves to a thread is in order too.
     /// A script links its shards when it ends, since only then they are known.
+    #[inline(never)]
     pub(crate) fn run_in_order(
         &mut self,
         connection: &mut Connection,

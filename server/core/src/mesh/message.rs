@@ -94,6 +94,8 @@ pub enum Message {
     Journaled(replication::log::journal::RecordRange),
     /// A client has sent READONLY to this node.
     HasReaders,
+    /// A client of this node has blocked on a key.
+    HasBlockingClients,
     #[deprecated(note = "the cores share their latencies through `Host::log_device`")]
     LogLatency {
         ns: u64,

@@ -64,8 +64,10 @@ impl Replicas {
     pub(crate) fn add_position_to(&self, shard: u16, alignment: &mut Alignment) {
         let Some(replica) = self.get(shard) else { return };
         let (dependencies, applied) = (&replica.dependencies, replica.applied);
-        let loaded_ns =
-            if is_injected(Fault::CheckpointUnaligned) { 0 } else { dependencies.loaded_ns };
+        // A read point has the transactions of checkpoints whole, and may lie before the floors.
+        let needs_no_floors =
+            replica.limit.is_consistent || is_injected(Fault::CheckpointUnaligned);
+        let loaded_ns = if needs_no_floors { 0 } else { dependencies.loaded_ns };
         alignment
             .set_position(ShardPosition { shard, applied, floor: dependencies.floor }, loaded_ns);
         dependencies.for_each_required(applied, |other, index| alignment.require(other, index));

@@ -60,7 +60,7 @@ impl Replicas {
     ) -> bool {
         let mut have_arrived = !self.is_applying_large_entry() && !self.has_large_entries();
         for shard in context.local_shards() {
-            self.set_published(shard, point[usize::from(shard)]);
+            self.set_published(shard, point[usize::from(shard)], false);
             have_arrived &= self.apply_through(context, store, shard, point[usize::from(shard)]);
         }
         have_arrived
@@ -75,10 +75,13 @@ impl Replicas {
         })
     }
 
-    /// Returns whether that is a change.
-    pub(crate) fn set_published(&mut self, shard: u16, index: Index) -> bool {
+    /// Returns whether the index is a new one.
+    pub(crate) fn set_published(&mut self, shard: u16, index: Index, is_consistent: bool) -> bool {
         let replica = self.by_shard[usize::from(shard)].as_deref_mut();
-        replica.is_some_and(|it| std::mem::replace(&mut it.limit.published, index) != index)
+        replica.is_some_and(|it| {
+            it.limit.is_consistent = is_consistent;
+            std::mem::replace(&mut it.limit.published, index) != index
+        })
     }
 
     /// Moves a shard's limit, and applies a turn's share of entries. Returns whether it is reached.

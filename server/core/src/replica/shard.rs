@@ -53,11 +53,17 @@ pub(crate) struct ApplyLimit {
     pub published: Index,
     /// Reads may rely on the limit, so no checkpoint may replace the shard.
     pub is_pinned: bool,
+    /// The limit is part of a read point that all shards can reach, and that none has passed.
+    pub is_consistent: bool,
 }
 
 impl ApplyLimit {
-    pub const NONE: ApplyLimit =
-        ApplyLimit { current: Index(u64::MAX), published: Index(u64::MAX), is_pinned: false };
+    pub const NONE: ApplyLimit = ApplyLimit {
+        current: Index(u64::MAX),
+        published: Index(u64::MAX),
+        is_pinned: false,
+        is_consistent: false,
+    };
 }
 
 /// Whether a replica keeps up with its leader.

@@ -34,6 +34,9 @@ use crate::routes::scatter::rounds;
 use crate::routes::scatter::split::Batch;
 use crate::routes::scatter::state::Resumption;
 
+/// A long pipeline of which a round would take fewer further commands is faster in a trip.
+const ROUND_SHARERS_MIN: usize = 4;
+
 impl Core {
     /// Suspends a client until its operation has run on the `needed` shards.
     pub(crate) fn queue_for_routing(
@@ -113,21 +116,26 @@ fn choose_route(
     let plan = can_scatter.then(|| BatchPlan::new(core, connection, (spec, args), (ahead, input)));
     let plan = plan.flatten().filter(|plan| needed.len() > 1 || plan.totals.input_commands > 0);
     let planned = plan.as_ref().map_or(0, |plan| plan.totals.input_commands);
+    let is_short =
+        plan.as_ref().is_some_and(|plan| plan.is_ordered() && planned < ROUND_SHARERS_MIN);
     let sharers_min = match is_contended {
         // A lone pipeline would wait for another core after each operation. A trip serves all of
         // it.
         false => (planned < COMMANDS_AHEAD_MAX).then_some(TRIP_SHARERS_MIN),
+        true if is_short => {
+            Some(ROUND_SHARERS_MIN.max(core.context.config.cores.min(COMMANDS_AHEAD_MAX / 2)))
+        }
         // A pooled trip serves all cores, but only one operation of each client.
         true => (plan.is_none() && needed.len() > 1)
             .then(|| core.context.config.cores.min(COMMANDS_AHEAD_MAX)),
     };
-    let shares_trip = sharers_min.is_some_and(|min_count| {
-        pipelined_operations(core, connection, (ahead, input), planned)
-            .filter(|(starts_operation, _)| *starts_operation)
-            .nth(min_count - 1)
-            .is_some()
-    });
-    let shares_trip = shares_trip || has_inline_writes(core, connection);
+    let shares_trip = has_inline_writes(core, connection)
+        || sharers_min.is_some_and(|min_count| {
+            pipelined_operations(core, connection, (ahead, input), planned)
+                .filter(|(starts_operation, _)| *starts_operation)
+                .nth(min_count - 1)
+                .is_some()
+        });
     let plan = plan.filter(|plan| {
         !shares_trip && check(core, Operation::Departure { writes: plan.totals.writes }).is_ok()
     });
@@ -204,8 +212,7 @@ fn add_batch(
         let epoch = core.replication.leadership.epoch();
         scatter::send(&mut core.context, &mut core.scatters, epoch, totals.writes);
     }
-    let (is_ordered, earlier) =
-        (totals.writes && core.orders_writes(), core.earlier_writes(connection));
+    let (is_ordered, earlier) = (plan.is_ordered(), core.earlier_writes(connection));
     let (builder, ticket) =
         (&mut core.scatters.builders[builder_index], core.context.next_ticket());
     let first = builder.layout.steps.len();
@@ -221,7 +228,7 @@ fn add_batch(
         earlier.iter().for_each(|shard| add_shard(&mut builder.scatter.shards, *shard));
     }
     // Without room for further replies of unknown size, the next command waits for these.
-    let has_room = is_ordered && totals.unsized_replies < connection.replies.unsized_answers_max();
+    let has_room = is_ordered && totals.unsized_replies < plan.unsized_max;
     builder.layout.resumptions.push(Resumption {
         is_early: totals.writes && (totals.unsized_replies == 0 || has_room),
         written_shard: builder
@@ -239,6 +246,7 @@ fn add_batch(
         input_commands: totals.input_commands,
         unsized_replies: totals.unsized_replies,
     });
+    core.scatters.unsized_replies += totals.unsized_replies;
     core.context.spend_commands(totals.input_commands);
     ticket
 }
@@ -253,17 +261,19 @@ pub(super) fn pipelined_operations<'a>(
 ) -> impl Iterator<Item = (bool, ShardSet)> {
     let commands = (first..ahead.count()).take(COMMANDS_AHEAD_MAX).map_while(move |index| {
         let (args, _) = ahead.get(index, input);
-        Some((find_command(args).ok().filter(|spec| may_share_trip(spec, args))?, args))
+        Some((find_command(args).ok().filter(|spec| may_share_trip(core, spec, args))?, args))
     });
     let mut in_multi = false;
     commands.filter_map(move |(spec, args)| match spec.run {
+        _ if !spec.arity_fits(args.len()) => None,
         Run::Server(ServerCommand::Eval) => {
             Some((!in_multi, core.initial_job_shards(connection, spec, args)))
         }
-        Run::Server(command) => {
+        Run::Server(command @ (ServerCommand::Multi | ServerCommand::Exec)) => {
             in_multi = matches!(command, ServerCommand::Multi);
             Some((in_multi, ShardSet::new()))
         }
+        Run::Server(_) => None,
         _ => Some((!in_multi, core.store.shards_needed(spec, args))).filter(|(_, shards)| {
             in_multi || shards.len() > 1 || spec.has(WRITE) && core.orders_writes()
         }),
@@ -277,9 +287,18 @@ pub(super) fn has_inline_writes(core: &Core, connection: &Connection) -> bool {
         && !core.earlier_writes(connection).is_empty()
 }
 
-pub(super) fn may_share_trip(spec: &CommandSpec, args: Args<'_>) -> bool {
-    use ServerCommand::{Eval, Exec, Multi};
-    matches!(spec.run, Run::Engine(_) | Run::Server(Eval | Exec | Multi))
-        && spec.arity_fits(args.len())
-        && !spec.has(BLOCKING | ADMIN)
+pub(super) fn may_share_trip(core: &Core, spec: &CommandSpec, args: Args<'_>) -> bool {
+    use ServerCommand::{Discard, Echo, Eval, Exec, Multi, Ping, Select, Time, Unwatch, Watch};
+    let is_valid = spec.arity_fits(args.len());
+    if is_valid && matches!(spec.run, Run::Engine(_) | Run::Server(Eval | Exec | Multi)) {
+        return !spec.has(BLOCKING | ADMIN);
+    }
+    // The ordered write after each of these would otherwise need a trip of its own.
+    core.orders_writes()
+        && (!is_valid
+            || matches!(
+                spec.run,
+                Run::Server(Discard | Echo | Ping | Select | Time | Unwatch | Watch)
+            )
+            || matches!(spec.full_name, "client|reply" | "client|getname" | "client|setname"))
 }

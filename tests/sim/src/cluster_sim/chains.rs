@@ -14,13 +14,15 @@ use super::world::World;
 use crate::sim::client::Reply;
 
 const KEYS: u64 = 5;
-pub(super) const VIOLATION: &str = "out of order";
+const VIOLATION: &str = "out of order";
 
 #[derive(Default)]
 pub(super) struct Chains {
     /// By the writer's connection.
     chains: BTreeMap<u64, Chain>,
     readers: BTreeMap<u64, Reader>,
+    /// Writers and readers never pause.
+    pub is_busy: bool,
 }
 
 #[derive(Default)]
@@ -88,7 +90,7 @@ impl World {
 
     pub(super) fn read_chain(&mut self, connection: u64) -> String {
         self.note_read_order(connection);
-        let (Chains { chains, readers }, rng) = (&mut self.probes.chains, &mut self.rng);
+        let (Chains { chains, readers, .. }, rng) = (&mut self.probes.chains, &mut self.rng);
         let reader = readers.entry(connection).or_default();
         let age = rng.below(8).saturating_sub(5) as usize;
         reader.chain = chains.keys().rev().nth(age).copied().unwrap_or(0);
@@ -132,7 +134,7 @@ impl World {
     pub(super) fn check_chain(&mut self, connection: u64, sent_ns: u64, replies: &[Reply]) {
         let is_certain = sent_ns >= self.history.leases_hold_ns();
         let Some(follows) = self.note_read_order(connection).filter(|_| is_certain) else { return };
-        let Chains { chains, readers } = &mut self.probes.chains;
+        let Chains { chains, readers, .. } = &mut self.probes.chains;
         let reader = readers.entry(connection).or_default();
         let Some(chain) = chains.get_mut(&reader.chain) else { return };
         let seen = reader.seen.entry(reader.chain).or_default();
@@ -194,3 +196,6 @@ fn numbers(reply: &Reply) -> Option<Vec<u64>> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,6 @@
 use replication::fault::Fault;
 use server::limits::ELECTION_TIMEOUT_MS;
 
-use super::chains::VIOLATION as OUT_OF_ORDER;
 use super::plan::{Plan, Trouble};
 use super::world::run;
 use crate::planted::{Finding, planted, try_plan_expecting};
@@ -102,12 +101,6 @@ planted! {
     spread_unsettled SpreadUnsettled 165 WRONG_DATA
     split_unawaited SplitUnawaited 5 WRONG_DATA
     cut_unheld CutUnheld 7 "is there without"
-    round_unordered RoundUnordered 0 OUT_OF_ORDER
-    command_unordered CommandUnordered 0 OUT_OF_ORDER
-    read_point_ignored ReadPointIgnored 0 OUT_OF_ORDER
-    read_point_incomplete ReadPointIncomplete 0 OUT_OF_ORDER
-    read_overtakes ReadOvertakes 0 OUT_OF_ORDER
-    leader_reply_forgotten LeaderReplyForgotten 0 OUT_OF_ORDER
 }
 
 /// The number of fault kinds when the first seeds here were found.
@@ -334,7 +327,6 @@ fn multi_leader_plan(fault: Fault, base: Plan) -> Plan {
 
 /// Whether a seed finds a fault.
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
-    let expected = expected_violation(fault);
     let plan = match Fault::OF_CACHES.contains(&fault) {
         true => Plan {
             caches: true,
@@ -344,10 +336,6 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
             cores: 1,
             ..plan(seed)
         },
-        false if expected == OUT_OF_ORDER => {
-            let only = Some(Trouble::PowerCut);
-            Plan { probes: true, nodes: 3, shards: 5, cores: 3, buggify: true, only, ..plan(seed) }
-        }
         false if fault == Fault::SearchPartial => {
             Plan { searches: true, ..multi_leader_plan(fault, plan(seed)) }
         }
@@ -360,7 +348,7 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
         }
         false => plan_to_find(fault, seed),
     };
-    crate::ordering::with(expected == OUT_OF_ORDER, || {
-        try_plan_expecting((fault, expected), seed, plan, run)
+    crate::ordering::disabled(|| {
+        try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
     })
 }

@@ -195,7 +195,9 @@ impl World {
             if probe == Probe::ReadsChain {
                 self.check_chain(n, step.sent_ns, &step.replies);
             }
-            if matches!(probe, Probe::WritesChain | Probe::ReadsChain) && self.rng.below(2) == 0 {
+            if matches!(probe, Probe::WritesChain | Probe::ReadsChain)
+                && (self.probes.chains.is_busy || self.rng.below(2) == 0)
+            {
                 think_ns = 0;
             }
             match self.check_probe(probe, (n, step.sent_ns), last)? {

@@ -109,6 +109,8 @@ fn checkpoints_say_where_their_shards_have_ended() {
     let times = run_all_seeds().unwrap();
     assert!(times > 0, "it never came to be");
     assert_detects(Fault::EndUnsaid, WRONG_DATA, || {
-        PLANTED_SEEDS.clone().try_for_each(|seed| lose_transaction_parts(seed).map(drop))
+        crate::ordering::disabled(|| {
+            PLANTED_SEEDS.clone().try_for_each(|seed| lose_transaction_parts(seed).map(drop))
+        })
     });
 }

@@ -75,7 +75,7 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let buggify = matches!(fault, Fault::ScriptWaitsHolding | Fault::PooledUnfenced);
     let encrypts = fault == Fault::SaltsRepeated;
     let plan = Plan { clients, buggify, caches, streams, encrypts, ..plan_to_find(seed) };
-    crate::ordering::with(false, || {
+    crate::ordering::disabled(|| {
         try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
     })
 }

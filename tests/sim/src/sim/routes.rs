@@ -77,6 +77,29 @@ fn time_does_not_go_back_within_a_pipeline() {
 }
 
 #[test]
+fn a_blocked_client_is_served_between_the_writes_of_a_pipeline() {
+    for (core, queue) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let (driver, queue) = (&mut ManualDriver::start(config(2), 1), key(queue, "queue"));
+        driver.node.add(core, QueuedInput::Accepted(client(1)));
+        driver.node.add(core, QueuedInput::Received(client(1), encode(&["BZPOPMIN", &queue, "0"])));
+        driver.settle();
+        let writes = format!("SET NEAR 1; SET FAR 1; ZADD {queue} 2 a; ZADD {queue} 3 a");
+        assert_eq!(run(driver, 0, &writes), "+OK +OK :1 :1 ");
+    }
+}
+
+#[test]
+fn pipelined_writes_share_their_messages_whatever_stands_between_them() {
+    for other in ["GET NEAR", "SELECT 0", "PING", "GET", "CLIENT REPLY SKIP", "LPUSH {FAR}l v"] {
+        let driver = &mut ManualDriver::start(config(2), 1);
+        driver.messages.clear();
+        run(driver, 0, &vec![format!("INCR NEAR; {other}; INCR FAR; {other}"); 200].join("; "));
+        assert!(driver.messages[&1] < 50, "{other}: {:?}", driver.messages);
+        assert!(run(driver, 0, "PING; MGET NEAR FAR").ends_with("$3 200 $3 200 "), "{other}");
+    }
+}
+
+#[test]
 fn resetstat_reaches_a_shard_that_is_lent() {
     for turns in 0..6 {
         let driver = &mut ManualDriver::start(config(2), 2);

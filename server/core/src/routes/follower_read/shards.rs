@@ -109,7 +109,7 @@ fn publish(core: &mut Core, asked_ns: u64, point: Option<ReadPoint>) {
     points.has_sent_want = false;
     for shard in context.local_shards() {
         let index = point.as_ref().map_or(NO_LIMIT, |point| point[usize::from(shard)]);
-        if !replication.replicas.set_published(shard, index) {
+        if !replication.replicas.set_published(shard, index, point.is_some()) {
             continue;
         }
         // A shard that is away for long keeps one item, not one for each point.

@@ -2,7 +2,7 @@
 //! sent to the owning cores. The batch starts with the operation that is waiting. The later ones
 //! are checked as admission would, but without side effects.
 
-use base::limits::{COMMANDS_AHEAD_MAX, SCATTER_BYTES_MAX, SCATTER_PARTS_MAX};
+use base::limits::{COMMANDS_AHEAD_MAX, DEEP_ANSWERS_MAX, SCATTER_BYTES_MAX, SCATTER_PARTS_MAX};
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::keys::needs_all_shards;
@@ -45,11 +45,13 @@ pub(crate) struct BatchPlan<'a> {
     connection: &'a Connection,
     pub commands: SmallVec<[(KeyLayout, Args<'a>); 12]>,
     pub totals: Totals,
+    /// The replies of unknown size that the client has room for.
+    pub unsized_max: usize,
     orders_writes: bool,
     /// Keys that may wake blocked clients. Those are served only after the batch has run, so later
-    /// operations on these keys must wait, unless they add to them in the same way. Each has its
-    /// command. The first `earlier_waking_keys` belong to earlier operations.
-    waking_keys: Vec<(&'a [u8], &'static CommandSpec)>,
+    /// operations on these keys must wait. The first `earlier_waking_keys` belong to earlier
+    /// operations.
+    waking_keys: Vec<&'a [u8]>,
     earlier_waking_keys: usize,
 }
 
@@ -63,10 +65,13 @@ impl<'a> BatchPlan<'a> {
     ) -> Option<BatchPlan<'a>> {
         let (commands, totals, waking_keys) = Default::default();
         let (context, orders_writes) = (&core.context, core.orders_writes());
+        let may_grow = orders_writes && core.scatters.unsized_replies < DEEP_ANSWERS_MAX;
+        let unsized_max = connection.replies.room_for_scattered(may_grow);
         let mut plan = BatchPlan {
             connection,
             commands,
             totals,
+            unsized_max,
             orders_writes,
             waking_keys,
             earlier_waking_keys: 0,
@@ -87,7 +92,6 @@ impl<'a> BatchPlan<'a> {
         if plan.totals.writes && plan.totals.unsized_replies > UNSIZED_REPLIES_MAX {
             return None;
         }
-        let unsized_max = connection.replies.unsized_answers_max();
         // Commands on one key are cheaper to forward, so the batch does not end with them. A
         // write that must follow the batch's writes cannot be forwarded.
         let mut accepted = plan.totals;
@@ -103,6 +107,11 @@ impl<'a> BatchPlan<'a> {
         plan.commands.truncate(accepted.commands);
         plan.totals = accepted;
         (accepted.parts > 0).then_some(plan)
+    }
+
+    /// Whether the batch must follow its client's earlier writes (ADR 90).
+    pub fn is_ordered(&self) -> bool {
+        self.orders_writes && self.totals.writes
     }
 
     /// Adds the next operation of the input. Returns whether it is more than a command on one key.
@@ -163,22 +172,21 @@ impl<'a> BatchPlan<'a> {
         totals.may_be_large |=
             key_layout.merge == Merge::Unsplit && CostClass::of(spec, args) > CostClass::Small;
         let earlier = &self.waking_keys[..self.earlier_waking_keys];
-        let may_repeat = |other| self.orders_writes && std::ptr::eq(other, spec);
-        let is_waking = |key| earlier.iter().any(|it| !may_repeat(it.1) && it.0 == key);
         if totals.parts > SCATTER_PARTS_MAX
             || totals.bytes > scatter_bytes_max(context)
             || totals.writes && totals.may_be_large
             || context.config.entry.check_words(totals.bytes).is_err()
-            || !earlier.is_empty() && key_layout.key_positions().any(|at| is_waking(args.at(at)))
+            || !earlier.is_empty()
+                && key_layout.key_positions().any(|at| earlier.contains(&args.at(at)))
             || !is_permitted(self.connection, spec, args, self.connection.db)
         {
             return None;
         }
-        if spec.has(DENYOOM) && spec.categories & (LIST | SORTEDSET | STREAM) != 0 {
-            let key = args.at(key_layout.first_key);
-            if self.waking_keys.last().is_none_or(|last| !may_repeat(last.1) || last.0 != key) {
-                self.waking_keys.push((key, spec));
-            }
+        if context.has_blocking_clients
+            && spec.has(DENYOOM)
+            && spec.categories & (LIST | SORTEDSET | STREAM) != 0
+        {
+            self.waking_keys.push(args.at(key_layout.first_key));
         }
         self.push(key_layout, args);
         Some(())

@@ -148,6 +148,7 @@ impl Core {
         let Some(sent) = self.scatters.sent.remove(&id) else { return };
         self.scatters.queued_writes -= usize::from(sent.scatter.has_writes);
         for batch in sent.layout.batches {
+            self.scatters.unsized_replies -= batch.unsized_replies;
             let Some(mut connection) = self.clients.connections.take(batch.conn) else { continue };
             connection.replies.open_answer(batch.ticket);
             connection.no_scatter_until_ns = self.context.now.mono_ns + SCATTER_BACKOFF_NS;
@@ -173,6 +174,7 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
     let mut out = std::mem::take(&mut core.waiting.forwards.reply_buffer);
     for (batch, resumption) in layout.batches.iter().zip(&layout.resumptions) {
         let connection = core.clients.connections.take(batch.conn);
+        core.scatters.unsized_replies -= batch.unsized_replies;
         out.clear();
         for step in &layout.steps[batch.steps.clone()] {
             let start = out.len();
@@ -193,16 +195,22 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
         }
         let Some(mut connection) = connection else { continue };
         connection.replies.answer(batch.ticket, Hold::Open, &out);
-        if let Some(bytes) = out.len().checked_div(batch.unsized_replies) {
-            // A pipeline's replies count as they would if its commands had been forwarded.
-            let count = if resumption.written_shard.is_some() { batch.unsized_replies } else { 1 };
-            (0..count).for_each(|_| connection.replies.record_answer_size(bytes));
+        let replies = &mut connection.replies;
+        match (out.len().checked_div(batch.unsized_replies), resumption.written_shard) {
+            (Some(bytes), Some(_)) => {
+                (0..batch.unsized_replies).for_each(|_| replies.record_pipeline_answer(bytes))
+            }
+            (Some(bytes), None) => replies.record_answer_size(bytes),
+            (None, _) => {}
         }
         if resumption.is_early {
-            let owed = &mut connection.replies.scattered_unsized;
-            *owed = owed.saturating_sub(batch.unsized_replies);
+            replies.scattered_unsized =
+                replies.scattered_unsized.saturating_sub(batch.unsized_replies);
         } else {
             resume_client(&mut connection, &sent, batch);
+        }
+        if connection.query.is_empty() {
+            connection.replies.end_pipeline();
         }
         core.reschedule_connection(connection);
         core.clients.mark_dirty(batch.conn);

@@ -24,6 +24,8 @@ pub struct Scatters {
     pub(crate) sent: BTreeMap<u64, SentScatter>,
     /// Those of `sent` that write, and wait for a round.
     pub(crate) queued_writes: usize,
+    /// The replies of unknown size that all batches await.
+    pub(crate) unsized_replies: usize,
     /// On the coordinator: the scatters that wait for a round, and the round that is being
     /// prepared.
     pub(crate) round_queue: Vec<Arc<Scatter>>,
@@ -47,7 +49,7 @@ impl Scatters {
 
     /// At the end of a leader epoch, when the clients are disconnected.
     pub fn drop_clients(&mut self) {
-        (self.builders, self.queued_writes) = Default::default();
+        (self.builders, self.queued_writes, self.unsized_replies) = Default::default();
         self.sent.clear();
     }
 }

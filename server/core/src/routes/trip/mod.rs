@@ -27,8 +27,8 @@ use replication::buggify::{self, Point};
 use self::messages::Gather;
 use self::state::Purpose;
 use crate::clients::read_ahead::{Next, read_ahead, with_inline_args};
+use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
-use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::dispatch::admission::spread;
 use crate::dispatch::order::may_write;
@@ -208,9 +208,9 @@ impl Core {
     /// first reply also delays this one.
     fn run_in_trip(&mut self, connection: &mut Connection, args: Args<'_>, held: &[u16]) -> bool {
         self.serve_blocked_clients();
-        let can_run = find_command(args).is_ok_and(|spec| may_share_trip(spec, args))
-            && args.span_bytes() < self.context.settings.shared_bytes_min
-            && matches!(connection.reply_mode, ReplyMode::On | ReplyMode::Off)
+        let can_run = find_command(args).is_ok_and(|spec| {
+            may_share_trip(self, spec, args) && !self.is_for_other_port(connection, spec, args)
+        }) && args.span_bytes() < self.context.settings.shared_bytes_min
             && self.may_continue(connection)
             && !self.context.budget.is_spent()
             && !self.store.has_large_entry(&self.context, held)
