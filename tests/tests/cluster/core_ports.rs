@@ -89,7 +89,7 @@ fn a_core_serves_its_slots_and_names_the_core_of_any_other() -> Result<()> {
     converse(&mut second, "SET a 2 => OK");
     assert!(ask(&mut node, "INFO stats").contains("forwarded_commands:0\r"));
     // A borrowed shard must not let a command overtake a redirected one on its key.
-    first.send_raw(b"MSET {a}x 1 {b}x 1\r\nSET a 9\r\n")?;
+    first.send_raw(b"MSET a 2 b 1\r\nSET a 9\r\n")?;
     assert_eq!([first.read()?.flat(), first.read()?.flat()], ["OK", &moved]);
     // Keys of several cores, and transactions, work at any port.
     converse(&mut first, "MGET a b => 2 1; MULTI => OK; INCR a => QUEUED; EXEC => 3");

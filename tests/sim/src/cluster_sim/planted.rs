@@ -98,7 +98,7 @@ planted! {
     vacant_takes_entries VacantTakesEntries 0 WRONG_DATA
     shard_unleased ShardUnleased 573 WRONG_DATA
     shard_answers_kept ShardAnswersKept 40 WRONG_DATA
-    spread_unsettled SpreadUnsettled 165 WRONG_DATA
+    spread_unsettled SpreadUnsettled 75 WRONG_DATA
     split_unawaited SplitUnawaited 5 WRONG_DATA
     cut_unheld CutUnheld 7 "is there without"
 }
