@@ -23,9 +23,12 @@ fn a_node_is_drained_beside_rounds_and_trips() {
         for name in ["MSET", "MSETNX"].repeat(8) {
             scope.spawn(move || write(name));
         }
-        let order = format!("NODES DRAIN {}", (leader + 1) % 3 + 1);
+        // A failed MSETNX leaves transaction parts without effects, whose index no change may take.
+        let order = |verb| {
+            cluster.await_reply(leader, &format!("NODES {verb} {}", (leader + 1) % 3 + 1), "OK")
+        };
         let drained = (cluster.await_reply(leader, "GET d", "1"))
-            .and_then(|()| cluster.await_reply(leader, &order, "OK"))
+            .and_then(|()| ["DRAIN", "UNDRAIN"].into_iter().cycle().take(11).try_for_each(order))
             .and_then(|()| cluster.await_reply(leader, "NODES", "drained"));
         is_done.store(true, Ordering::Relaxed);
         drained.unwrap();

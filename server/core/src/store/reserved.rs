@@ -33,9 +33,11 @@ impl Store {
         reserved.any(|shard| !shard.effects.is_empty())
     }
 
-    /// Whether a local shard's Raft group may append an entry of its own now.
+    /// Whether a local shard's Raft group may append an entry of its own now. A transaction names
+    /// the index of its part, even if that has no effects.
     pub(crate) fn is_between_entries(&self, shard: u16) -> bool {
         !self.is_entry_pinned(shard)
+            && !self.transactions.is_open(shard)
             && self.shards.get(shard.into()).is_some_and(|shard_data| shard_data.effects.is_empty())
     }
 }
