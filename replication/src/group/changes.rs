@@ -132,7 +132,7 @@ impl Group {
             return Some(0);
         }
         let progress = self.raft.raft.prs().get(node.0)?;
-        progress.recent_active.then(|| last.saturating_sub(progress.matched))
+        self.is_active(node).then(|| last.saturating_sub(progress.matched))
     }
 
     /// The index after which entries must be kept for a majority. After a membership change, the
@@ -170,7 +170,7 @@ impl Group {
         let progress = self.raft.raft.prs().get(node.0);
         progress.is_some_and(|progress| {
             let is_replicating = progress.state == ProgressState::Replicate
-                || progress.recent_active && progress.matched == last;
+                || self.is_active(node) && progress.matched == last;
             is_replicating && progress.matched >= last_evicted
         })
     }

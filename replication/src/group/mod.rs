@@ -109,6 +109,8 @@ pub struct Group {
     fast_election_ticks: usize,
     /// Ticks of silence excused since the leader's last message.
     grace_ticks_used: usize,
+    /// The term of this leader's last quorum check, and the members that it found active.
+    last_quorum_check: (Term, Vec<u64>),
     /// The initial `patience_ticks`.
     max_campaign_delay_ticks: usize,
     /// A `MsgTimeoutNow` that arrived before a membership change was applied.
@@ -180,6 +182,7 @@ impl Group {
             heartbeat_elapsed: 0,
             fast_election_ticks: 0,
             grace_ticks_used: 0,
+            last_quorum_check: (Term(0), Vec::new()),
             max_campaign_delay_ticks: config.patience_ticks,
             deferred_timeout_now: None,
             is_reluctant: false,

@@ -1,5 +1,6 @@
 //! Tests of a group's invariants, on several nodes and on one.
 
+mod activity;
 mod disk;
 mod loss;
 mod notices;

@@ -31,6 +31,10 @@ impl Group {
         }
         self.promise.tick();
         let is_quorum_check_due = self.raft.raft.election_elapsed + 1 >= self.config.election_ticks;
+        if self.role() == Role::Leader && is_quorum_check_due {
+            let active = self.raft.raft.prs().iter().filter(|(_, it)| it.recent_active);
+            self.last_quorum_check = (self.term(), active.map(|(node, _)| *node).collect());
+        }
         match self.role() == Role::Leader && !is_quorum_check_due {
             // The crate would send heartbeats of its own.
             true => self.raft.raft.election_elapsed += 1,
@@ -100,6 +104,17 @@ impl Group {
         for (node, progress) in self.raft.raft.mut_prs().iter_mut() {
             progress.recent_active |= is_excused(NodeId(*node));
         }
+    }
+
+    /// Whether a member answers this leader. The quorum check clears the crate's flag, so its
+    /// result stands until heartbeats can have been answered. Otherwise one of many idle groups
+    /// would miss the member at any moment.
+    pub(super) fn is_active(&self, node: NodeId) -> bool {
+        let (raft, (term, active)) = (&self.raft.raft, &self.last_quorum_check);
+        raft.prs().get(node.0).is_some_and(|progress| progress.recent_active)
+            || raft.election_elapsed <= 2 * self.config.heartbeat_ticks
+                && *term == self.term()
+                && active.contains(&node.0)
     }
 
     /// Whether this follower may campaign: its promise has expired, and the leader is unknown or
