@@ -16,6 +16,7 @@ use engine::system::{Records, SYSTEM_SHARD};
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::group::lease::lease_ns;
+use replication::group::roster::Roster;
 use replication::ids::{ShardId, Term};
 use replication::version::Version;
 
@@ -202,8 +203,8 @@ impl Replication {
             send_system(&mut self.links, node, SYSTEM_CHUNK, &[records.revision(), first], &chunk);
         }
         while self.system.freshness.confirmed < records.revision() {
-            let (expiry_ns, leases) =
-                (self.system.last_outdated_lease_ns(&self.membership), &mut self.system);
+            let expiry_ns = self.system.last_outdated_lease_ns(&self.membership, self.roster());
+            let leases = &mut self.system;
             if now_ns < expiry_ns && !is_injected(Fault::RevokedUnconfirmed) {
                 leases.due_ns = leases.due_ns.min(expiry_ns);
                 return;
@@ -340,10 +341,11 @@ impl SystemLeases {
     }
 
     /// The end of the last lease whose holder may lack the wanted revision.
-    fn last_outdated_lease_ns(&self, membership: &Membership) -> u64 {
+    fn last_outdated_lease_ns(&self, membership: &Membership, roster: &Roster) -> u64 {
         let SystemLeases { inherited_leases: inherited, target_revision, granted, .. } = self;
-        let has_unreported_peer =
-            membership.other_nodes().any(|(node, _)| !granted.contains_key(&node));
+        // A removed node reports no more, and the roster does not say how long ago it left.
+        let has_unreported_peer = roster.last_node > roster.nodes.len() as u64
+            || membership.other_nodes().any(|(node, _)| !granted.contains_key(&node));
         let inherited = inherited.filter(|_| has_unreported_peer).map(|(_, until_ns)| until_ns);
         let outdated = granted.values().filter(|holder| holder.revision < *target_revision);
         outdated.map(|holder| holder.until_ns).chain(inherited).max().unwrap_or(0)
