@@ -168,6 +168,7 @@ fn pause_timeout_ns(failures: u32) -> u64 {
 
 /// Whether the shard is on its own core, and all that it has executed is committed.
 fn is_drained(store: &Store, shard: u16, replica: &Replica) -> bool {
-    let has_no_effects = store.shards.get(shard.into()).is_some_and(|data| data.effects.is_empty());
-    has_no_effects && !store.custody.is_lent(shard) && is_fully_decided(store, shard, replica)
+    store.is_between_entries(shard)
+        && !store.custody.is_lent(shard)
+        && is_fully_decided(store, shard, replica)
 }

@@ -57,8 +57,7 @@ impl Replication {
             return false;
         };
         if replica.group.last().0 == state.members_since_index {
-            let is_between_entries =
-                data.is_some_and(|data| data.effects.is_empty()) && !replica.append_failed;
+            let is_between_entries = store.is_between_entries(shard) && !replica.append_failed;
             let mut is_proposed = false;
             if is_between_entries && replica.group.accepts() {
                 self.with_replica(shard, |_, replica| {
