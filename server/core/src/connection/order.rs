@@ -9,7 +9,19 @@ pub(crate) struct Order {
     pub written_shards: ShardSet,
     /// The commands that are being run write to several shards.
     pub has_writes_ahead: bool,
+    pub proof: Proof,
     pub seen: Seen,
+}
+
+/// Whether a connection's replies show that its writes are durable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Proof {
+    #[default]
+    Replies,
+    /// They do not wait for the log.
+    None,
+    /// They wait again, but that of the last write may not have.
+    AfterNextWrite,
 }
 
 /// The data that a follower has shown to a connection.
@@ -30,6 +42,9 @@ impl Order {
     #[inline]
     pub fn record_write(&mut self, shards: &[u16]) {
         if !shards.is_empty() {
+            if self.proof == Proof::AfterNextWrite {
+                self.proof = Proof::Replies;
+            }
             self.written_shards.clear();
             shards.iter().for_each(|shard| self.written_shards.push(*shard));
         }

@@ -28,6 +28,7 @@ use crate::admin::permissions::is_permitted;
 use crate::admin::sentinel;
 use crate::admin::transaction::DISCARDED_BECAUSE;
 use crate::clients::reserve;
+use crate::connection::order::Proof;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -357,7 +358,7 @@ impl Core {
             return false;
         }
         // The earlier write will be durable long before another client's job frees its shard.
-        if self.jobs.is_occupied(earlier) && self.store.waits_for_log(&self.context) {
+        if self.jobs.is_occupied(earlier) && order.proof == Proof::Replies {
             self.waiting.enter(connection, Waiting::for_release(args));
             return true;
         }

@@ -12,6 +12,7 @@ use engine::command::spec::flag::{READONLY, SYSTEM, WRITE};
 use replication::fault::{Fault, is_injected};
 
 use crate::connection::Connection;
+use crate::connection::order::Proof;
 use crate::core::Core;
 
 impl Core {
@@ -37,8 +38,12 @@ impl Core {
     /// Forgets the writes that are durable. With `durability interval` no reply proves that.
     #[inline]
     pub(super) fn forget_durable_writes(&self, connection: &mut Connection) {
-        if !connection.replies.order.written_shards.is_empty()
-            && self.store.waits_for_log(&self.context)
+        let order = &mut connection.replies.order;
+        if !self.store.waits_for_log(&self.context) {
+            order.proof = Proof::None;
+        } else if order.proof != Proof::Replies {
+            order.proof = Proof::AfterNextWrite;
+        } else if !order.written_shards.is_empty()
             && !connection.has_unreleased(&self.store.released)
         {
             connection.replies.order.written_shards.clear();
