@@ -305,7 +305,7 @@ fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> St
          quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\nmigrate_cached_sockets:{}\r\n\
          total_reads_processed:{}\r\ntotal_writes_processed:{}\r\n\
          client_query_buffer_limit_disconnections:{}\r\n\
-         client_output_buffer_limit_disconnections:{}\r\n",
+         client_output_buffer_limit_disconnections:{}\r\nquoring_unordered_reads:{}\r\n",
         stats.connections_received,
         stats.commands,
         stats.link_bytes_in,
@@ -340,6 +340,7 @@ fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> St
         stats.writes,
         stats.query_limits_hit,
         stats.output_limits_hit,
+        stats.unordered_reads,
     ) + &super::acl_command::info_denials(context, stats)
 }
 

@@ -161,7 +161,7 @@ impl<'a> Inspection<'a> {
     /// and with each read that it has answered without a read point although it needed one.
     pub fn read_order(self) -> (bool, u64) {
         let leadership = &self.0.replication.leadership;
-        let changes = u64::from(leadership.epoch().0) + self.0.read_points.unordered_count;
+        let changes = u64::from(leadership.epoch().0) + self.0.context.stats.unordered_reads;
         (leadership.needs_read_alignment(), changes)
     }
 

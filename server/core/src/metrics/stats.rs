@@ -43,6 +43,8 @@ pub struct CoreStats {
     pub group_messages_unknown: u64,
     /// Client commands proxied to the leader.
     pub tunnelled_commands: u64,
+    /// Reads that a follower answered without the read point that they needed.
+    pub unordered_reads: u64,
     /// Deleted elements that were freed lazily.
     pub freed: u64,
 }
@@ -74,6 +76,7 @@ impl CoreStats {
         self.mesh_messages += other.mesh_messages;
         self.group_messages_unknown += other.group_messages_unknown;
         self.tunnelled_commands += other.tunnelled_commands;
+        self.unordered_reads += other.unordered_reads;
         self.freed += other.freed;
     }
 }

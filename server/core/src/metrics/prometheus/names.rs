@@ -93,6 +93,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("delegated_operations", "operations_delegated_total", "Scripts and EXECs run at their owner"),
     ("mesh_messages", "mesh_messages_total", "Batches of messages between cores"),
     ("quoring_tunnelled_commands", "commands_tunnelled_total", "Commands passed to the leader"),
+    ("quoring_unordered_reads", "reads_unordered_total", "Follower reads ordered only by shard"),
     ("acl_access_denied_auth", "denied_logins_total", "Refused logins"),
     ("acl_access_denied_cmd", "denied_commands_total", "Commands denied by ACLs"),
     ("acl_access_denied_key", "denied_keys_total", "Key accesses denied by ACLs"),

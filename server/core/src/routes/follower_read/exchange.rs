@@ -52,9 +52,16 @@ impl Exchange {
         };
         if std::mem::replace(&mut self.fallback, fallback) != fallback {
             broadcast(context, &Step::Fallback(fallback));
+            if fallback == Fallback::Unordered && !std::mem::replace(&mut self.has_warned, true) {
+                tracing::warn!(
+                    "no leader, or one of an older release: reads at this follower are ordered \
+                     only within a shard. INFO counts them in quoring_unordered_reads"
+                );
+            }
         }
         let Some((leader, version)) = leader else { return };
         let can_ask = version >= QUERY_VERSION && !replication.leadership.routes_by_slot();
+        self.has_warned &= !can_ask;
         if !can_ask || has_waited(self.attempt_since_ns, GIVE_UP_AFTER_TIMEOUTS) {
             self.abandon(context);
         }

@@ -162,6 +162,6 @@ fn record_read(
         Fallback::Leader => has_cursor(connection, spec),
         Fallback::Unordered => true,
     };
-    core.read_points.unordered_count += u64::from(is_unordered);
+    core.context.stats.unordered_reads += u64::from(is_unordered);
     is_unordered
 }

@@ -24,8 +24,6 @@ pub(crate) struct ReadPoints {
     pub has_sent_want: bool,
     pub has_sent_abandon: bool,
     pub last_read_ns: Option<u64>,
-    /// Reads under [`Fallback::Unordered`].
-    pub unordered_count: u64,
     /// At a follower's coordinator.
     pub exchange: Exchange,
     /// At the leader's coordinator: one query of each follower.
@@ -44,6 +42,8 @@ pub(crate) struct Exchange {
     pub awaited_since_ns: u64,
     pub attempt_since_ns: u64,
     pub leader_seen_ns: Option<u64>,
+    /// The current lack of read points has been logged.
+    pub has_warned: bool,
     pub fallback: Fallback,
     pub wake_ns: Option<u64>,
 }
