@@ -7,7 +7,7 @@ use replication::buggify;
 use replication::fault::Fault;
 use server::config::{Config, Durability};
 
-use super::manual_node::{ManualDriver, client, config};
+use super::manual_node::{ManualDriver, client, config, key};
 use super::node::QueuedInput;
 use crate::planted::assert_detects;
 
@@ -123,4 +123,23 @@ fn unordered_writes_are_found_on_each_route() {
     for fault in [Fault::CommandUnordered, Fault::RoundUnordered, Fault::ScriptUnordered] {
         assert_detects(fault, VIOLATION, run_seeds);
     }
+}
+
+#[test]
+fn the_first_synchronous_write_waits_for_earlier_ones_that_were_not() {
+    let mut driver =
+        ManualDriver::start(Config { durability: Durability::Interval, ..config(2) }, 1);
+    let [first, second] = [1, 0].map(|shard| format!("SET {} v", key(shard, "k")));
+    for (command, replies) in [(&*first, 1), ("CONFIG SET durability sync", 1), (&second, 0)] {
+        driver.send(0, bytes_of(command, false));
+        for turn in 0..1_000 {
+            driver.turn(turn % 2);
+            for (core, operation) in driver.disk.extract_if(.., |(core, _)| *core == 0) {
+                driver.node.finish_disk(core, operation);
+            }
+        }
+        assert_eq!(driver.replies(0), replies, "{command}");
+    }
+    driver.settle();
+    assert_eq!(driver.replies(0), 1);
 }
