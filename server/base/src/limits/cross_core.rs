@@ -23,6 +23,11 @@ pub const SCATTER_BACKOFF_NS: u64 = 10_000_000;
 /// A core's scatters that wait for a round, unless they are full. Every owner looks at each.
 pub const SCATTERS_QUEUED_MAX: usize = 2;
 
+/// With this many read-only scatters unanswered, a core collects further reads for a while. Each
+/// scatter costs a message to every owner, so the time grows with the cores: 1 ms for 64.
+pub const READ_SCATTERS_SENT_MAX: usize = 2;
+pub const READ_COLLECTION_NS_PER_CORE: u64 = 16_000;
+
 /// A core's unanswered scatters. Further operations take trips, of which there is one at a time.
 pub const SCATTERS_SENT_MAX: usize = 256;
 

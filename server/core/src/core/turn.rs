@@ -477,6 +477,7 @@ impl Core {
             .min(self.standby.due_ns)
             .min(self.read_points.exchange.wake_ns.unwrap_or(u64::MAX))
             .min(self.searches.wake_ns())
+            .min(self.scatters.wake_ns())
             .max(self.context.now.mono_ns);
         Some(
             self.wake_times_ns()

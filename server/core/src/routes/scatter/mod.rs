@@ -19,7 +19,9 @@ pub mod state;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::limits::{SCATTER_BACKOFF_NS, SCATTERS_QUEUED_MAX};
+use base::limits::{
+    READ_COLLECTION_NS_PER_CORE, READ_SCATTERS_SENT_MAX, SCATTER_BACKOFF_NS, SCATTERS_QUEUED_MAX,
+};
 
 use self::messages::{PartReplies, Refusal};
 use self::split::{Batch, Merge, ReplyCursors};
@@ -35,9 +37,19 @@ use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
 use crate::metrics::measure::Timing;
 
-/// Sends this turn's scatters. Writes accumulate while earlier ones wait for a round.
+/// Sends this turn's scatters. Writes accumulate while earlier ones wait for a round. Reads do so
+/// only briefly, since the earlier ones may wait for a disk.
 pub(super) fn send_pending(context: &mut Context, scatters: &mut Scatters, epoch: LeaderEpoch) {
-    send(context, scatters, epoch, false);
+    if scatters.wake_ns() <= context.now.mono_ns
+        || scatters
+            .sent
+            .values()
+            .filter(|it| !it.scatter.has_writes)
+            .nth(READ_SCATTERS_SENT_MAX - 1)
+            .is_none()
+    {
+        send(context, scatters, epoch, false);
+    }
     if scatters.queued_writes < SCATTERS_QUEUED_MAX {
         send(context, scatters, epoch, true);
     }
@@ -63,6 +75,8 @@ pub(super) fn send(
         scatters.queued_writes += 1;
         context.outbox.send(COORDINATOR, Message::ForRound(scatter()));
     } else {
+        scatters.next_reads_ns =
+            context.now.mono_ns + READ_COLLECTION_NS_PER_CORE * context.config.cores as u64;
         sent.scatter
             .owners()
             .for_each(|owner| context.outbox.send(owner, Message::Scatter(scatter())));

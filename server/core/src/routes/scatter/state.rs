@@ -24,6 +24,8 @@ pub struct Scatters {
     pub(crate) sent: BTreeMap<u64, SentScatter>,
     /// Those of `sent` that write, and wait for a round.
     pub(crate) queued_writes: usize,
+    /// The latest time at which collected reads are sent.
+    pub(crate) next_reads_ns: u64,
     /// The replies of unknown size that all batches await.
     pub(crate) unsized_replies: usize,
     /// On the coordinator: the scatters that wait for a round, and the round that is being
@@ -40,6 +42,11 @@ impl Scatters {
             && self.sent.is_empty()
             && self.round_queue.is_empty()
             && self.round.is_none()
+    }
+
+    #[inline]
+    pub(crate) fn wake_ns(&self) -> u64 {
+        if self.builders[0].layout.batches.is_empty() { u64::MAX } else { self.next_reads_ns }
     }
 
     pub fn enqueue(&mut self, scatter: Arc<Scatter>) {
