@@ -5,6 +5,8 @@
 use std::io::Write;
 use std::process::ExitCode;
 
+use runtime::placement::Placement;
+use runtime::topology::Topology;
 use server::config::Durability;
 use server::config::flags::Flags;
 use server::config::log_filter::{log_filter, log_targets};
@@ -13,6 +15,7 @@ use server::runtime::{purger, restart, supervisor};
 use server::startup;
 use server::storage::archive::rehearsal;
 use server::storage::error::StartError;
+use server::storage::segments::core_directories;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
@@ -44,18 +47,21 @@ fn init_logging() -> Result<(), StartError> {
 }
 
 fn start(flags: Flags) -> Result<(), StartError> {
-    // Respect a container's CPU quota: more threads would exhaust it early and all be throttled
-    // together.
-    let processors = server::runtime::processors::allowed()?.len();
-    let cpu_quota = std::thread::available_parallelism().map_or(processors, usize::from);
-    let mut config = flags.into_config(processors.min(cpu_quota))?;
+    let topology = Topology::of_this_process()?;
+    let mut config = flags.into_config_with(|config| {
+        topology.default_cores(core_directories(&config.dir).map_or(0, |logs| logs.len()))
+    })?;
     restart::keep_name();
     for (name, value) in restart::carried_settings() {
         config.set_bytes(&name, &value).map_err(|why| format!("{name}: {}", &*why))?;
     }
+    // A rehearsal runs on the spare CPUs, and ignores the result.
+    let placement = Placement::plan(&topology, config.cores, &config.multicore.cpus);
     if restart::watch::is_probe() {
+        placement?;
         return startup::next_start::check(&config);
     } else if restart::is_probe() {
+        placement?;
         return startup::probe(&config);
     }
     // The allocator asks for huge pages. Faulting one in zeroes 2 MB, or waits for a free page.
@@ -67,6 +73,8 @@ fn start(flags: Flags) -> Result<(), StartError> {
     if let Ok(min_indexes) = std::env::var(rehearsal::VARIABLE) {
         return Ok(rehearsal::run(&config, &min_indexes)?);
     }
+    tracing::info!("CPUs: {topology}");
+    placement?.install();
     let is_durable = config.durability != Durability::None;
     let files = startup::next_start::files(&config);
     startup::run(config, |_| {

@@ -30,7 +30,9 @@ pub fn run(options: &Options, workload: &Workload, cores: usize, rate: Option<f6
         cell.call(operator, &["SCRIPT", "LOAD", source])?;
     }
     let clients = options.total_clients.map_or(usize::from(options.clients) * cores, usize::from);
-    (0..clients).for_each(|it| cell.clients.connect(&mut cell.world, first_core + it % cores));
+    for core in server::placement::client_cores(cores).cycle().take(clients) {
+        cell.clients.connect(&mut cell.world, first_core + core);
+    }
     if !workload.operations[workload.loader()].commands.is_empty() {
         cell.clients.start(&mut cell.world, Source::Load { next_key: 0 });
         cell.run_until(|cell| cell.clients.are_idle())?;

@@ -26,6 +26,10 @@ unsafe extern "C" {
     /// a sleeping owner would keep them resident after their data is deleted.
     #[link_name = "quoring_allow_adoption"]
     pub safe fn allow_adoption();
+
+    /// Declares the calling thread's NUMA node. Threads of other nodes do not take over its pages.
+    #[link_name = "quoring_set_numa_node"]
+    pub safe fn set_numa_node(node: u16);
 }
 
 /// Whether an allocation lies in a sparse page or an oversized block. One that is too large to move
@@ -43,4 +47,27 @@ pub fn is_global() -> bool {
     let probe = std::hint::black_box(Box::new(0u8));
     // SAFETY: any address may be passed.
     unsafe { ffi::mi_is_in_heap_region(std::ptr::from_ref(&*probe).cast()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Leaks 100 MiB in a new thread. Returns the 32 MiB segments that it used.
+    fn segments_used_on(node: u16) -> Vec<usize> {
+        let allocate = move || {
+            set_numa_node(node);
+            allow_adoption();
+            // SAFETY: allocating has no condition.
+            (0..100).map(|_| unsafe { ffi::mi_malloc(1 << 20) } as usize >> 25).collect()
+        };
+        std::thread::spawn(allocate).join().unwrap()
+    }
+
+    #[test]
+    fn only_threads_of_the_same_numa_node_adopt_a_segment() {
+        let first = segments_used_on(0);
+        assert!(!segments_used_on(1).iter().any(|segment| first.contains(segment)));
+        assert!(segments_used_on(0).iter().any(|segment| first.contains(segment)));
+    }
 }

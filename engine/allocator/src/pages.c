@@ -20,6 +20,26 @@
 static _Thread_local bool may_adopt;
 static void on_new_segment(mi_segment_t* segment);
 
+// A NUMA node plus 1, or 0 for any. Addresses 8 TiB apart share an entry, which only costs locality.
+#define SEGMENT_NODES (1 << 18)
+static _Thread_local uint16_t thread_node;
+static _Atomic(uint16_t) segment_nodes[SEGMENT_NODES];
+
+static _Atomic(uint16_t)* node_of(const mi_segment_t* segment) {
+  return &segment_nodes[(uintptr_t)segment / MI_SEGMENT_SIZE % SEGMENT_NODES];
+}
+
+static mi_segment_t* next_local_abandoned(mi_arena_field_cursor_t* cursor) {
+  mi_segment_t* segment;
+  while ((segment = _mi_arena_segment_clear_abandoned_next(cursor)) != NULL && thread_node != 0) {
+    const uint16_t node = *node_of(segment);
+    if (node == 0 || node == thread_node) break;
+    _mi_arena_segment_mark_abandoned(segment);
+  }
+  return segment;
+}
+
+#define _mi_arena_segment_clear_abandoned_next next_local_abandoned
 #define _mi_segment_map_allocated_at on_new_segment
 // Makes this option one of each thread.
 #define mi_option_get_clamp(option, min, max) \
@@ -27,6 +47,7 @@ static void on_new_segment(mi_segment_t* segment);
 #include "segment.c"
 #undef mi_option_get_clamp
 #undef _mi_segment_map_allocated_at
+#undef _mi_arena_segment_clear_abandoned_next
 
 #include "segment-map.c"
 #include "stats.c"
@@ -41,6 +62,7 @@ _Static_assert(MI_MALLOC_VERSION == 20302, "check that the macros above still me
 // that its new owner leaves unused. Allocating a page cancels its purge.
 static void on_new_segment(mi_segment_t* segment) {
   _mi_segment_map_allocated_at(segment);
+  *node_of(segment) = thread_node;
   if (segment->memid.initially_zero || !segment->memid.initially_committed) return;
   if (!segment->allow_purge || segment->segment_size != MI_SEGMENT_SIZE) return;
   const size_t kept = MI_MiB, rest = MI_SEGMENT_SIZE - kept;
@@ -104,4 +126,12 @@ void quoring_abandon(void) {
 
 void quoring_allow_adoption(void) {
   may_adopt = true;
+}
+
+void quoring_set_numa_node(uint16_t node) {
+  thread_node = node + 1;
+  // The thread got its first segment when it started.
+  void* block = mi_malloc(1);
+  if (block != NULL) *node_of(_mi_ptr_segment(block)) = thread_node;
+  mi_free(block);
 }

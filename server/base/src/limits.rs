@@ -77,7 +77,7 @@ pub const LONG_ENTRY_FACTOR: usize = 64;
 /// Minimum per-core share of `maxmemory-clients`, so an operator can always connect and raise it.
 pub const CLIENT_MEMORY_BYTES_MIN: usize = 128 * 1024;
 
-/// Default of `maxclients`, divided evenly among cores. Excess clients get an error and are closed.
+/// Default of `maxclients`, for the whole node. Excess clients get an error and are closed.
 pub const CLIENTS_MAX: usize = 10_000;
 
 /// Capacity a connection's buffers keep while idle: a usual pipeline's worth. More is freed.

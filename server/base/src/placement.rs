@@ -20,6 +20,12 @@ pub fn home_of(shard: usize, shard_count: usize, cores: usize) -> u16 {
     (shard * cores / shard_count.max(cores).max(1)).min(cores - 1) as u16
 }
 
+/// The cores that take the clients of the node's port. From 32 cores on, core 0 takes none: it
+/// coordinates all rounds, and would be the first to saturate.
+pub fn client_cores(cores: usize) -> Range<usize> {
+    usize::from(cores >= 32)..cores
+}
+
 /// The shards that this core owns. With more cores than shards the last cores have none.
 pub fn shards_of(core: u16, shard_count: usize, cores: usize) -> Range<u16> {
     let first = |core: usize| (core * shard_count.max(cores)).div_ceil(cores).min(shard_count);

@@ -29,7 +29,7 @@ pub fn settle_io(requested: Option<Io>, cores: usize) -> Result<Io, RuntimeError
 
 /// Creates and drops the rings of all cores together, since they share the locked-memory limit.
 fn try_rings(cores: usize) -> Result<(), RuntimeError> {
-    let sizes = Sizes::default();
+    let sizes = Sizes::for_cores(cores);
     let mut rings = Vec::new();
     for _ in 0..cores {
         let mut ring = Ring::new(Io::Uring, &sizes)?;

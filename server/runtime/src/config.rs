@@ -6,6 +6,7 @@ use std::path::PathBuf;
 pub use base::config::io_backend::Io;
 
 use super::limits;
+use super::process::page_bytes;
 use super::shared::CoreId;
 use super::signals::Signals;
 use super::socket::Listening;
@@ -38,7 +39,7 @@ pub struct Config {
     pub sizes: Sizes,
 }
 
-/// Sizes that only tests and benches change.
+/// The sizes of a core's queues and buffers.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
     pub submission_entries: u32,
@@ -99,8 +100,48 @@ impl Default for Sizes {
     }
 }
 
+impl Sizes {
+    /// Sizes with which the rings of all cores fit the limit of locked memory, to which some
+    /// kernels charge them. A short queue is only submitted more often.
+    pub fn for_cores(cores: usize) -> Sizes {
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Memlock).current;
+        // The kernel frees the rings of the trial at startup only later.
+        Sizes::within(limit.unwrap_or(u64::MAX) / (2 * cores.max(1) as u64), page_bytes())
+    }
+
+    /// If nothing fits, the defaults still suit a kernel that does not charge rings.
+    fn within(ring_bytes_max: u64, page_bytes: u64) -> Sizes {
+        let mut halved = (0..=4).map(|times| Sizes {
+            submission_entries: limits::SUBMISSION_ENTRIES >> times,
+            completion_entries: limits::COMPLETION_ENTRIES >> times,
+            ..Sizes::default()
+        });
+        halved.find(|sizes| sizes.ring_bytes(page_bytes) <= ring_bytes_max).unwrap_or_default()
+    }
+
+    /// Submissions; completions with a header and the submissions' indexes; the buffer ring.
+    fn ring_bytes(&self, page_bytes: u64) -> u64 {
+        let queues = 16 * self.completion_entries + 512 + 4 * self.submission_entries;
+        let regions = [64 * self.submission_entries, queues, 16 * u32::from(self.receive_buffers)];
+        regions.iter().map(|bytes| u64::from(*bytes).next_multiple_of(page_bytes)).sum()
+    }
+}
+
 impl LogConfig {
     pub fn core_directory(&self, core: CoreId) -> PathBuf {
         self.directory.join(format!("core-{}", core.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rings_shrink_to_fit_locked_memory() {
+        assert_eq!(Sizes::default().ring_bytes(4096), 208 << 10);
+        let entries = |kib: u64| Sizes::within(kib << 10, 4096).submission_entries;
+        assert_eq!([256, 64, 32, 1].map(entries), [1024, 256, 64, 1024]);
+        assert_eq!(Sizes::within(256 << 10, 64 << 10).submission_entries, 512);
     }
 }

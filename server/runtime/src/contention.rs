@@ -2,7 +2,7 @@
 //! and gives up its pinning, so that the kernel can move it to an idle processor.
 
 use super::limits::{CONTENTION_DEMAND_NS_MIN, CONTENTION_MEMORY_NS, CONTENTION_PERIOD_NS};
-use super::processors;
+use super::{placement, processors};
 
 pub(crate) struct Contention {
     /// The core's own processor, if it has one.
@@ -48,7 +48,7 @@ impl Contention {
         let is_allowed = |it| processors::allowed().is_ok_and(|all| all.contains(&it));
         // This fails only if the process has lost the processor meanwhile.
         let _ = match (self.pinned_to, was_shared, self.shared_until_ns.is_some()) {
-            (Some(_), false, true) => processors::unpin_thread(),
+            (Some(own), false, true) => processors::restrict_thread(&placement::fallback_cpus(own)),
             // An operator may have excluded the processor since.
             (Some(processor), true, false) if is_allowed(processor) => {
                 processors::pin_thread(processor)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use base::machine::io::{Input, Machine, Output, Port};
+use base::placement::client_cores;
 use replication::log::backoff::Backoff;
 
 use super::buffers::Buffers;
@@ -116,6 +117,11 @@ impl<M: Drives> Driver<M> {
         driver.ring.register_log_buffers(&driver.machine.log_buffers())?;
         if let Some(fd) = driver.ring.fd() {
             driver.bell().set_ring(fd);
+            if let Some(cpus) = super::placement::worker_cpus(core.0.into())
+                && let Err(error) = super::processors::restrict_ring_workers(fd, &cpus)
+            {
+                tracing::warn!(core = core.0, "cannot move I/O workers to spare CPUs: {error}");
+            }
         }
         Ok(driver)
     }
@@ -431,16 +437,15 @@ impl<M: Drives> Driver<M> {
         Ok(())
     }
 
-    /// Assigns a new client to the least loaded core, so a core reaches its share of `maxclients`
-    /// only if all do. Clients of a per-core port stay on that core.
+    /// Assigns a new client to the least loaded core. Clients of a per-core port stay on that core.
     fn assign_client(&mut self, client: Handover) -> Result<(), RuntimeError> {
         let clients = |core: usize| self.shared.bells[core].clients.load(Ordering::Relaxed);
         let local_core = usize::from(self.core.0);
         let target = match self.listeners.is_own_port(client.local.port()) {
             true => local_core,
-            false => {
-                (0..self.shared.bells.len()).min_by_key(|core| clients(*core)).unwrap_or(local_core)
-            }
+            false => client_cores(self.shared.bells.len())
+                .min_by_key(|core| clients(*core))
+                .unwrap_or(local_core),
         };
         self.shared.bells[target].clients.fetch_add(1, Ordering::Relaxed);
         if target == local_core {

@@ -43,6 +43,7 @@ pub struct Machine {
     audit: Option<Arc<AuditQueue>>,
     node_tls: Option<Arc<NodeTls>>,
     log_device: Option<Arc<Device>>,
+    client_count: Arc<AtomicUsize>,
 }
 
 impl Machine {
@@ -56,11 +57,16 @@ impl Machine {
             keyring: None,
             audit: None,
             log_device: None,
+            client_count: Arc::default(),
         }
     }
 
     pub fn with_log_device(self, log_device: Arc<Device>) -> Machine {
         Machine { log_device: Some(log_device), ..self }
+    }
+
+    pub fn with_client_count(self, client_count: Arc<AtomicUsize>) -> Machine {
+        Machine { client_count, ..self }
     }
 
     pub fn with_tls(self, tls: Option<Arc<Acceptor>>, node_tls: Option<Arc<NodeTls>>) -> Machine {
@@ -152,6 +158,10 @@ impl Host for Machine {
 
     fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()> {
         note_reach(directory, core, record)
+    }
+
+    fn client_count(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.client_count)
     }
 
     fn log_device(&self) -> Option<Arc<Device>> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::limits::THREAD_RETRY_NS;
 use super::shared::{CoreId, Shared};
+use super::{placement, processors};
 
 /// A job and its result, whose type only the machine knows.
 pub type Job = Box<dyn FnOnce() -> JobDone + Send>;
@@ -65,6 +66,10 @@ impl Jobs {
                 shared.bells[usize::from(core.0)].ring_event();
             });
             let work = move || {
+                if let Some(cpus) = placement::worker_cpus(core.0.into()) {
+                    let _ = processors::restrict_thread(&cpus);
+                }
+                placement::allocate_near(core.0.into());
                 allocator::allow_adoption();
                 work()
             };

@@ -8,6 +8,7 @@
 //! - [`threads`]: startup and shutdown. Read first. [`signals`]: shutdown signals.
 //! - [`supervisor`]: systemd notifications. [`config`]: runtime options.
 //! - [`processors`]: CPU affinity. `contention`: whether a core shares its processor.
+//! - [`topology`], `cgroups`: what the machine offers. [`placement`]: where each thread runs.
 //! - [`error`]: every way it can fail. [`limits`]: every constant.
 //! - [`probe`]: checks the kernel for io_uring support.
 //! - `driver`: one core's loop. `ring`: operations and their rules, carried out by `uring` or by
@@ -33,6 +34,7 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
 mod buffers;
+mod cgroups;
 pub mod choice;
 mod compat;
 pub mod config;
@@ -54,6 +56,7 @@ pub mod log_output;
 mod mesh;
 pub mod names;
 pub mod newest;
+pub mod placement;
 pub mod probe;
 pub mod process;
 pub mod processors;
@@ -70,6 +73,7 @@ pub mod threads;
 mod timer;
 pub mod tls;
 mod token;
+pub mod topology;
 mod uring;
 mod wake;
 

@@ -5,6 +5,8 @@
 use std::ffi::{CStr, c_char, c_void};
 use std::path::Path;
 
+use super::cgroups;
+
 /// Bytes of memory that the process occupies.
 pub fn resident_bytes() -> u64 {
     statm_bytes([1])[0]
@@ -24,7 +26,7 @@ fn statm_bytes<const N: usize>(fields: [usize; N]) -> [u64; N] {
     })
 }
 
-fn page_bytes() -> u64 {
+pub(crate) fn page_bytes() -> u64 {
     // SAFETY: sysconf has no condition.
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.max(0) as u64
 }
@@ -57,27 +59,10 @@ pub fn can_spare(bytes: usize) -> bool {
 
 /// The cgroup memory limit, if it is below physical memory.
 pub fn limit_bytes() -> Option<u64> {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = groups.lines().flat_map(cgroup_limits);
+    let limits = cgroups::directories(Path::new("/"), "memory").into_iter().filter_map(|group| {
+        cgroups::number(&group, "memory.max").or(cgroups::number(&group, "memory.limit_in_bytes"))
+    });
     limits.min().filter(|limit| *limit < machine_bytes())
-}
-
-/// Memory limits of the cgroup in a /proc/self/cgroup line (`number:controllers:path`) and its
-/// ancestors. In a container the path may be the host's, with the files at the root.
-fn cgroup_limits(line: &str) -> Vec<u64> {
-    let mut parts = line.splitn(3, ':').skip(1);
-    let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { return Vec::new() };
-    let (root, file) = match controllers {
-        "" => ("/sys/fs/cgroup", "memory.max"),
-        named if named.split(',').any(|name| name == "memory") => {
-            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
-        }
-        _ => return Vec::new(),
-    };
-    let group = Path::new(root).join(path.trim_start_matches('/'));
-    let ancestor = group.ancestors().take_while(|ancestor| ancestor.starts_with(root));
-    let read = |group: &Path| std::fs::read_to_string(group.join(file)).ok()?.trim().parse().ok();
-    ancestor.filter_map(read).collect()
 }
 
 /// Seconds of processor time: user, system.

@@ -5,6 +5,7 @@
 #![allow(unsafe_code)]
 
 use std::io;
+use std::os::fd::RawFd;
 
 use super::error::RuntimeError;
 use super::limits::PROCESSORS_MAX;
@@ -15,48 +16,68 @@ const WORD_BITS: usize = Word::BITS as usize;
 
 /// In ascending order.
 pub fn allowed() -> Result<Vec<usize>, RuntimeError> {
-    let mut mask = [0 as Word; PROCESSORS_MAX / WORD_BITS];
-    // SAFETY: the kernel writes no more than the size that it is told, which is the mask's.
-    let result = unsafe {
-        libc::sched_getaffinity(0, size_of_val(&mask), mask.as_mut_ptr().cast::<libc::cpu_set_t>())
-    };
-    if result != 0 {
-        return Err(RuntimeError::Affinity { error: io::Error::last_os_error() });
-    }
-    Ok(processors_in(&mask))
+    affinity_of(0).map_err(|error| RuntimeError::Affinity { error })
 }
 
 /// Pins the calling thread to a CPU.
 pub fn pin_thread(processor: usize) -> io::Result<()> {
-    let mut mask = vec![0 as Word; processor / WORD_BITS + 1];
-    mask[processor / WORD_BITS] = 1 << (processor % WORD_BITS);
-    let bytes = size_of_val(&mask[..]);
-    // SAFETY: the kernel reads no more than the size that it is told, and takes a shorter mask than
-    // its own for one that ends with zeros.
-    let result =
-        unsafe { libc::sched_setaffinity(0, bytes, mask.as_ptr().cast::<libc::cpu_set_t>()) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    set_affinity(&[processor])
 }
 
 /// Lets the calling thread run wherever the process's first thread may.
 pub fn unpin_thread() -> io::Result<()> {
+    restrict_thread(&[])
+}
+
+/// Confines the calling thread to those of `processors` that the process's first thread may use,
+/// which an operator can change at any time. If there are none, unpins it.
+pub(crate) fn restrict_thread(processors: &[usize]) -> io::Result<()> {
+    let all = affinity_of(std::process::id() as libc::pid_t)?;
+    let wanted: Vec<usize> = all.iter().copied().filter(|it| processors.contains(it)).collect();
+    set_affinity(if wanted.is_empty() { &all } else { &wanted })
+}
+
+/// 0 stands for the calling thread.
+fn affinity_of(thread: libc::pid_t) -> io::Result<Vec<usize>> {
     let mut mask = [0 as Word; PROCESSORS_MAX / WORD_BITS];
-    let bytes = size_of_val(&mask);
-    // SAFETY: the kernel writes no more than the size that it is told, which is the mask's, and
-    // then reads as much.
+    // SAFETY: the kernel writes no more than the size that it is told, which is the mask's.
+    let result =
+        unsafe { libc::sched_getaffinity(thread, size_of_val(&mask), mask.as_mut_ptr().cast()) };
+    if result == 0 { Ok(processors_in(&mask)) } else { Err(io::Error::last_os_error()) }
+}
+
+fn set_affinity(processors: &[usize]) -> io::Result<()> {
+    let mask = mask_of(processors);
+    // SAFETY: the kernel reads no more than the size that it is told.
+    let result =
+        unsafe { libc::sched_setaffinity(0, size_of_val(&mask[..]), mask.as_ptr().cast()) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Confines the kernel workers (io-wq) of the calling thread, which owns `ring`.
+pub(crate) fn restrict_ring_workers(ring: RawFd, processors: &[usize]) -> io::Result<()> {
+    const REGISTER_IOWQ_AFF: u32 = 17;
+    let mask = mask_of(processors);
+    let bytes = size_of_val(&mask[..]);
+    // SAFETY: the kernel reads no more than the size that it is told.
     let result = unsafe {
-        match libc::sched_getaffinity(libc::getpid(), bytes, mask.as_mut_ptr().cast()) {
-            0 => libc::sched_setaffinity(0, bytes, mask.as_ptr().cast()),
-            failed => failed,
-        }
+        libc::syscall(libc::SYS_io_uring_register, ring, REGISTER_IOWQ_AFF, mask.as_ptr(), bytes)
     };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// The kernel extends a short mask with zeros.
+fn mask_of(processors: &[usize]) -> Vec<Word> {
+    let mut mask = vec![0; processors.iter().max().unwrap_or(&0) / WORD_BITS + 1];
+    processors.iter().for_each(|it| mask[it / WORD_BITS] |= 1 << (it % WORD_BITS));
+    mask
 }
 
 fn processors_in(mask: &[Word]) -> Vec<usize> {
     let is_set =
         |processor: &usize| mask[processor / WORD_BITS] >> (processor % WORD_BITS) & 1 == 1;
-    (0..mask.len() * WORD_BITS).filter(is_set).collect()
+    let words = mask.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1);
+    (0..words * WORD_BITS).filter(is_set).collect()
 }
 
 #[cfg(test)]

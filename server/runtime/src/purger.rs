@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use allocator::ffi::{mi_collect, mi_option_set, mi_option_t};
 
-use super::processors::unpin_thread;
+use super::placement::move_to_background;
 
 /// `mi_option_arena_purge_mult`, which the bindings lack: the time for which free segments are
 /// kept, in units of 10 ms.
@@ -28,7 +28,7 @@ pub fn start() {
 }
 
 fn run() {
-    let _ = unpin_thread();
+    move_to_background();
     // The allocator does nothing for a thread that has not used it.
     drop(std::hint::black_box(Box::new(0u8)));
     // SAFETY: an option is one word, and either of its values is good for a thread that reads it.

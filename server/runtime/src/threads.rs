@@ -19,10 +19,10 @@ use super::limits::{
     CORE_STACK_BYTES, CORES_MAX, DESCRIPTORS_CORE, DESCRIPTORS_LINKS_CORE, DESCRIPTORS_PROCESS,
 };
 use super::mesh::{self, Mesh};
-use super::processors;
 use super::shared::{CoreId, Shared};
 use super::socket::{self, Addresses, CoreListeners};
 use super::wake::Bell;
+use super::{placement, processors};
 
 /// Starts the cores and stays until they have ended: by a signal if `config.signals`, by
 /// themselves, or because one failed. `on_ready` is called once every core accepts clients.
@@ -63,11 +63,14 @@ impl Messenger {
     }
 }
 
-/// Threads are pinned if there is one per CPU. With fewer, processes sharing a host would all crowd
-/// its first CPUs.
-fn should_pin(cores: usize, processors: usize) -> bool {
+/// The CPU of each core, or none. Without a placement, threads are pinned if there is one per CPU.
+fn pinned_cpus(cores: usize, allowed: Vec<usize>) -> Vec<usize> {
+    if let Some(cpus) = placement::core_cpus(cores) {
+        return cpus;
+    }
+    let processors = allowed.len();
     match cores.cmp(&processors) {
-        std::cmp::Ordering::Equal => return true,
+        std::cmp::Ordering::Equal => return allowed,
         std::cmp::Ordering::Greater => {
             tracing::warn!(
                 cores,
@@ -78,10 +81,10 @@ fn should_pin(cores: usize, processors: usize) -> bool {
         std::cmp::Ordering::Less => tracing::info!(
             cores,
             processors,
-            "threads not pinned: fewer cores than CPUs; use taskset to assign CPUs"
+            "threads not pinned: fewer cores than CPUs; use --cpus to assign CPUs"
         ),
     }
-    false
+    Vec::new()
 }
 
 /// Starts the cores. On success all of them accept clients.
@@ -112,7 +115,7 @@ where
     let (exit_sender, exits) = channel();
     let mut running =
         Running { addresses, clients_max, shared: shared.clone(), threads: Vec::new(), exits };
-    let pinned = should_pin(cores, allowed.len());
+    let pinned = pinned_cpus(cores, allowed);
     let (ready_sender, ready) = channel();
     let make_machine = Arc::new(make_machine);
     let mut start_senders = Vec::new();
@@ -124,7 +127,7 @@ where
         let thread = CoreThread {
             config: config.clone(),
             core,
-            processor: pinned.then(|| allowed[index]),
+            processor: pinned.get(index).copied(),
             mesh,
             listeners,
             shared: shared.clone(),
@@ -246,6 +249,7 @@ impl<T: Send> CoreThread<T> {
         M: Drives<Message = T>,
     {
         let Self { config, core, processor, mesh, listeners, shared, ready, start_signal } = self;
+        placement::allocate_near(core.0.into());
         allocator::allow_adoption();
         let pin = |processor: &usize| {
             // systemd's `SystemCallFilter=~@resources` forbids pinning.

@@ -4,6 +4,7 @@
 use std::ops::Deref;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use base::placement::{home_of, shards_of};
 use engine::keyspace::Shards;
 use engine::settings::Settings;
 use replication::ids::{Index, ShardId};
@@ -42,22 +43,24 @@ pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
         &mut dyn FnMut(ShardId, Index, P) -> Result<(), StartError>,
     ) -> Result<Replayed, StartError>,
 ) -> Result<Replayed, StartError> {
-    let count = threads_max.clamp(1, shards.count());
+    let (count, shard_count) = (threads_max.clamp(1, shards.count()), shards.count());
     std::thread::scope(|scope| {
         let (mut queues, mut threads) = (Vec::new(), Vec::new());
         for worker in 0..count {
             let (sender, receiver) = sync_channel(BATCHES_MAX);
             let mut worker_shards = Shards::new(shards.count(), shards.hasher());
-            let shard_ids = (worker..shards.count()).step_by(count);
-            shard_ids
-                .filter_map(|shard| shards.take(shard))
+            shards_of(worker as u16, shard_count, count)
+                .filter_map(|shard| shards.take(shard.into()))
                 .for_each(|shard| worker_shards.put(shard));
-            threads.push(spawn_scoped(scope, move || apply_all(worker_shards, settings, receiver)));
+            threads.push(spawn_scoped(scope, move || {
+                runtime::placement::move_near(worker);
+                apply_all(worker_shards, settings, receiver)
+            }));
             queues.push(ApplierQueue { sender, batch: Vec::new(), batch_bytes: 0 });
         }
         let mut order = 0;
         let decided = decide(&mut |shard, index, payload| {
-            let queue = &mut queues[usize::from(shard.0) % count];
+            let queue = &mut queues[usize::from(home_of(shard.0.into(), shard_count, count))];
             queue.batch_bytes += payload.len();
             queue.batch.push(Decided { order, shard, index, payload });
             order += 1;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::limits::TRANSFER_PIECE_BYTES;
+use base::placement::shards_of;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::limits::DATABASE_COUNT;
@@ -211,11 +212,16 @@ fn load_all(
 ) -> Result<Vec<LoadedShard>, StartError> {
     let shards = plan.identity.shards;
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let next = AtomicUsize::new(0);
-    let work = || {
+    let (next, numa_cores) = (AtomicUsize::new(0), runtime::placement::cores_on_numa_host());
+    let work = &|worker: usize| {
+        runtime::placement::move_near(worker);
+        let mut owned = numa_cores.map(|cores| shards_of(worker as u16, shards, cores));
         let mut loaded = Vec::new();
         loop {
-            let shard = next.fetch_add(1, Ordering::Relaxed);
+            let shard = match &mut owned {
+                Some(owned) => owned.next().map_or(shards, usize::from),
+                None => next.fetch_add(1, Ordering::Relaxed),
+            };
             if shard >= shards {
                 return Ok(loaded);
             }
@@ -226,8 +232,9 @@ fn load_all(
     };
     let mut all = Vec::new();
     std::thread::scope(|scope| -> Result<(), StartError> {
-        let threads: Vec<_> =
-            (0..processors.min(shards)).map(|_| spawn_scoped(scope, work)).collect();
+        let threads: Vec<_> = (0..numa_cores.unwrap_or(processors).min(shards))
+            .map(|worker| spawn_scoped(scope, move || work(worker)))
+            .collect();
         for thread in threads {
             let loaded: Result<Vec<(usize, LoadedShard)>, StartError> =
                 thread.join().map_err(|_| "a thread reading a checkpoint panicked")?;

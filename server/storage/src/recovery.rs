@@ -49,7 +49,8 @@ pub fn recover_directory(
     let (replayed, tails) =
         read_and_check_complete(directory, identity, &directories, &bases, || {
             read_logs(&directories, identity, &bases, Reading::ToRecover, |logs| {
-                let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
+                let processors = std::thread::available_parallelism().map_or(1, usize::from);
+                let threads_max = runtime::placement::cores_on_numa_host().unwrap_or(processors);
                 apply_by_threads(&mut shards, settings, threads_max, |apply| {
                     take_in_order(logs, &bases, apply)
                 })

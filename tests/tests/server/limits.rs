@@ -117,9 +117,8 @@ fn so_many_clients_are_served_at_each_node() {
             assert!(began.elapsed() < WAIT_MAX, "{} at one node", served.len() - before);
             served.extend(set(address));
         }
-        // Each of two cores has its share, rounded up.
         let beyond: Vec<Client> = (0..CLIENTS).filter_map(|_| set(address)).collect();
-        assert!(beyond.len() <= 2, "{} more than {CLIENTS}", beyond.len());
+        assert!(beyond.is_empty(), "{} more than {CLIENTS}", beyond.len());
     }
     for client in &mut served {
         check(client, "GET key", Value::bulk("value"));

@@ -17,7 +17,7 @@ const LINE_CHARS_MAX: usize = 100;
 const OVER_LENGTH: &[(&str, &str, usize)] = &[
     ("server/runtime/src/threads.rs", "start", 78),
     // One line for each field.
-    ("server/base/src/config/mod.rs", "default", 73),
+    ("server/base/src/config/mod.rs", "default", 74),
 ];
 
 /// Files that may use `unsafe`; each says why.

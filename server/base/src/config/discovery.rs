@@ -36,8 +36,6 @@ pub struct Discovery {
     pub version: [u8; 3],
     pub replica_read_only: bool,
     pub search_default_dialect: u8,
-    /// `ordered-writes`: a connection's writes survive a crash as a prefix.
-    pub orders_writes: bool,
 }
 
 impl Default for Discovery {
@@ -58,7 +56,6 @@ impl Default for Discovery {
             version: [7, 4, 0],
             replica_read_only: true,
             search_default_dialect: 1,
-            orders_writes: true,
         }
     }
 }

@@ -78,8 +78,15 @@ impl Flags {
 
     /// Builds the effective configuration; `processors` is the number of available CPUs.
     pub fn into_config(self, processors: usize) -> Result<Config, ConfigError> {
-        let (cores, fits_segments) = (processors.clamp(1, CORES_MAX), true);
-        let mut config = Config { cores, fits_segments, ..Config::default() };
+        self.into_config_with(|_| processors)
+    }
+
+    /// Like [`Flags::into_config`]. `default_cores` is asked unless `cores` or `cpus` is set.
+    pub fn into_config_with(
+        self,
+        default_cores: impl FnOnce(&Config) -> usize,
+    ) -> Result<Config, ConfigError> {
+        let mut config = Config { cores: 0, fits_segments: true, ..Config::default() };
         log_ignored_settings("command line", &self.ignored);
         if let Some(path) = &self.file {
             let values = read_file(path)?;
@@ -93,6 +100,11 @@ impl Flags {
         let rows = self.values.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
         config.told.overrides.flag_names = rows.map(|setting| setting.name).collect();
         settings::take_all(&mut config, self.values).map_err(ConfigError)?;
+        config.cores = match (config.cores, config.multicore.cpus.len()) {
+            (0, 0) => default_cores(&config).clamp(1, CORES_MAX),
+            (0, listed) => listed.min(CORES_MAX),
+            (cores, _) => cores,
+        };
         config.of_environment = self.from_env;
         config.merge_cluster_options().map_err(ConfigError)?;
         config.access.read_users(&config.dir).map_err(ConfigError)?;
@@ -288,7 +300,11 @@ fn to_flag_value(name: &str, value: &toml::Value) -> Result<Vec<u8>, String> {
         return bytes.ok_or_else(|| "a password must be a quoted string or a list of bytes".into());
     }
     let words = |list: &Vec<toml::Value>| {
-        let words: Option<Vec<&str>> = list.iter().map(toml::Value::as_str).collect();
+        let word = |item: &toml::Value| match item {
+            toml::Value::Integer(cpu) if name == "cpus" => Some(cpu.to_string()),
+            _ => item.as_str().map(str::to_owned),
+        };
+        let words: Option<Vec<String>> = list.iter().map(word).collect();
         words.map(|words| words.join(" ").into_bytes())
     };
     let bytes = value.as_array().map_or_else(|| rewrite::bytes_of(value), words);

@@ -2,7 +2,7 @@
 //!
 //! - [`flags`]: the command line and the file.
 //! - [`cluster`], [`join`]: membership. `growth`: a standalone server becomes a cluster.
-//! - [`tls`]: TLS ports. [`access`]: users and logins.
+//! - [`tls`]: TLS ports. [`access`]: users and logins. [`multicore`]: CPUs and ordered writes.
 //! - [`discovery`]: cluster and Sentinel clients. [`healing`]: node names and replacement.
 //! - [`settings`]: the table that defines every setting. [`shared`]: cluster-wide settings.
 //! - [`fixed`]: Redis settings with a fixed value.
@@ -25,6 +25,7 @@ pub mod io_backend;
 pub mod join;
 pub mod log_filter;
 pub mod memory_text;
+pub mod multicore;
 pub mod nearest;
 pub mod output_limits;
 pub mod redis_conf;
@@ -139,6 +140,7 @@ pub struct Config {
     pub metrics: MetricsPort,
     pub dir: PathBuf,
     pub cores: usize,
+    pub multicore: multicore::Multicore,
     /// Shards of a new data directory; an existing one keeps its own.
     pub shards: Option<usize>,
     pub durability: Durability,
@@ -308,6 +310,7 @@ impl Default for Config {
             metrics: MetricsPort::default(),
             dir: PathBuf::from("quoring-data"),
             cores: 1,
+            multicore: multicore::Multicore::default(),
             shards: None,
             durability: Durability::Sync,
             log_segment_bytes: crate::limits::SEGMENT_BYTES_MOST,

@@ -7,6 +7,7 @@
 
 mod archive_rows;
 mod cluster_rows;
+mod core_rows;
 mod defrag_rows;
 mod encryption_rows;
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 pub use engine::defrag::ShouldMove;
 use replication::link::channel::Credential;
@@ -108,6 +109,11 @@ pub trait Host: Send {
     /// The device that all cores' logs share. With `None`, each core writes at will.
     fn log_device(&self) -> Option<Arc<Device>> {
         None
+    }
+
+    /// The number of clients that count towards `maxclients`. All cores of a node should share it.
+    fn client_count(&self) -> Arc<AtomicUsize> {
+        Arc::default()
     }
 
     /// Reports that a core's log files have disappeared, or are back.

@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use base::limits::SENDS_PER_TURN_MAX;
+use base::machine::host::Host;
 use base::machine::io::ConnId;
 use base::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
 use read_ahead::ReadAhead;
@@ -48,6 +49,10 @@ pub struct Clients {
 }
 
 impl Clients {
+    pub(crate) fn new(host: &dyn Host) -> Clients {
+        Clients { connections: Connections::new(host.client_count()), ..Clients::default() }
+    }
+
     /// Adds a SLOWLOG entry for a client's command that ran on another core.
     pub(crate) fn on_remote_slow_command(
         &mut self,
@@ -123,14 +128,7 @@ impl Clients {
         }
         connection.login.is_proven |=
             connection.is_sentinel && !context.config.discovery.sentinel_auth;
-        // Divide `maxclients` among the cores. The first ones get the remainder, since the runtime
-        // also prefers them for new connections.
-        let clients_max = context
-            .config
-            .maxclients
-            .saturating_sub(context.id.into())
-            .div_ceil(context.config.cores);
-        let is_full = self.connections.served() >= clients_max;
+        let is_full = !self.connections.try_admit(context.config.maxclients);
         let is_protected = context.config.is_closed_to(&context.auth.users, peer.ip());
         let is_barred = is_protected || context.lifecycle.is_draining();
         if is_full && !is_barred && !connection.is_sentinel && self.make_room_in_reserve(context) {

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::limits::DEEP_ANSWERS_MAX;
 use base::machine::io::ConnId;
@@ -26,11 +28,33 @@ pub struct Connections {
     closed_in_flight: HashMap<ConnId, usize>,
     /// Connections beyond `maxclients`, oldest first. They may only administer the server.
     pub(crate) reserved: Vec<ConnId>,
+    /// The sum of [`Connections::served`] over all cores, and this core's part of it.
+    node_count: Arc<AtomicUsize>,
+    published_count: usize,
     /// Rate limit for logging forced disconnects.
     pub told_of: LineRate<(SocketAddr, &'static str)>,
 }
 
 impl Connections {
+    pub(crate) fn new(node_count: Arc<AtomicUsize>) -> Connections {
+        Connections { node_count, ..Connections::default() }
+    }
+
+    /// Counts the connection that is inserted next, unless the node has `clients_max` already.
+    pub(crate) fn try_admit(&mut self, clients_max: usize) -> bool {
+        let add = |count| (count < clients_max).then_some(count + 1);
+        let has_room =
+            self.node_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        self.published_count += usize::from(has_room);
+        has_room
+    }
+
+    fn publish_count(&mut self) {
+        let served = self.served();
+        let change = served.wrapping_sub(std::mem::replace(&mut self.published_count, served));
+        self.node_count.fetch_add(change, Ordering::Relaxed);
+    }
+
     /// Open connections, including one that is taken out.
     pub fn len(&self) -> usize {
         self.count
@@ -80,6 +104,7 @@ impl Connections {
         assert!(self.slots[index].is_none(), "a new connection's slot is empty");
         self.slots[index] = Some(Box::new(connection));
         self.count += 1;
+        self.publish_count();
     }
 
     pub fn take(&mut self, id: ConnId) -> Option<Box<Connection>> {
@@ -112,6 +137,7 @@ impl Connections {
         if pending > 0 {
             self.closed_in_flight.insert(connection.id, pending);
         }
+        self.publish_count();
     }
 
     /// Handles another core's reply to a closed connection.
@@ -120,6 +146,7 @@ impl Connections {
             *pending -= 1;
             if *pending == 0 {
                 self.closed_in_flight.remove(&id);
+                self.publish_count();
             }
         }
     }
@@ -127,6 +154,7 @@ impl Connections {
     /// Stops waiting for replies to closed connections.
     pub fn forget_departed(&mut self) {
         self.closed_in_flight.clear();
+        self.publish_count();
     }
 
     pub fn get(&self, id: ConnId) -> Option<&Connection> {

@@ -145,6 +145,7 @@ impl Core {
                 transactions,
                 release,
             ),
+            clients: Clients::new(&*start.host),
             context: Context::new(
                 start.id,
                 start.node,
@@ -153,7 +154,6 @@ impl Core {
                 start.seed,
                 start.host,
             ),
-            clients: Clients::default(),
             waiting: WaitingRoom::new(shard_count),
             pubsub: Pubsub::new(cores),
             tunnels: Tunnels::default(),

@@ -22,7 +22,7 @@ impl Core {
         let Core { context, store, replication, .. } = self;
         store.shards.count() > 1
             && store.log.is_some()
-            && context.config.discovery.orders_writes
+            && context.config.multicore.orders_writes
             && !context.is_ordering_disabled
             && !context.pause.is_read_only()
             && !replication.leadership.routes_by_slot()

@@ -31,7 +31,7 @@ pub fn free_gradually(directory: BorrowedFd<'_>, name: &CStr) {
     static THREAD: LazyLock<SyncSender<File>> = LazyLock::new(|| {
         let (sender, files) = sync_channel(WAITING_MAX);
         let run = move || {
-            let _ = crate::processors::unpin_thread();
+            crate::placement::move_to_background();
             files.iter().for_each(|file| _ = shrink(&file));
         };
         // If the spawn fails, `try_send` fails too.

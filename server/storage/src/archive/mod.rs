@@ -116,7 +116,7 @@ fn open_url(settings: &Archive) -> Result<Option<S3>> {
 
 pub fn run(step: &mut ArchiveStep) {
     // On failure, this thread shares the first core's CPU.
-    let _ = runtime::processors::unpin_thread();
+    runtime::placement::move_to_background();
     let open = || open_for_node(&step.settings, &step.encryption, &step.directory, true);
     match step.store.take().map_or_else(open, Ok) {
         Ok(store) => {

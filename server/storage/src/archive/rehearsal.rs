@@ -42,7 +42,7 @@ const WAIT_S_MAX: [u32; 2] = [3600, 900];
 
 /// Runs the child process and waits for it.
 pub fn spawn(min_indexes: &[u64], archive: &Archive) -> Result<()> {
-    let _ = runtime::processors::unpin_thread();
+    runtime::placement::move_to_background();
     let min_indexes: Vec<String> = min_indexes.iter().map(u64::to_string).collect();
     let S3Settings { endpoint, region, path_style, sse, sse_kms_key_id, .. } = &archive.s3;
     let location =

@@ -11,8 +11,7 @@ use engine::keyspace::Shards;
 use super::open_readable;
 
 pub fn run(step: &mut StandbyStep) {
-    // On failure, this thread shares the first core's CPU.
-    let _ = runtime::processors::unpin_thread();
+    runtime::placement::move_to_background();
     let open = || open_readable(&step.settings, &step.encryption);
     let store = step.store.take().map_or_else(open, Ok);
     step.output = step.follower.step(store.as_deref().map_err(String::clone), &step.input);

@@ -100,7 +100,7 @@ pub fn unlock(directory: &Path, settings: &Encryption) -> Result<Keyring, String
 
 /// Executes ENCRYPTION ROTATE or REWRAP.
 pub fn obey(request: &KeysOrder) -> Result<(), String> {
-    let _ = runtime::processors::unpin_thread();
+    runtime::placement::move_to_background();
     let commit = || rewrite_keys_file(&request.directory, &request.encryption, request.rotates);
     match Wrapper::of(&request.encryption).filter(|_| !request.rotates && request.archive.is_on()) {
         Some(wrapper) => super::archive::rewrap(request, wrapper, commit),
@@ -110,7 +110,7 @@ pub fn obey(request: &KeysOrder) -> Result<(), String> {
 
 /// ENCRYPTION STATUS: names the key that wraps the data keys, and the one that a rewrap would use.
 pub fn inspect(settings: &Encryption) -> Result<String, String> {
-    let _ = runtime::processors::unpin_thread();
+    runtime::placement::move_to_background();
     let offered = offered_key(settings)?;
     let stored =
         lock_active_keys().as_ref().ok_or("the directory is not encrypted")?.1.newest.by.clone();

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use engine::defrag::Defrag;
 use engine::hash::Hasher64;
@@ -54,6 +54,7 @@ struct SimHost {
     reach: Reach,
     credential: Option<Credential>,
     device: Option<Arc<Device>>,
+    client_count: Arc<AtomicUsize>,
 }
 
 impl Host for SimHost {
@@ -82,6 +83,10 @@ impl Host for SimHost {
     fn note_reach(&self, _directory: &Path, core: u16, record: u64) -> io::Result<()> {
         self.reach.note(core, record);
         Ok(())
+    }
+
+    fn client_count(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.client_count)
     }
 
     fn log_device(&self) -> Option<Arc<Device>> {
@@ -269,11 +274,12 @@ impl Node {
         // Manually stepped tests give every start the same generator.
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
-        let device = disk.journal.begin(config.cores);
+        let (device, client_count) = (disk.journal.begin(config.cores), Arc::default());
         let host = || -> Box<dyn Host> {
             let (clock, peers) = (clock.clone(), peers.clone());
             let (available, reach) = (disk.available.clone(), disk.reach.clone());
-            Box::new(SimHost { clock, peers, available, reach, credential, device: device.clone() })
+            let (device, client_count) = (device.clone(), Arc::clone(&client_count));
+            Box::new(SimHost { clock, peers, available, reach, credential, device, client_count })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
         let sim_core = |core| SimCore {

@@ -69,8 +69,21 @@ fn nothing_overtakes_what_waited_for_a_shard() {
 }
 
 #[test]
+fn maxclients_counts_the_clients_of_all_cores_together() {
+    let mut driver = ManualDriver::start(Config { maxclients: 6, ..without_log() }, 0);
+    driver.node.add(1, QueuedInput::Accepted(client(9)));
+    driver.settle();
+    for number in 0..6 {
+        driver.node.add(0, QueuedInput::Accepted(client(number)));
+        driver.send(number, encode(&["PING"]));
+        driver.settle();
+        assert_eq!(driver.text(number) == "+PONG\r\n", number < 5, "client {number}");
+    }
+}
+
+#[test]
 fn a_client_that_left_counts_until_its_commands_have_run() {
-    let mut driver = ManualDriver::start(Config { maxclients: 4, ..without_log() }, 2);
+    let mut driver = ManualDriver::start(Config { maxclients: 2, ..without_log() }, 2);
     let counter = key(1, "counter");
     driver.send(0, encode(&["INCR", &counter]).repeat(2 * EXPECTED_ANSWERS_MAX));
     driver.turn(0);
@@ -103,4 +116,21 @@ fn a_reserved_shard_serves_reads_and_its_writes_commit_with_the_round() {
     assert!(driver.disk.is_empty(), "the entry stays open");
     driver.settle();
     assert_eq!([0, 2].map(|number| driver.text(number)), ["+OK\r\n"; 2]);
+}
+
+#[test]
+fn reads_share_messages_to_a_slow_core_but_do_not_wait_for_it() {
+    const READERS: u32 = 20;
+    let mut driver = ManualDriver::start(Config { cores: 16, ..without_log() }, READERS);
+    driver.messages.clear();
+    for number in 0..READERS {
+        driver.send(number, encode(&["MGET", &key(0, "k"), &key(1, "k")]));
+        driver.turn(0);
+    }
+    assert_eq!(driver.messages[&1], 2);
+    driver.now_ns += 1_000_000;
+    driver.turn(0);
+    assert_eq!(driver.messages[&1], 3);
+    driver.settle();
+    (0..READERS).for_each(|number| assert_eq!(driver.replies(number), 1));
 }

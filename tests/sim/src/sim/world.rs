@@ -174,13 +174,13 @@ impl World {
         if plan.encrypts || harness::encryption::is_on() {
             super::encryption::configure(&mut config, plan.seed);
         }
-        config.discovery.orders_writes = crate::ordering::is_enabled() && plan.seed % 17 != 16;
+        config.multicore.orders_writes = crate::ordering::is_enabled() && plan.seed % 17 != 16;
         let disk_faults = DiskFaults::random(&mut rng);
         let mut disk = Disk::default();
         disk.journal = super::journal::Journal::for_seed(plan.seed);
         let node = Node::start(&config, disk, &mut rng).map_err(|refusal| refusal.message)?;
         let mut checker =
-            Checker::of_shards(if config.discovery.orders_writes { 1 } else { shards });
+            Checker::of_shards(if config.multicore.orders_writes { 1 } else { shards });
         checker.may_evict = rng.below(5) == 0;
         checker.may_refuse = checker.may_evict || !disk_faults.full_ns.is_empty();
         let mut world = World {

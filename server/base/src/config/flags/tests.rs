@@ -190,3 +190,10 @@ fn a_cluster_is_named_in_the_file_or_by_flags_or_in_both() {
     assert!(config.is_member() && config.peer_port == 8);
     assert!(read(token, &[]).token_told.is_some());
 }
+
+#[test]
+fn a_list_of_cpus_gives_the_default_number_of_cores() {
+    assert_eq!(from_flags(&["--cpus", "2-6,9"]).unwrap().cores, 6);
+    assert_eq!(from_flags(&["--cpus", "2-6,9", "--cores", "3"]).unwrap().cores, 3);
+    assert_eq!(parse_toml("cpus = [1, '4-5']").unwrap(), [("cpus".into(), b"1 4-5".to_vec())]);
+}

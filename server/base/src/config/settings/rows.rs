@@ -14,14 +14,15 @@ use super::values::{
 };
 use super::{Config, Durability, SetError, Setting};
 use crate::config::output_limits::ClientMemory;
+use crate::limits::KEEPALIVE_S_MAX;
 use crate::limits::LOG_WRITES_IN_FLIGHT_MAX;
-use crate::limits::{CORES_MAX, KEEPALIVE_S_MAX};
 
 /// Redis allows more samples, but one eviction would then stall the event loop.
 const SAMPLES_MAX: i64 = 1024;
 
 pub static TOPICS: &[(&str, &[Setting])] = &[
     ("The server", SERVER),
+    ("Cores", super::core_rows::CORES),
     ("Clients", CLIENTS),
     ("TLS", TLS),
     ("Users", ACCESS),
@@ -77,45 +78,6 @@ static SERVER: &[Setting] = &[
             c.dir = v.into();
             Ok(())
         }),
-    ),
-    Setting::new(
-        "cores",
-        "COUNT",
-        "Number of server threads; pinned if there is one per CPU",
-        |c| c.cores.to_string(),
-        Text(|c, v| put(&mut c.cores, number(v, 1, CORES_MAX as i64))),
-    )
-    .default_is("as many as processors"),
-    Setting::new(
-        "shards",
-        "COUNT",
-        "Number of shards, at least one per core; raising it splits a standalone server's shards",
-        |c| c.shards.map_or(String::new(), |shards| shards.to_string()),
-        Text(|c, v| put(&mut c.shards, number(v, 1, crate::limits::SHARDS_MAX).map(Some))),
-    )
-    .default_is("as many as cores"),
-    Setting::new(
-        "io",
-        "uring|epoll",
-        "I/O backend for sockets and files",
-        |c| c.io.unwrap_or_default().flag().into(),
-        Text(|c, v| put(&mut c.io, word(v).map(Some))),
-    )
-    .default_is("uring, or epoll where io_uring is forbidden")
-    .env("QUORING_IO"),
-    Setting::new(
-        "poll-us",
-        "MICROSECONDS",
-        "Time that an idle core polls before it sleeps; lowers latency and costs CPU",
-        |c| c.poll_us.to_string(),
-        Text(|c, v| put(&mut c.poll_us, number(v, 0, u32::MAX.into()))),
-    ),
-    Setting::new(
-        "disable-thp",
-        "yes|no",
-        "Disable transparent huge pages, whose page faults stall a core",
-        |c| yes_no(c.disable_thp),
-        Text(|c, v| put(&mut c.disable_thp, switch(v))),
     ),
     Setting::read_only("databases", "Number of databases", |_| {
         engine::limits::DATABASE_COUNT.to_string()
@@ -266,8 +228,8 @@ static DISK: &[Setting] = &[
         "ordered-writes",
         "yes|no",
         "A crash never keeps a connection's write without its earlier ones; `no`: only in a shard",
-        |c| yes_no(c.discovery.orders_writes),
-        Text(|c, v| put(&mut c.discovery.orders_writes, switch(v))),
+        |c| yes_no(c.multicore.orders_writes),
+        Text(|c, v| put(&mut c.multicore.orders_writes, switch(v))),
     )
     .changes_everywhere(),
     Setting::new(
