@@ -11,8 +11,8 @@ use tools::ctl::encryption::KeyFlags;
 use tools::ctl::server_flags::ServerFlags;
 use tools::ctl::shards::{self, Change, WaitFlags};
 use tools::ctl::{
-    archive, console, dev, encryption, events, export, grow, import, log, migrate, nodes, promote,
-    rescue, restore, rotate, status, token, undo_flush, unfinished, verify,
+    archive, console, dev, doctor, encryption, events, export, grow, import, log, migrate, nodes,
+    promote, rescue, restore, rotate, status, token, undo_flush, unfinished, verify,
 };
 
 #[global_allocator]
@@ -245,6 +245,11 @@ enum Action {
         #[command(flatten)]
         key: KeyFlags,
     },
+    /// Measure this machine's disk, and name what would slow a server
+    Doctor {
+        /// The server's --dir, or another directory on its volume
+        directory: PathBuf,
+    },
     /// Repair a corrupt or truncated log, and report what is lost
     Repair {
         /// The server's --dir, while it is stopped
@@ -411,7 +416,7 @@ const SHOWN_BYTES_MAX: usize = 64;
 
 /// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
 const GROUPS: [(&str, &[&str]); 9] = [
-    ("Status", &["status", "ready", "nodes", "shards"]),
+    ("Status", &["status", "ready", "nodes", "shards", "doctor"]),
     (
         "Cluster",
         &["init", "add-node", "can-stop", "remove-node", "drain", "undrain", "raise-version"],
@@ -483,6 +488,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Follow { options, at } => promote::follow(&options, &at.server()?, out),
         Action::Events { options, at } => events::print(&options, &at.server()?, out),
         Action::Console { options, at } => console::run(&options, at.server()?, out),
+        Action::Doctor { directory } => doctor::run(&directory, out),
         Action::Dev(options) => dev::run(&options, out),
         Action::RotateToken { options, at } => rotate::token(&options, &at.server()?, out),
         Action::RotateKey { options, at } => rotate::key(&options, &at.server()?, out),
@@ -521,8 +527,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
             nodes::drain(&server, nodes::resolve(&server, &node)?, wait, out)
         }
         Action::Undrain { node, at } => {
-            let server = at.server()?;
-            nodes::undrain(&server, nodes::resolve(&server, &node)?, out)
+            at.server().and_then(|it| nodes::undrain(&it, nodes::resolve(&it, &node)?, out))
         }
         Action::Shard(action) => action.run(out),
         Action::Split { options, at } => tools::ctl::split::split(&options, &at.server()?, out),

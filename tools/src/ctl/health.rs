@@ -18,6 +18,7 @@ pub enum Problem {
     NearlyOutOfMemory,
     NearlyOutOfDisk,
     NearlyOutOfConnections,
+    CoresWithoutShards,
     UnfitToLead,
     CertificateExpires,
     TokenRotationUnfinished,
@@ -62,7 +63,9 @@ impl Problem {
             | CertificateExpires
             | TokenRotationUnfinished
             | SourceIsReplica => Severity::Warning,
-            NoArchive | ArchiveHasGaps | ReadOnly | StartedWithOldToken => Severity::Notice,
+            NoArchive | ArchiveHasGaps | ReadOnly | StartedWithOldToken | CoresWithoutShards => {
+                Severity::Notice
+            }
         }
     }
 }
@@ -120,7 +123,19 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
     add(number("quoring_started_with_old_token") == 1, Problem::StartedWithOldToken, detail);
     let has_failed = text("archive_rehearsal_status") == "failed";
     add(has_failed, Problem::RehearsalFailed, text("archive_rehearsal_error"));
+    all.extend(cores_without_shards(info));
     all
+}
+
+fn cores_without_shards(info: &Info) -> Option<Finding> {
+    let cores = info.number("cores").ok()?;
+    let idle = cores.checked_sub(info.number("shards").ok()?).filter(|idle| *idle > 0)?;
+    let remedy = match cluster::standing(info.fields()) {
+        _ if standby_state(info).is_some() => "A standby has the shards of its primary".into(),
+        Some(_) => format!("To use them, run quoring-ctl split --shards {cores}"),
+        None => format!("To use them, restart with --shards {cores}"),
+    };
+    Some(finding(Problem::CoresWithoutShards, format!("{idle} of {cores} own no shard. {remedy}")))
 }
 
 /// What concerns the whole database. The leader's view is the most current.
@@ -244,6 +259,8 @@ mod tests {
             ("quoring_restart_obstacle:encryption_key", &[RestartWouldFail]),
             ("disk_available_bytes:5 used_memory_dataset:6", &[NearlyOutOfDisk]),
             ("quoring_started_with_old_token:1", &[StartedWithOldToken]),
+            ("cores:4 shards:4", &[]),
+            ("cores:16 shards:4", &[CoresWithoutShards]),
             ("archive_status:", &[NoArchive]),
             ("archive_behind:1 archive_gaps:2", &[ArchiveBehind, ArchiveHasGaps]),
             ("standby_role:standby standby_source_is_replica:1", &[ReadOnly, SourceIsReplica]),

@@ -1,7 +1,7 @@
 //! The commands of `quoring-ctl`, for data directories, running servers and clusters.
 //!
 //! - [`log`]: prints log segments. [`verify`]: checks a data directory.
-//! - [`client`]: the RESP client.
+//! - [`client`]: the RESP client. [`doctor`]: measures a machine.
 //! - [`effects`]: formats logged effects.
 //! - [`nodes`]: membership. [`token`]: rotates the cluster token.
 //! - [`can_stop`]: whether the cluster tolerates the loss of a node.
@@ -28,6 +28,7 @@ pub mod cluster;
 pub mod console;
 pub mod destination;
 pub mod dev;
+pub mod doctor;
 pub mod effects;
 pub mod encryption;
 pub mod events;

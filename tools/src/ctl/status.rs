@@ -44,6 +44,7 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
         let label = match problem {
             Problem::ReadOnly | Problem::StandbyUnhealthy => "standby",
             Problem::TokenRotationUnfinished | Problem::StartedWithOldToken => "token",
+            Problem::CoresWithoutShards => "idle cores",
             Problem::UnfitToLead => "UNFIT TO LEAD",
             Problem::RestartWouldFail => "NEXT RESTART",
             _ if problem.severity() == Severity::Warning => "WARNING",
