@@ -27,7 +27,7 @@ planted! {
     effects_kept EffectsKept 120 WRONG_DATA
     applies_uncommitted AppliesUncommitted 0 WRONG_DATA
     decided_ahead DecidedAhead 710 "which had been decided"
-    serves_at_once ServesAtOnce 0 WRONG_DATA
+    serves_at_once ServesAtOnce 1 WRONG_DATA
     follower_answers FollowerAnswers 4 WRONG_DATA
     end_forgotten EndForgotten 401 WRONG_DATA
     open_taken OpenTaken 30 WRONG_DATA
@@ -36,7 +36,7 @@ planted! {
     watch_forgotten WatchForgotten 882 WRONG_DATA
     leases_told_kept LeasesToldKept 235 WRONG_DATA
     removes_anyway RemovesAnyway 2682 NO_PROGRESS
-    received_unchecked ReceivedUnchecked 309 "no valid checkpoint reaches it"
+    received_unchecked ReceivedUnchecked 623 "no valid checkpoint reaches it"
     emits_unraised EmitsUnraised 12 "requires version"
     versions_unchecked VersionsUnchecked 505 "requires version"
     checkpoint_unsynced CheckpointUnsynced 0 "damaged: "
@@ -47,7 +47,7 @@ planted! {
     suggestion_edit_unlogged SuggestionEditUnlogged 0 WRONG_DATA
     follower_unindexed FollowerUnindexed 0 "search: "
     search_unfenced SearchUnfenced 8 "search: "
-    search_partial SearchPartial 6 "search: "
+    search_partial SearchPartial 8 "search: "
     follower_expires FollowerExpires 0 WRONG_DATA
     sends_only_serving SendsOnlyServing 42 NO_PROGRESS
     pieces_mixed PiecesMixed 1496 "no valid checkpoint reaches it"
@@ -61,7 +61,7 @@ planted! {
     waiting_queued WaitingQueued 153 "was answered"
     askers_unseen AskersUnseen 9 NO_PROGRESS
     shorter_at_once ShorterAtOnce 4700 WRONG_DATA
-    starts_unchecked StartsUnchecked 509 NO_PROGRESS
+    starts_unchecked StartsUnchecked 542 NO_PROGRESS
     holders_assumed HoldersAssumed 0 "WAIT said"
     heard_unreleased HeardUnreleased 658 "was heard at"
     notified_unreleased NotifiedUnreleased 47 "marks, of which"
@@ -80,7 +80,7 @@ planted! {
     scripts_unshared ScriptsUnshared 6 "has lost its script"
     settings_ignored SettingsIgnored 0 "a write ran with"
     event_repeated EventRepeated 156 "was recorded twice"
-    writes_unleased WritesUnleased 327 "a write ran with"
+    writes_unleased WritesUnleased 367 "a write ran with"
     token_outlives_expiry TokenOutlivesExpiry 24 "has expired, and it is served"
     gap_unrecorded GapUnrecorded 282 "and the leader had"
     base_too_early BaseTooEarly 0 "is missing"
@@ -88,8 +88,8 @@ planted! {
     archives_undecided ArchivesUndecided 19 "restored with other data"
     membership_resets_settings MembershipResetsSettings 11 "the founder's setting"
     names_forgotten NamesForgotten 1 NO_PROGRESS
-    votes_unmet VotesUnmet 8 "leads without its directory"
-    membership_unmarked MembershipUnmarked 13 "without a replica"
+    votes_unmet VotesUnmet 18 "leads without its directory"
+    membership_unmarked MembershipUnmarked 19 "without a replica"
     living_node_replaced LivingNodeReplaced 9 "it was always heard"
     replaced_too_early ReplacedTooEarly 2 "copies of shard"
     dead_replicas_kept DeadReplicasKept 11 "healing: not within"
@@ -97,7 +97,7 @@ planted! {
     reads_without_copy ReadsWithoutCopy 3 WRONG_DATA
     vacant_takes_entries VacantTakesEntries 0 WRONG_DATA
     shard_unleased ShardUnleased 573 WRONG_DATA
-    shard_answers_kept ShardAnswersKept 40 WRONG_DATA
+    shard_answers_kept ShardAnswersKept 42 WRONG_DATA
     spread_unsettled SpreadUnsettled 75 WRONG_DATA
     split_unawaited SplitUnawaited 5 WRONG_DATA
     cut_unheld CutUnheld 7 "is there without"
