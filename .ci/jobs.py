@@ -41,9 +41,6 @@ SIMULATIONS = {
     "a learner whom no node dials": (
         "--seed 12642 --nodes 4 --shards 2 --cores 3 --buggify true --spreads"
     ),
-    "a removed node's lease": (
-        "--seed 1798690894956118061 --nodes 4 --shards 5 --cores 3 --buggify false --spreads"
-    ),
     "a paused command at a new leader": "--seed 3 --nodes 3",
 }
 DIFFERENTIALS = {

@@ -16,13 +16,11 @@ use engine::system::{Records, SYSTEM_SHARD};
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::group::lease::lease_ns;
-use replication::group::roster::Roster;
 use replication::ids::{ShardId, Term};
 use replication::version::Version;
 
 use super::Replication;
 use super::lead::Serving;
-use super::members::Membership;
 use super::settings_exchange::SettingsExchange;
 use super::spread::Spread;
 use crate::context::Context;
@@ -43,6 +41,8 @@ pub struct SystemLeases {
     /// Messages of this turn about cached scripts.
     script_messages: Vec<(NodeId, Vec<u8>)>,
     freshness: Freshness,
+    /// How many nodes have been removed, and a time by which their leases have expired.
+    removals: (u64, u64),
 
     // As a follower.
     /// The receiver and revision of the last report, and the time for the next.
@@ -140,6 +140,8 @@ impl Replication {
         records: &Records,
     ) -> Freshness {
         self.system.due_ns = u64::MAX;
+        let removed = self.roster().last_node.saturating_sub(self.roster().nodes.len() as u64);
+        self.system.note_removals(removed, context.now.mono_ns, lease_duration_ns(context));
         if self.system.partial.0 <= records.revision() {
             self.system.partial = Default::default();
         }
@@ -203,7 +205,8 @@ impl Replication {
             send_system(&mut self.links, node, SYSTEM_CHUNK, &[records.revision(), first], &chunk);
         }
         while self.system.freshness.confirmed < records.revision() {
-            let expiry_ns = self.system.last_outdated_lease_ns(&self.membership, self.roster());
+            let peers = self.membership.other_nodes().map(|(node, _)| node);
+            let expiry_ns = self.system.last_outdated_lease_ns(peers);
             let leases = &mut self.system;
             if now_ns < expiry_ns && !is_injected(Fault::RevokedUnconfirmed) {
                 leases.due_ns = leases.due_ns.min(expiry_ns);
@@ -340,13 +343,20 @@ impl SystemLeases {
         self.due_ns = self.next_report_ns;
     }
 
+    /// A leader grants nothing to a node that it has removed. The second duration allows for one
+    /// that has applied the removal later than this node.
+    fn note_removals(&mut self, count: u64, now_ns: u64, duration_ns: u64) {
+        if count != self.removals.0 {
+            self.removals = (count, now_ns + 2 * duration_ns);
+        }
+    }
+
     /// The end of the last lease whose holder may lack the wanted revision.
-    fn last_outdated_lease_ns(&self, membership: &Membership, roster: &Roster) -> u64 {
-        let SystemLeases { inherited_leases: inherited, target_revision, granted, .. } = self;
-        // A removed node reports no more, and the roster does not say how long ago it left.
-        let has_unreported_peer = roster.last_node > roster.nodes.len() as u64
-            || membership.other_nodes().any(|(node, _)| !granted.contains_key(&node));
-        let inherited = inherited.filter(|_| has_unreported_peer).map(|(_, until_ns)| until_ns);
+    fn last_outdated_lease_ns(&self, mut peers: impl Iterator<Item = NodeId>) -> u64 {
+        let SystemLeases { inherited_leases, target_revision, granted, removals, .. } = self;
+        let have_all_reported = peers.all(|node| granted.contains_key(&node));
+        let unreported_until_ns = if have_all_reported { removals.1 } else { u64::MAX };
+        let inherited = inherited_leases.map(|(_, until_ns)| until_ns.min(unreported_until_ns));
         let outdated = granted.values().filter(|holder| holder.revision < *target_revision);
         outdated.map(|holder| holder.until_ns).chain(inherited).max().unwrap_or(0)
     }
@@ -354,4 +364,24 @@ impl SystemLeases {
 
 fn lease_duration_ns(context: &Context) -> u64 {
     SYSTEM_LEASE_TIMEOUTS * context.config.election_timeout_ms * 1_000_000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_awaits_the_lease_of_a_recently_removed_node_only() {
+        let mut leases = SystemLeases::default();
+        leases.granted.insert(NodeId(2), GrantedLease { revision: 0, until_ns: u64::MAX });
+        let mut wait_ns = |elected_ns: u64, removed| {
+            leases.note_removals(removed, elected_ns, 10);
+            leases.inherited_leases = Some(((LeaderEpoch(1), Term(1)), elected_ns + 10));
+            leases.last_outdated_lease_ns([NodeId(2)].into_iter()).saturating_sub(elected_ns)
+        };
+        assert_eq!(
+            [wait_ns(50, 0), wait_ns(100, 1), wait_ns(105, 1), wait_ns(200, 1)],
+            [0, 10, 10, 0]
+        );
+    }
 }
