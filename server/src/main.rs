@@ -74,6 +74,11 @@ fn start(flags: Flags) -> Result<(), StartError> {
         return Ok(rehearsal::run(&config, &min_indexes)?);
     }
     tracing::info!("CPUs: {topology}");
+    if topology.quota().is_some_and(|quota| config.cores as f64 > quota.max(1.0)) {
+        tracing::warn!(
+            "more cores than the CPU quota: under load all will be paused. Lower --cores"
+        );
+    }
     placement?.install();
     let is_durable = config.durability != Durability::None;
     let files = startup::next_start::files(&config);

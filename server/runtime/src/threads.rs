@@ -81,7 +81,7 @@ fn pinned_cpus(cores: usize, allowed: Vec<usize>) -> Vec<usize> {
         std::cmp::Ordering::Less => tracing::info!(
             cores,
             processors,
-            "threads not pinned: fewer cores than CPUs; use --cpus to assign CPUs"
+            "threads not pinned: fewer cores than CPUs. If some are reserved, list them in --cpus"
         ),
     }
     Vec::new()

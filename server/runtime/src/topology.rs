@@ -102,7 +102,7 @@ impl std::fmt::Display for Topology {
         let count = |of: fn(&Cpu) -> usize| self.cpus.iter().map(of).collect::<BTreeSet<_>>().len();
         let (physical, nodes) = (count(|it| it.first_sibling), count(|it| it.numa_node));
         write!(f, "{} logical, {physical} physical, NUMA nodes: {nodes}", self.cpus.len())?;
-        self.quota.iter().try_for_each(|quota| write!(f, ", quota: {quota:.1}"))?;
+        self.quota.iter().try_for_each(|quota| write!(f, ", quota: {quota:.2}"))?;
         self.share.iter().try_for_each(|share| write!(f, ", container's share: {share:.1}"))
     }
 }

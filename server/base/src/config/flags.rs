@@ -102,6 +102,10 @@ impl Flags {
         settings::take_all(&mut config, self.values).map_err(ConfigError)?;
         config.cores = match (config.cores, config.multicore.cpus.len()) {
             (0, 0) => default_cores(&config).clamp(1, CORES_MAX),
+            (0, 1) => {
+                tracing::warn!("cpus names one CPU, so there is one core. For a count, set cores");
+                1
+            }
             (0, listed) => listed.min(CORES_MAX),
             (cores, _) => cores,
         };

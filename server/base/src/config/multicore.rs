@@ -29,7 +29,9 @@ pub fn parse_cpu_list(text: &str) -> Result<Vec<usize>, String> {
     };
     let mut cpus = std::collections::BTreeSet::new();
     for item in text.split(|it: char| it == ',' || it.is_whitespace()).filter(|it| !it.is_empty()) {
-        let error = || format!("'{item}' is not a CPU number or a range such as 2-15");
+        let error = || {
+            format!("'{item}' is not a CPU number or a range such as 2-15; a count goes in cores")
+        };
         cpus.extend(parse_range(item).ok_or_else(error)?);
     }
     Ok(cpus.into_iter().collect())

@@ -4,10 +4,16 @@ pub fn toml_fault(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
     let number = before.matches('\n').count() + 1;
     let value = text.lines().nth(number - 1).and_then(|line| line.split_once('='));
-    let is_bare = value.is_some_and(|(_, it)| it.trim().starts_with(char::is_alphabetic));
+    // Such as `sync`, `4gb` or `0-3`.
+    let is_bare = value
+        .map(|(_, it)| it.trim())
+        .is_some_and(|it| it.starts_with(char::is_alphanumeric) && it.parse::<i64>().is_err());
     let message = error.message();
     // Drop the offending value, which serde quotes first.
     match message.rsplit_once(", expected ").filter(|_| message.starts_with("invalid ")) {
+        _ if is_bare && message.starts_with("invalid date") => {
+            format!("line {number}: strings must be quoted")
+        }
         Some((_, expected)) => format!("line {number}: expected {expected}"),
         None if is_bare => format!("line {number}: {message}; strings must be quoted"),
         None => format!("line {number}: {message}"),

@@ -26,7 +26,7 @@ pub static CORES: &[Setting] = &[
     Setting::new(
         "shards",
         "COUNT",
-        "Number of shards, at least one per core; raising it splits a standalone server's shards",
+        "Number of shards, ideally one per core; raising it splits a standalone server's shards",
         |c| c.shards.map_or(String::new(), |shards| shards.to_string()),
         Text(|c, v| put(&mut c.shards, number(v, 1, crate::limits::SHARDS_MAX).map(Some))),
     )
