@@ -40,14 +40,10 @@ use crate::metrics::measure::Timing;
 /// Sends this turn's scatters. Writes accumulate while earlier ones wait for a round. Reads do so
 /// only briefly, since the earlier ones may wait for a disk.
 pub(super) fn send_pending(context: &mut Context, scatters: &mut Scatters, epoch: LeaderEpoch) {
-    if scatters.wake_ns() <= context.now.mono_ns
-        || scatters
-            .sent
-            .values()
-            .filter(|it| !it.scatter.has_writes)
-            .nth(READ_SCATTERS_SENT_MAX - 1)
-            .is_none()
-    {
+    let (due_ns, sent) = (scatters.wake_ns(), scatters.sent.values());
+    let sent_reads = sent.filter(|it| !it.scatter.has_writes).take(READ_SCATTERS_SENT_MAX);
+    let has_reads = due_ns != u64::MAX;
+    if has_reads && (due_ns <= context.now.mono_ns || sent_reads.count() < READ_SCATTERS_SENT_MAX) {
         send(context, scatters, epoch, false);
     }
     if scatters.queued_writes < SCATTERS_QUEUED_MAX {
