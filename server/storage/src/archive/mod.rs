@@ -115,7 +115,6 @@ fn open_url(settings: &Archive) -> Result<Option<S3>> {
 }
 
 pub fn run(step: &mut ArchiveStep) {
-    // On failure, this thread shares the first core's CPU.
     runtime::placement::move_to_background();
     let open = || open_for_node(&step.settings, &step.encryption, &step.directory, true);
     match step.store.take().map_or_else(open, Ok) {
