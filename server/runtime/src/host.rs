@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::limits::CORES_MAX;
 use base::machine::audit::AuditQueue;
-use base::machine::host::{Heap, Host, RestartObstacle, ShouldMove};
+use base::machine::host::{ClientCounts, Heap, Host, RestartObstacle, ShouldMove};
 use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
 use base::machine::tls::{TlsSettings, TlsStats};
@@ -43,7 +43,7 @@ pub struct Machine {
     audit: Option<Arc<AuditQueue>>,
     node_tls: Option<Arc<NodeTls>>,
     log_device: Option<Arc<Device>>,
-    client_count: Arc<AtomicUsize>,
+    client_counts: Arc<ClientCounts>,
 }
 
 impl Machine {
@@ -57,7 +57,7 @@ impl Machine {
             keyring: None,
             audit: None,
             log_device: None,
-            client_count: Arc::default(),
+            client_counts: Arc::default(),
         }
     }
 
@@ -65,8 +65,8 @@ impl Machine {
         Machine { log_device: Some(log_device), ..self }
     }
 
-    pub fn with_client_count(self, client_count: Arc<AtomicUsize>) -> Machine {
-        Machine { client_count, ..self }
+    pub fn with_client_counts(self, client_counts: Arc<ClientCounts>) -> Machine {
+        Machine { client_counts, ..self }
     }
 
     pub fn with_tls(self, tls: Option<Arc<Acceptor>>, node_tls: Option<Arc<NodeTls>>) -> Machine {
@@ -160,8 +160,8 @@ impl Host for Machine {
         note_reach(directory, core, record)
     }
 
-    fn client_count(&self) -> Arc<AtomicUsize> {
-        Arc::clone(&self.client_count)
+    fn client_counts(&self) -> Arc<ClientCounts> {
+        Arc::clone(&self.client_counts)
     }
 
     fn log_device(&self) -> Option<Arc<Device>> {

@@ -444,11 +444,11 @@ impl InitialState {
         let shared_log = log.filter(|_| config.cores > 1);
         let journal = shared_log.and_then(|log| journal::create(&config.dir, log, seeds[2]));
         let device = Arc::new(Device::new(config.cores, journal));
-        let client_count = Arc::default();
+        let client_counts = Arc::default();
         let host = || -> Box<dyn Host> {
             let machine = runtime::host::Machine::new(known_peers.clone(), Arc::clone(exit_state));
             let machine = machine.with_log_device(Arc::clone(&device));
-            let machine = machine.with_client_count(Arc::clone(&client_count));
+            let machine = machine.with_client_counts(Arc::clone(&client_counts));
             Box::new(
                 access.attach_to_host(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()),
             )

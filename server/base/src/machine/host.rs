@@ -61,6 +61,16 @@ impl RestartObstacle {
     }
 }
 
+/// The clients of a node, over all its cores.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ClientCounts {
+    /// Those that count towards `maxclients`.
+    pub served: AtomicUsize,
+    /// Those that other nodes proxy.
+    pub tunnelled: AtomicUsize,
+}
+
 pub trait Host: Send {
     /// The current monotonic time; `Now` has the turn's start. About 25 ns: too slow per command.
     fn monotonic_ns(&self) -> u64;
@@ -111,8 +121,8 @@ pub trait Host: Send {
         None
     }
 
-    /// The number of clients that count towards `maxclients`. All cores of a node should share it.
-    fn client_count(&self) -> Arc<AtomicUsize> {
+    /// All cores of a node should share these.
+    fn client_counts(&self) -> Arc<ClientCounts> {
         Arc::default()
     }
 

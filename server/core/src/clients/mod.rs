@@ -50,7 +50,7 @@ pub struct Clients {
 
 impl Clients {
     pub(crate) fn new(host: &dyn Host) -> Clients {
-        Clients { connections: Connections::new(host.client_count()), ..Clients::default() }
+        Clients { connections: Connections::new(host.client_counts()), ..Clients::default() }
     }
 
     /// Adds a SLOWLOG entry for a client's command that ran on another core.

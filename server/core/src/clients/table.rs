@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use base::limits::DEEP_ANSWERS_MAX;
+use base::machine::host::ClientCounts;
 use base::machine::io::ConnId;
 use base::machine::line_rate::LineRate;
 
@@ -28,23 +29,23 @@ pub struct Connections {
     closed_in_flight: HashMap<ConnId, usize>,
     /// Connections beyond `maxclients`, oldest first. They may only administer the server.
     pub(crate) reserved: Vec<ConnId>,
-    /// The sum of [`Connections::served`] over all cores, and this core's part of it.
-    node_count: Arc<AtomicUsize>,
+    node_counts: Arc<ClientCounts>,
+    /// This core's part of the node's served clients.
     published_count: usize,
     /// Rate limit for logging forced disconnects.
     pub told_of: LineRate<(SocketAddr, &'static str)>,
 }
 
 impl Connections {
-    pub(crate) fn new(node_count: Arc<AtomicUsize>) -> Connections {
-        Connections { node_count, ..Connections::default() }
+    pub(crate) fn new(node_counts: Arc<ClientCounts>) -> Connections {
+        Connections { node_counts, ..Connections::default() }
     }
 
     /// Counts the connection that is inserted next, unless the node has `clients_max` already.
     pub(crate) fn try_admit(&mut self, clients_max: usize) -> bool {
         let add = |count| (count < clients_max).then_some(count + 1);
         let has_room =
-            self.node_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+            self.node_counts.served.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         self.published_count += usize::from(has_room);
         has_room
     }
@@ -52,7 +53,7 @@ impl Connections {
     fn publish_count(&mut self) {
         let served = self.served();
         let change = served.wrapping_sub(std::mem::replace(&mut self.published_count, served));
-        self.node_count.fetch_add(change, Ordering::Relaxed);
+        self.node_counts.served.fetch_add(change, Ordering::Relaxed);
     }
 
     /// Open connections, including one that is taken out.
@@ -68,6 +69,10 @@ impl Connections {
 
     pub fn tunnelled(&self) -> usize {
         self.tunnelled
+    }
+
+    pub(crate) fn tunnelled_to_node(&self) -> usize {
+        self.node_counts.tunnelled.load(Ordering::Relaxed)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -96,7 +101,10 @@ impl Connections {
     pub fn insert(&mut self, connection: Connection) {
         let mut connection = connection;
         update_memory_total(&mut self.bytes, &mut connection);
-        self.tunnelled += usize::from(connection.is_tunnelled());
+        if connection.is_tunnelled() {
+            self.tunnelled += 1;
+            self.node_counts.tunnelled.fetch_add(1, Ordering::Relaxed);
+        }
         let index = connection.id.index as usize;
         if self.slots.len() <= index {
             self.slots.resize_with(index + 1, || None);
@@ -130,7 +138,10 @@ impl Connections {
     pub fn on_closed(&mut self, connection: &Connection) {
         self.count -= 1;
         self.reserved.retain(|id| *id != connection.id);
-        self.tunnelled -= usize::from(connection.is_tunnelled());
+        if connection.is_tunnelled() {
+            self.tunnelled -= 1;
+            self.node_counts.tunnelled.fetch_sub(1, Ordering::Relaxed);
+        }
         self.bytes -= connection.noted_bytes;
         self.unsized_replies -= connection.noted_answers;
         let pending = connection.replies.awaited_of_cores();

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine::defrag::Defrag;
 use engine::hash::Hasher64;
@@ -18,7 +18,7 @@ use replication::log::device::Device;
 use server::config::Config;
 use server::core::Core;
 use server::machine::founding::{GrowthOrder, Prepared};
-use server::machine::host::Host;
+use server::machine::host::{ClientCounts, Host};
 use server::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
 use server::machine::keyring::Keyring;
 use server::machine::known_peers::{InMemoryPeers, KnownPeers};
@@ -54,7 +54,7 @@ struct SimHost {
     reach: Reach,
     credential: Option<Credential>,
     device: Option<Arc<Device>>,
-    client_count: Arc<AtomicUsize>,
+    client_counts: Arc<ClientCounts>,
 }
 
 impl Host for SimHost {
@@ -85,8 +85,8 @@ impl Host for SimHost {
         Ok(())
     }
 
-    fn client_count(&self) -> Arc<AtomicUsize> {
-        Arc::clone(&self.client_count)
+    fn client_counts(&self) -> Arc<ClientCounts> {
+        Arc::clone(&self.client_counts)
     }
 
     fn log_device(&self) -> Option<Arc<Device>> {
@@ -274,12 +274,12 @@ impl Node {
         // Manually stepped tests give every start the same generator.
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
-        let (device, client_count) = (disk.journal.begin(config.cores), Arc::default());
+        let (device, client_counts) = (disk.journal.begin(config.cores), Arc::default());
         let host = || -> Box<dyn Host> {
             let (clock, peers) = (clock.clone(), peers.clone());
             let (available, reach) = (disk.available.clone(), disk.reach.clone());
-            let (device, client_count) = (device.clone(), Arc::clone(&client_count));
-            Box::new(SimHost { clock, peers, available, reach, credential, device, client_count })
+            let (device, client_counts) = (device.clone(), Arc::clone(&client_counts));
+            Box::new(SimHost { clock, peers, available, reach, credential, device, client_counts })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
         let sim_core = |core| SimCore {

@@ -453,10 +453,8 @@ impl Core {
         let (out, _) = connection.replies.begin();
         out.extend_from_slice(&arrival.answer);
         // Every node bounds its own clients, and may have as many as this one.
-        let cores = base::placement::client_cores(context.config.cores).len();
-        let per_node_max = context.config.maxclients.div_ceil(cores);
-        if clients.connections.tunnelled()
-            >= per_node_max * replication.membership.other_nodes().count()
+        if clients.connections.tunnelled_to_node()
+            >= context.config.maxclients * replication.membership.other_nodes().count()
         {
             context.stats.connections_refused += 1;
             out.extend_from_slice(b"-ERR max number of clients reached\r\n");
