@@ -105,6 +105,11 @@ fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool 
         return false;
     }
     let peers = replication.links.peers_supporting(Version::SETTINGS);
+    // A tunnel may reach a leader whose link is down, so that leader counts too.
+    let leader = replication.leadership.leader(context).filter(|leader| {
+        replication.links.applied_by(*leader).is_none_or(|it| it.most >= Version::SETTINGS)
+    });
+    scripts.note_leader(leader);
     // Relay only in small clusters, since that traffic is quadratic in the node count.
     let should_relay = peers.len() < NODES_MAX;
     for &peer in &peers {
@@ -117,9 +122,7 @@ fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool 
         replication.links.send(to, ShardId(SYSTEM_SHARD), &body);
     }
     scripts.sharing.retain_peers(|node| replication.links.address_of(node).is_some());
-    let leader = replication.leadership.leader(context);
-    scripts
-        .has_unsent_to_leader(leader.filter(|leader| peers.iter().any(|(node, _)| node == leader)))
+    scripts.has_unsent_to_leader(leader)
 }
 
 fn publish_records(core: &mut Core, has_unsent_scripts: bool) {

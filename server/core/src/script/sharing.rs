@@ -37,11 +37,25 @@ pub struct Sharing {
 struct Peer {
     /// Identifies the peer's process, since a restart empties its cache.
     start: StartId,
-    /// The cache position when this process was first seen. The peer gets all scripts up to here.
-    first_seen: u64,
+    /// The peer gets all scripts up to this position, whatever their origin.
+    send_all_until: u64,
     acked: u64,
     /// The position of the message in flight, and when to resend it.
     in_flight: Option<(u64, u64)>,
+    /// The first and last position that were skipped because the peer should have those scripts.
+    skipped: Option<(u64, u64)>,
+}
+
+impl Peer {
+    /// The leader gets proxied scripts through their tunnels. After a change of leader such a
+    /// command may run elsewhere, so the old leader needs those scripts after all.
+    fn rewind_to_skipped(&mut self) {
+        if let Some((first, last)) = self.skipped.take() {
+            self.acked = self.acked.min(first - 1);
+            self.in_flight = None;
+            self.send_all_until = self.send_all_until.max(last);
+        }
+    }
 }
 
 impl Sharing {
@@ -60,7 +74,9 @@ impl Scripts {
         relays: bool,
     ) -> Option<Vec<u8>> {
         let (cache, now_ns) = (&self.cache, context.now.mono_ns);
-        let new_peer = || Peer { start, first_seen: cache.position(), acked: 0, in_flight: None };
+        let is_leader = self.sharing.leader_target.is_some_and(|(leader, _)| leader == node);
+        let send_all_until = cache.position();
+        let new_peer = || Peer { start, send_all_until, acked: 0, in_flight: None, skipped: None };
         let peer = self.sharing.peers.entry(node).or_insert_with(new_peer);
         if peer.start != start {
             *peer = new_peer();
@@ -78,10 +94,16 @@ impl Scripts {
                 (cached.load, &cached.script.source);
             let is_wanted = match source {
                 ScriptOrigin::Client => true,
-                ScriptOrigin::Node(from) => relays && from != node,
+                ScriptOrigin::Node(from) if from == node && is_leader => {
+                    peer.skipped.get_or_insert((cached.position, 0)).1 = cached.position;
+                    false
+                }
+                ScriptOrigin::Node(from) => relays || from == node,
                 ScriptOrigin::Relay => false,
             };
-            if (is_wanted || cached.position <= peer.first_seen) && text.len() <= SOURCE_BYTES_MAX {
+            if (is_wanted || cached.position <= peer.send_all_until)
+                && text.len() <= SOURCE_BYTES_MAX
+            {
                 body.extend(stamp.to_le_bytes());
                 body.push(
                     u8::from(is_pinned) * PINNED
@@ -136,10 +158,19 @@ impl Scripts {
 
     /// Whether a new leader may still lack scripts that this node's clients rely on.
     pub fn has_unsent_to_leader(&mut self, leader: Option<NodeId>) -> bool {
+        self.note_leader(leader);
+        let Some((leader, position)) = self.sharing.leader_target else { return false };
+        let peer = self.sharing.peers.get(&leader);
+        peer.is_some_and(|peer| peer.acked < position.max(peer.send_all_until))
+    }
+
+    pub(crate) fn note_leader(&mut self, leader: Option<NodeId>) {
         let Sharing { peers, leader_target } = &mut self.sharing;
-        leader_target.take_if(|(node, _)| Some(*node) != leader);
-        let Some(leader) = leader else { return false };
-        let (_, position) = *leader_target.get_or_insert((leader, self.cache.position()));
-        peers.get(&leader).is_some_and(|peer| peer.acked < position.max(peer.first_seen))
+        if let Some((old, _)) = leader_target.take_if(|(node, _)| Some(*node) != leader)
+            && let Some(peer) = peers.get_mut(&old)
+        {
+            peer.rewind_to_skipped();
+        }
+        *leader_target = leader_target.or(leader.map(|node| (node, self.cache.position())));
     }
 }

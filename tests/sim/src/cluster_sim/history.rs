@@ -49,7 +49,9 @@ pub struct Record {
 }
 
 /// Trace lines kept for a failure report.
-const LINES_MAX: usize = 120;
+static LINES_MAX: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
+    std::env::var("QUORING_TRACE_LINES").map_or(120, |it| it.parse().expect("a number"))
+});
 
 thread_local! {
     /// The trace of this thread's latest run, so that a panic can report it too.
@@ -97,7 +99,7 @@ impl History {
     /// Appends a line to the trace.
     pub fn note(&mut self, now_ns: u64, line: impl FnOnce() -> String) {
         LINES.with_borrow_mut(|lines| {
-            if lines.len() == LINES_MAX {
+            if lines.len() >= *LINES_MAX {
                 lines.pop_front();
             }
             let line = format!("{:>14.6} ms  {}", now_ns as f64 / 1e6, line());
