@@ -20,6 +20,8 @@ pub enum Fault {
     CheckpointUnaligned,
     /// Cached scripts stay on the node that received them.
     ScriptsUnshared,
+    /// A client that moves between cores keeps rights that were revoked meanwhile.
+    MovedClientUnchecked,
     /// A node keeps its own values of cluster settings.
     SettingsIgnored,
     /// Settings return to their defaults when the only node that names them leaves.

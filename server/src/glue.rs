@@ -35,6 +35,10 @@ impl Machine for DrivenCore {
         self.0.on_end_ahead(conn);
     }
 
+    fn on_client_moved(&mut self, conn: ConnId, client_id: u64) {
+        self.0.on_client_moved(conn, client_id);
+    }
+
     fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
         self.0.on_certified(conn, names);
     }

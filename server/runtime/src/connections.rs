@@ -403,9 +403,11 @@ impl Connections {
         if let Some(fd) = &fd {
             ring.forget(fd.as_fd());
         }
-        // If the addresses are unavailable, the socket is already disconnected: drop it.
+        // If the addresses are unavailable, the socket is already disconnected. A client's is
+        // delivered anyway, since its target core waits for it.
+        let unknown = (port == Port::Client).then(|| ([0; 4], 0).into());
         if let (Some((to, bytes)), Some(fd)) = (leaving, fd)
-            && let Ok((peer, local)) = socket::ends(&fd)
+            && let Some((peer, local)) = socket::ends(&fd).ok().or(unknown.zip(unknown))
         {
             self.handovers.push((to, Handover { fd, port, peer, local, bytes }));
         }

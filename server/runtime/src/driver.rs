@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use base::machine::io::{Input, Machine, Output, Port};
+use base::machine::io::{Input, Machine, MovedClient, Output, Port};
 use base::placement::client_cores;
 use replication::log::backoff::Backoff;
 
@@ -458,9 +458,14 @@ impl<M: Drives> Driver<M> {
     fn open(&mut self, handover: Handover) -> Result<(), RuntimeError> {
         let Handover { fd, port, peer, local, bytes } = handover;
         let conn = self.connections.open(&mut self.ring, fd, port)?;
-        self.machine.on_input(Input::Accepted { conn, port, peer, local });
+        let moved = MovedClient::decode(&bytes).filter(|_| port == Port::Client);
+        match moved {
+            Some((client_id, _)) => self.machine.on_client_moved(conn, client_id),
+            None => self.machine.on_input(Input::Accepted { conn, port, peer, local }),
+        }
+        let bytes = moved.map_or(&bytes[..], |(_, input)| input);
         if !bytes.is_empty() {
-            self.machine.on_input(Input::Received { conn, bytes: &bytes });
+            self.machine.on_input(Input::Received { conn, bytes });
         }
         Ok(())
     }

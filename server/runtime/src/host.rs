@@ -160,6 +160,10 @@ impl Host for Machine {
         note_reach(directory, core, record)
     }
 
+    fn can_move_clients(&self) -> bool {
+        true
+    }
+
     fn client_counts(&self) -> Arc<ClientCounts> {
         Arc::clone(&self.client_counts)
     }

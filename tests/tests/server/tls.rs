@@ -438,3 +438,31 @@ fn version_1_certificate_is_logged_with_cause_and_remedy() -> Result<()> {
     assert_has(secured.logs("X.509 version 1"), "issue another with `openssl");
     Ok(())
 }
+
+#[test]
+#[ignore = "needs openssl"]
+fn plain_and_encrypted_clients_move_to_their_keys_within_a_pipeline() -> Result<()> {
+    for io in ["", "--io epoll"] {
+        let secured = Secured::start(&format!("{io} --client-move-threshold 10"))?;
+        for mut client in [secured.client("client")?, secured.server.client()?] {
+            client.run("CONFIG RESETSTAT")?;
+            let id = client.run("CLIENT ID")?.flat();
+            // The tags belong to different cores.
+            for key in ["{a}1", "{b}1", "{a}2", "{b}2"].map(|key| format!("{key}:{id}")) {
+                for batch in 0..10 {
+                    (0..50).try_for_each(|_| client.send(&["INCR", &key]))?;
+                    for count in 1..=50 {
+                        assert_eq!(client.read()?.flat(), (50 * batch + count).to_string());
+                    }
+                }
+            }
+            assert_eq!(client.run("CLIENT ID")?.flat(), id);
+            let info = client.run("INFO stats")?.flat();
+            assert!(
+                [3, 4].iter().any(|it| info.contains(&format!("moved_clients:{it}"))),
+                "{info}"
+            );
+        }
+    }
+    Ok(())
+}

@@ -10,11 +10,13 @@ pub struct Multicore {
     pub cpus: Vec<usize>,
     /// Whether a connection's writes to different shards survive as a prefix (ADR 90).
     pub orders_writes: bool,
+    /// Commands for one other core after which a connection moves there (ADR 93). 0: never.
+    pub client_move_threshold: u32,
 }
 
 impl Default for Multicore {
     fn default() -> Multicore {
-        Multicore { cpus: Vec::new(), orders_writes: true }
+        Multicore { cpus: Vec::new(), orders_writes: true, client_move_threshold: 1000 }
     }
 }
 

@@ -126,6 +126,11 @@ pub trait Host: Send {
         Arc::default()
     }
 
+    /// Whether the core's driver delivers a [`super::io::MovedClient`].
+    fn can_move_clients(&self) -> bool {
+        false
+    }
+
     /// Reports that a core's log files have disappeared, or are back.
     fn note_removed(&self, is_removed: bool);
 

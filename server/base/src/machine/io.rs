@@ -35,6 +35,25 @@ pub enum Port {
     Peer,
 }
 
+/// The bytes of the [`Output::HandOver`] of an established client, whose state travels in a mesh
+/// message. They name that state. A client's own input can only follow them.
+#[non_exhaustive]
+pub struct MovedClient;
+
+impl MovedClient {
+    const MAGIC: &[u8] = b"\0moved client\0";
+
+    pub fn encode(client_id: u64) -> Vec<u8> {
+        [Self::MAGIC, &client_id.to_le_bytes()].concat()
+    }
+
+    /// The client's id, and its input. Only for the hand-over of a connection of [`Port::Client`].
+    pub fn decode(bytes: &[u8]) -> Option<(u64, &[u8])> {
+        let (client_id, input) = bytes.strip_prefix(Self::MAGIC)?.split_first_chunk()?;
+        Some((u64::from_le_bytes(*client_id), input))
+    }
+}
+
 /// A failure of the operating system: the raw `errno`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OsError(pub i32);
@@ -169,6 +188,9 @@ pub trait Machine {
     /// A client's verified certificate has these names for its user. Called between
     /// [`Input::Accepted`] and its first bytes.
     fn on_certified(&mut self, _conn: ConnId, _names: &[Vec<u8>]) {}
+
+    /// The socket of a [`MovedClient`] has arrived. Takes the place of [`Input::Accepted`].
+    fn on_client_moved(&mut self, _conn: ConnId, _client_id: u64) {}
 
     /// Whether a peer connection skips TLS. Called right after its [`Input::Connected`].
     fn stays_plain(&self, _conn: ConnId) -> bool {

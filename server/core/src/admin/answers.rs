@@ -32,6 +32,8 @@ pub(crate) fn write_client_lines(reply: &mut Reply<'_>, responses: &[CoreRespons
         )
         .collect();
     lines.sort_by_key(|(id, _)| *id);
+    // Two cores may list a client that moves between them.
+    lines.dedup_by_key(|(id, _)| *id);
     // As `Reply::verbatim`, without a copy of the whole text.
     let len: usize = lines.iter().map(|(_, line)| line.len() + 1).sum();
     let header =

@@ -305,7 +305,8 @@ fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> St
          quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\nmigrate_cached_sockets:{}\r\n\
          total_reads_processed:{}\r\ntotal_writes_processed:{}\r\n\
          client_query_buffer_limit_disconnections:{}\r\n\
-         client_output_buffer_limit_disconnections:{}\r\nquoring_unordered_reads:{}\r\n",
+         client_output_buffer_limit_disconnections:{}\r\nquoring_unordered_reads:{}\r\n\
+         quoring_moved_clients:{}\r\n",
         stats.connections_received,
         stats.commands,
         stats.link_bytes_in,
@@ -341,6 +342,7 @@ fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> St
         stats.query_limits_hit,
         stats.output_limits_hit,
         stats.unordered_reads,
+        stats.clients_moved,
     ) + &super::acl_command::info_denials(context, stats)
 }
 

@@ -67,6 +67,21 @@ impl Connections {
         self.count - self.tunnelled - self.reserved.len() + self.closed_in_flight.len()
     }
 
+    pub(crate) fn served_by_node(&self) -> usize {
+        self.node_counts.served.load(Ordering::Relaxed)
+    }
+
+    /// A connection that was taken out goes to another core. It still counts for the node.
+    pub(crate) fn on_moved_out(&mut self, connection: &Connection) {
+        self.published_count -= 1;
+        self.on_closed(connection);
+    }
+
+    pub(crate) fn on_moved_in(&mut self, connection: Connection) {
+        self.published_count += 1;
+        self.insert(Connection { noted_bytes: 0, noted_answers: 0, ..connection });
+    }
+
     pub fn tunnelled(&self) -> usize {
         self.tunnelled
     }

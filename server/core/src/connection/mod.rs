@@ -1,6 +1,7 @@
 //! A client connection: pending input, pending replies and session state. Owned by one core. A
 //! tunnel is the connection by which a follower proxies the client to the leader.
 
+mod affinity;
 pub mod filter;
 pub mod listener;
 pub mod login;
@@ -153,6 +154,7 @@ pub struct Connection {
     pub export_id: Option<i64>,
     pub sync: SyncState,
     pub commands_total: u64,
+    pub affinity: affinity::Affinity,
     pub bytes_in: u64,
     pub bytes_out: u64,
     /// Memory usage when last measured.
@@ -226,6 +228,7 @@ impl Connection {
             export_id: None,
             sync: SyncState::default(),
             commands_total: 0,
+            affinity: Default::default(),
             bytes_in: 0,
             bytes_out: 0,
             noted_bytes: 0,

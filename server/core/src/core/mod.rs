@@ -54,6 +54,7 @@ use crate::mesh::members::MembershipChange;
 use crate::pubsub::Pubsub;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
+use crate::routes::client_move::state::ClientMoves;
 use crate::routes::delegation::state::Delegations;
 use crate::routes::fan_out::messages::Requester;
 use crate::routes::fan_out::state::FanOuts;
@@ -85,6 +86,7 @@ pub struct Core {
     /// Multi-key commands that are split by key and sent to the owning cores.
     pub(crate) scatters: Scatters,
     pub(crate) delegations: Delegations,
+    pub(crate) client_moves: ClientMoves,
     pub(crate) read_points: ReadPoints,
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
@@ -160,6 +162,7 @@ impl Core {
             trips: Trips::default(),
             scatters: Scatters::default(),
             delegations: Delegations::default(),
+            client_moves: ClientMoves::default(),
             read_points: ReadPoints::default(),
             scripts: Scripts::default(),
             jobs: LongJobs::default(),

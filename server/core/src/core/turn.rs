@@ -25,8 +25,8 @@ use crate::mesh::message::Message;
 use crate::replica::members::hung_disk::has_pending_writes;
 use crate::routes::delegation::pool;
 use crate::routes::fan_out::messages::{CoreResponse, Requester};
-use crate::routes::follower_read;
 use crate::routes::forward::messages::Answers;
+use crate::routes::{client_move, follower_read};
 use crate::store::Store;
 use crate::store::custody::{Holder, Loan};
 
@@ -73,6 +73,11 @@ impl Machine for Core {
         if let Some(connection) = self.clients.connections.get_mut(conn) {
             log_in_by_certificate(&mut self.context, connection, names);
         }
+    }
+
+    fn on_client_moved(&mut self, conn: ConnId, client_id: u64) {
+        client_move::on_socket(self, conn, client_id);
+        self.close_expired_logins();
     }
 
     fn stays_plain(&self, conn: ConnId) -> bool {
@@ -260,6 +265,9 @@ impl Core {
 
     /// Runs commands delayed by backpressure or the turn's budget, and some housekeeping.
     fn run_stage(&mut self) {
+        if self.client_moves.has_leaving() {
+            client_move::hand_over(self);
+        }
         if self.store.custody.has_deposit(Holder::NextTurn) {
             let loan = self.store.custody.withdraw(Holder::NextTurn);
             self.return_loan(loan);
@@ -375,6 +383,7 @@ impl Core {
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => self.on_answers(answers),
             Message::Delegations(delegations) => self.on_delegations(delegations),
+            Message::ClientMove(step) => client_move::on_message(self, step),
             Message::Scatter(scatter) => self.on_scatter(&scatter),
             Message::ForRound(scatter) => self.scatters.enqueue(scatter),
             Message::Round(round) => self.on_round(&round),

@@ -39,6 +39,9 @@ impl Core {
         if connection.closing || connection.sync.is_running {
             return self.clients.connections.put_back(connection);
         }
+        if connection.affinity.has_reached(self.context.config.multicore.client_move_threshold) {
+            crate::routes::client_move::offer(self, &mut connection);
+        }
         let has_no_backlog = connection.query.is_empty() && !self.context.budget.crowded;
         if has_no_backlog && connection.may_run() && !self.has_backpressure(&connection) {
             let used_bytes = self.run_commands(&mut connection, bytes);

@@ -23,6 +23,7 @@ use super::spread::SpreadMessage;
 use super::system::SystemMessage;
 use crate::connection::publication::Publication;
 use crate::metrics::slowlog::SlowCommand;
+use crate::routes::client_move::messages::MoveMessage;
 use crate::routes::delegation::messages::Delegation;
 use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
 use crate::routes::follower_read::messages::ReadPointMessage;
@@ -35,6 +36,7 @@ use base::placement::ShardSet;
 pub enum Message {
     /// Several messages of one turn, in order. None of them is a parcel.
     Parcel(Vec<Message>),
+    ClientMove(MoveMessage),
     /// Run commands on the receiver's shards and answer each under its ticket.
     Run(Box<forward::ForwardedCommands>),
     /// Replies to forwarded commands, released and ready to send.
@@ -212,6 +214,7 @@ impl Message {
                 | Unwatch(_)
                 | Ask { .. }
                 | WaitEnded(_)
+                | Message::ClientMove(MoveMessage::Verdict { .. })
         ) || matches!(self, Message::ReadPoint(it) if it.moves_shards())
     }
 }

@@ -14,6 +14,7 @@ pub struct CoreStats {
     pub connections_received: u64,
     pub connections_refused: u64,
     pub clients_evicted: u64,
+    pub clients_moved: u64,
     /// Clients disconnected at the limit of their query buffer, and of their output buffer.
     pub query_limits_hit: u64,
     pub output_limits_hit: u64,
@@ -67,6 +68,7 @@ impl CoreStats {
         self.link_bytes_out += other.link_bytes_out;
         self.reads += other.reads;
         self.writes += other.writes;
+        self.clients_moved += other.clients_moved;
         self.forwarded += other.forwarded;
         self.gathered += other.gathered;
         self.scattered += other.scattered;

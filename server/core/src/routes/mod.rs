@@ -7,6 +7,7 @@
 //! between cores.
 
 pub(crate) mod choice;
+pub(crate) mod client_move;
 pub mod delegation;
 pub mod fan_out;
 pub(crate) mod follower_read;

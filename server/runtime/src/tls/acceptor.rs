@@ -2,6 +2,7 @@
 //!
 //! A reload is atomic, and applies to connections accepted afterwards.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -18,12 +19,15 @@ use super::node_trust::Rules;
 use super::session::Session;
 use super::suites::provider;
 use super::tickets::Tickets;
+use super::wire::Wire;
 use super::x509::Fields;
 
 pub struct Acceptor {
     /// Locked for a moment only.
     policy: Mutex<Arc<Policy>>,
     stats: Mutex<TlsStats>,
+    /// The sessions of clients that move between cores, by client id.
+    pub(super) in_transit: Mutex<BTreeMap<u64, Box<Wire>>>,
 }
 
 /// TLS settings with their loaded certificates and keys.
@@ -46,7 +50,8 @@ impl Acceptor {
             tracing::warn!("{why}");
         }
         let policy = Mutex::new(Arc::new(policy));
-        let acceptor = Arc::new(Acceptor { policy, stats: Mutex::default() });
+        let acceptor =
+            Arc::new(Acceptor { policy, stats: Mutex::default(), in_transit: Mutex::default() });
         let watched = Arc::downgrade(&acceptor);
         let thread = std::thread::Builder::new().name("tls-reload".into());
         thread.spawn(move || watch(&watched)).map_err(setup_error)?;

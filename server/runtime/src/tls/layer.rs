@@ -7,10 +7,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
+use base::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
 use base::machine::line_rate::LineRate;
 
-use super::acceptor::Acceptor;
+use super::acceptor::{Acceptor, lock};
 use super::error::TlsError;
 use super::wire::{Admitted, Handshake, Wire};
 use crate::driver::Drives;
@@ -76,6 +76,16 @@ impl<M: Machine> Machine for Layer<M> {
         if self.connections.get(conn).is_none_or(is_open) {
             self.machine.on_end_ahead(conn);
         }
+    }
+
+    fn on_client_moved(&mut self, conn: ConnId, client_id: u64) {
+        if let Some(mut tls_conn) = lock(&self.acceptor.in_transit).remove(&client_id) {
+            let (slots, index) = (&mut self.connections.0, conn.index as usize);
+            slots.resize_with(slots.len().max(index + 1), || None);
+            tls_conn.conn = conn;
+            slots[index] = Some(tls_conn);
+        }
+        self.machine.on_client_moved(conn, client_id);
     }
 
     fn on_input(&mut self, input: Input<'_, M::Message, M::LogDone>) {
@@ -329,6 +339,12 @@ impl<M: Machine> Layer<M> {
         let conn = match output {
             Output::Send { conn, .. } | Output::SendSpliced { conn, .. } => conn,
             Output::Close { conn } => conn,
+            Output::HandOver { conn, ref bytes, .. } if self.connections.get(conn).is_some() => {
+                let client_id = MovedClient::decode(bytes).map(|(client_id, _)| client_id);
+                let tls_conn = self.connections.0[conn.index as usize].take();
+                lock(&self.acceptor.in_transit).extend(client_id.zip(tls_conn));
+                return Some(output);
+            }
             _ => return Some(output),
         };
         let Some(tls_conn) = self.connections.get(conn) else { return Some(output) };

@@ -94,6 +94,10 @@ impl<M: Machine> Machine for NodeLayer<M> {
         self.machine.on_end_ahead(conn);
     }
 
+    fn on_client_moved(&mut self, conn: ConnId, client_id: u64) {
+        self.machine.on_client_moved(conn, client_id);
+    }
+
     fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
         self.machine.on_certified(conn, names);
     }

@@ -187,6 +187,7 @@ impl Machine {
         let mut config =
             if plan.forgetful { with_short_retention(config, &mut catch_up) } else { config };
         config.serves_stale_data = !plan.rights || plan.probes_leaders_only();
+        crate::sim::client_moves::configure(&mut config, plan.seed);
         super::probes::configure(&mut config, plan, number);
         super::founder::configure(&mut config, plan, number);
         config.access.omits_events = !plan.events;

@@ -18,6 +18,7 @@ pub mod accounts;
 pub mod cache;
 pub mod checker;
 pub mod client;
+pub(crate) mod client_moves;
 pub mod disk;
 mod disk_faults;
 pub mod encryption;

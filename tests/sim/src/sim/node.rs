@@ -19,7 +19,7 @@ use server::config::Config;
 use server::core::Core;
 use server::machine::founding::{GrowthOrder, Prepared};
 use server::machine::host::{ClientCounts, Host};
-use server::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
+use server::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
 use server::machine::keyring::Keyring;
 use server::machine::known_peers::{InMemoryPeers, KnownPeers};
 use server::mesh::lead::FailoverRequest;
@@ -29,6 +29,7 @@ use server::startup::starts::deal_out;
 use server::storage::checkpoints::CheckpointDirectory;
 use server::storage::orders::{LogDone, StorageOperation};
 
+use super::client_moves::MovedSockets;
 use super::disk::{Available, Disk, InFlight, Reach};
 use super::encryption::Keys;
 use super::holders::Holders;
@@ -83,6 +84,10 @@ impl Host for SimHost {
     fn note_reach(&self, _directory: &Path, core: u16, record: u64) -> io::Result<()> {
         self.reach.note(core, record);
         Ok(())
+    }
+
+    fn can_move_clients(&self) -> bool {
+        true
     }
 
     fn client_counts(&self) -> Arc<ClientCounts> {
@@ -204,6 +209,7 @@ pub struct Node {
     cores: Vec<SimCore>,
     keys: Option<Keys>,
     holders: Holders,
+    moved: MovedSockets,
     pub disk: Disk,
     /// The backlog behind full inter-core rings that is reported to each core.
     pub mesh_waiting: u32,
@@ -248,6 +254,7 @@ impl Node {
                 sim_cores.iter().for_each(|it| holders.count_core(&it.core, 1));
                 Ok(Node {
                     holders,
+                    moved: MovedSockets::default(),
                     cores: sim_cores,
                     keys,
                     disk,
@@ -313,6 +320,13 @@ impl Node {
     }
 
     pub fn add(&mut self, core: u16, input: QueuedInput) {
+        use QueuedInput::{Ended, Received, SendFailed, Sent, SentPart};
+        let core = match input {
+            Received(conn, _) | Ended(conn) | Sent(conn, _) | SentPart(conn) | SendFailed(conn) => {
+                self.moved.route(conn, core)
+            }
+            _ => core,
+        };
         self.cores[usize::from(core)].inputs.push_back(input);
     }
 
@@ -349,6 +363,7 @@ impl Node {
             self.holders.count_message(&message, -1);
             sim_core.core.on_input(Input::Mesh { from, message });
         }
+        self.moved.deliver(core, &mut sim_core.core);
         let completions =
             |input: &QueuedInput| matches!(input, QueuedInput::Log(_) | QueuedInput::Sent(..));
         let (completions, clients): (Vec<_>, Vec<_>) =
@@ -372,6 +387,7 @@ impl Node {
         if is_running {
             self.holders.check();
         }
+        effects.extend(self.moved.take_wakeups(core).map(Effect::Mesh));
         effects.extend(wake.map(Effect::Wake));
         effects
     }
@@ -386,7 +402,10 @@ impl Node {
             Output::SendSpliced { conn, bytes, await_sent: _ } => {
                 Some(Effect::Send { conn, bytes: bytes.to_vec() })
             }
-            Output::Close { conn } => Some(Effect::Close(conn)),
+            Output::Close { conn } => {
+                self.moved.on_closed(conn);
+                Some(Effect::Close(conn))
+            }
             Output::EndSend { conn } => Some(Effect::EndSend(conn)),
             Output::PauseReceive { conn } => Some(Effect::Pause(conn)),
             Output::ResumeReceive { conn } => Some(Effect::Resume(conn)),
@@ -398,7 +417,13 @@ impl Node {
                 self.add(core, QueuedInput::Connected(attempt, Err(OsError(ECONNREFUSED))));
                 Some(Effect::Mesh(core))
             }
-            Output::HandOver { conn, to, bytes } => Some(Effect::HandOver { conn, to, bytes }),
+            Output::HandOver { conn, to, bytes } => match MovedClient::decode(&bytes) {
+                Some((client_id, _)) => {
+                    self.moved.begin(conn, to, client_id);
+                    Some(Effect::Resume(conn))
+                }
+                None => Some(Effect::HandOver { conn, to, bytes }),
+            },
             Output::Mesh { to, message } => {
                 self.holders.count_message(&message, 1);
                 self.cores[usize::from(to)].mesh.push_back((core, message));

@@ -154,6 +154,7 @@ impl World {
             checkpoint_bytes_per_second: rng.below(2) * 100_000_000,
             ..Config::default()
         };
+        super::client_moves::configure(&mut config, plan.seed);
         if plan.seed % 5 == 4 {
             // Nearly every operation closes its entries mid-turn, as large values do.
             config.entry.closed_bytes = 60;

@@ -32,6 +32,14 @@ pub static CORES: &[Setting] = &[
     )
     .default_is("as many as cores"),
     Setting::new(
+        "client-move-threshold",
+        "COUNT",
+        "Commands for one other core after which a connection moves to that core; 0: never",
+        |c| c.multicore.client_move_threshold.to_string(),
+        Text(|c, v| put(&mut c.multicore.client_move_threshold, number(v, 0, u32::MAX.into()))),
+    )
+    .changes_everywhere(),
+    Setting::new(
         "io",
         "uring|epoll",
         "I/O backend for sockets and files",

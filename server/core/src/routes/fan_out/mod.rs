@@ -110,6 +110,18 @@ impl Core {
         }
     }
 
+    /// Handles a request that has waited for clients to arrive from other cores.
+    pub(crate) fn answer_deferred_request(&mut self, requester: Requester, request: &CoreRequest) {
+        let pending = self.fan_outs.pending.get(&requester.ticket);
+        let local = pending.filter(|_| requester.core == self.context.id);
+        let mut caller = local.and_then(|pending| self.clients.connections.take(pending.conn));
+        let response = self.handle_core_request(request, requester, caller.as_deref_mut());
+        caller.into_iter().for_each(|caller| self.clients.connections.put_back(caller));
+        if !matches!(response, CoreResponse::Later) {
+            self.send_response(requester, response);
+        }
+    }
+
     /// Fails if there is no memory to queue a server command's reply of `bytes`.
     pub(crate) fn check_reply_memory(&self, unsent_bytes: usize, bytes: usize) -> CommandResult {
         /// A reply up to this size may confirm a change, so it is never replaced.
@@ -190,6 +202,7 @@ impl Core {
     ) -> CoreResponse {
         let Core { context, checkpoints, .. } = self;
         match request {
+            _ if self.client_moves.defer(requester, request) => CoreResponse::Later,
             CoreRequest::Snapshot => CoreResponse::Snapshot(Box::new(self.stats_snapshot())),
             CoreRequest::Clients(filter) => {
                 list_clients(context, &mut self.clients, (requester, caller.as_deref()), filter)

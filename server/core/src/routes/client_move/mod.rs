@@ -1,0 +1,154 @@
+//! A connection whose commands mostly run at one other core moves to that core (ADR 93).
+//!
+//! Gain: its commands need no messages between cores any more.
+//!
+//! Invariant: nothing refers to a connection when it leaves, and no reply is owed to it.
+//! Invariant: a request about clients finds it at the source, or waits for it at the target.
+
+pub(crate) mod messages;
+pub(crate) mod state;
+
+use base::machine::io::{ConnId, MovedClient, Output};
+use base::placement::client_cores;
+use replication::fault::{Fault, is_injected};
+
+use self::messages::MoveMessage;
+use crate::admin::permissions::refresh_login;
+use crate::connection::Connection;
+use crate::connection::waiting::Waiting;
+use crate::core::Core;
+use crate::mesh::message::Message;
+use crate::replica::leadership::Admission;
+
+/// A core accepts clients up to almost twice its share plus this number. Otherwise one hot key
+/// would bring all network work to one core.
+const SURPLUS_CLIENTS: usize = 8;
+
+/// Suspends a client and offers it to its preferred core. Called when its next commands arrive.
+#[cold]
+pub(crate) fn offer(core: &mut Core, connection: &mut Connection) {
+    let is_idle = connection.may_run() && connection.query.is_empty();
+    if is_idle
+        && is_movable(core, connection)
+        && let Some(target) = connection.affinity.take_result(connection.commands_total)
+    {
+        core.client_moves.unanswered_offers += 1;
+        core.waiting.enter(connection, Waiting::Answer);
+        send(core, target, MoveMessage::Offer { from: core.context.id, conn: connection.id });
+    }
+}
+
+#[cold]
+pub(crate) fn on_message(core: &mut Core, message: MoveMessage) {
+    match message {
+        MoveMessage::Offer { from, conn } => {
+            let is_accepted = allows_moves(core) && has_room(core);
+            core.client_moves.expected += usize::from(is_accepted);
+            send(core, from, MoveMessage::Verdict { from: core.context.id, conn, is_accepted });
+        }
+        MoveMessage::Verdict { from, conn, is_accepted } => {
+            core.client_moves.unanswered_offers -= 1;
+            if is_accepted {
+                core.client_moves.leaving.push((conn, from));
+            } else if let Some(connection) = core.clients.connections.take(conn) {
+                resume(core, connection);
+            }
+        }
+        MoveMessage::Cancel => finish_arrival(core),
+        MoveMessage::State { connection, epoch } => {
+            core.client_moves.awaiting_socket.insert(connection.client_id, (connection, epoch));
+        }
+    }
+}
+
+/// Runs at the end of a turn, since the runtime delivers a client's input until then.
+#[cold]
+pub(crate) fn hand_over(core: &mut Core) {
+    for (conn, to) in std::mem::take(&mut core.client_moves.leaving) {
+        let mut taken = core.clients.connections.take(conn);
+        let Some(connection) = taken.take_if(|connection| is_movable(core, connection)) else {
+            send(core, to, MoveMessage::Cancel);
+            taken.into_iter().for_each(|connection| resume(core, connection));
+            continue;
+        };
+        core.clients.connections.on_moved_out(&connection);
+        let bytes = MovedClient::encode(connection.client_id);
+        let epoch = core.replication.leadership.epoch();
+        send(core, to, MoveMessage::State { connection, epoch });
+        // The state must reach the target before the socket.
+        core.context.flush_outbox();
+        core.context.outputs.push(Output::HandOver { conn, to, bytes });
+    }
+}
+
+/// The socket has arrived. Catches up on what happened to all clients while it was in transit.
+#[cold]
+pub(crate) fn on_socket(core: &mut Core, conn: ConnId, client_id: u64) {
+    let arrived = core.client_moves.awaiting_socket.remove(&client_id);
+    let (mut connection, epoch) = arrived.expect("the state precedes the socket");
+    let auth = &mut core.context.auth;
+    auth.tokens.next_expiry_ns = auth.tokens.next_expiry_ns.min(connection.login.expires_ns);
+    let may_stay = is_injected(Fault::MovedClientUnchecked)
+        || refresh_login(&auth.users, &mut connection)
+            && epoch == core.replication.leadership.epoch();
+    (connection.id, connection.waiting) = (conn, Waiting::Nothing);
+    (connection.dirty, connection.runnable, connection.receive_paused) = (false, false, false);
+    core.clients.connections.on_moved_in(*connection);
+    core.context.stats.clients_moved += 1;
+    match may_stay {
+        true => core.clients.mark_runnable(conn),
+        false => core.close_connection(conn),
+    }
+    finish_arrival(core);
+}
+
+fn finish_arrival(core: &mut Core) {
+    core.client_moves.expected -= 1;
+    if core.client_moves.expected == 0 {
+        for (requester, request) in std::mem::take(&mut core.client_moves.deferred_requests) {
+            core.answer_deferred_request(requester, &request);
+        }
+    }
+}
+
+fn resume(core: &mut Core, mut connection: Box<Connection>) {
+    connection.waiting = Waiting::Nothing;
+    core.reschedule_connection(connection);
+}
+
+fn allows_moves(Core { context, replication, clients, .. }: &Core) -> bool {
+    replication.leadership.admission() == Admission::Local
+        && replication.handover.is_idle()
+        && !replication.are_commands_paused()
+        && !context.lifecycle.is_draining()
+        && clients.listings.is_empty()
+        && context.host.can_move_clients()
+}
+
+fn has_room(Core { context, clients, client_moves, .. }: &Core) -> bool {
+    let cores = client_cores(context.config.cores);
+    let share = clients.connections.served_by_node() / cores.len();
+    // With two cores, twice the share would be every client.
+    let clients_max = share + share * (cores.len() - 1) / cores.len() + SURPLUS_CLIENTS;
+    cores.contains(&context.id.into())
+        && clients.connections.served() + client_moves.expected < clients_max
+        && client_moves.deferred_requests.is_empty()
+}
+
+fn is_movable(core: &Core, c: &mut Connection) -> bool {
+    let is_direct = c.tunnel.is_none() && !c.is_tunnelled() && c.scope.is_none();
+    let is_referenced = c.is_subscribed()
+        || c.listening.is_bound_to_leader()
+        || !c.watched.is_empty()
+        || c.export_id.is_some()
+        || c.polled;
+    is_direct
+        && c.replies.is_empty()
+        && !(is_referenced || c.closing || c.ended || c.has_unreleased(&core.store.released))
+        && !core.clients.connections.reserved.contains(&c.id)
+        && allows_moves(core)
+}
+
+fn send(core: &mut Core, to: u16, message: MoveMessage) {
+    core.context.outbox.send(to, Message::ClientMove(message));
+}

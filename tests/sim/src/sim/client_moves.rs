@@ -1,0 +1,58 @@
+//! Sockets that move between a simulated node's cores. They keep their ids, and the rest of the
+//! simulator goes on addressing their first core.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use server::config::Config;
+use server::core::Core;
+use server::machine::io::{ConnId, Machine};
+
+/// With some seeds, a client moves after its first command for another core. Like ordering, that is
+/// off for the planted faults of other layers.
+pub fn configure(config: &mut Config, seed: u64) {
+    if seed % 13 >= 8 && crate::ordering::is_enabled() {
+        config.multicore.client_move_threshold = 1;
+    }
+}
+
+#[derive(Default)]
+pub(super) struct MovedSockets {
+    cores: BTreeMap<ConnId, u16>,
+    /// Target core, socket and client id.
+    in_transit: Vec<(u16, ConnId, u64)>,
+    /// Pairs of a core that input was addressed to, and the core that got it.
+    redirections: BTreeSet<(u16, u16)>,
+}
+
+impl MovedSockets {
+    pub fn begin(&mut self, conn: ConnId, to: u16, client_id: u64) {
+        self.cores.insert(conn, to);
+        self.in_transit.push((to, conn, client_id));
+    }
+
+    pub fn on_closed(&mut self, conn: ConnId) {
+        self.cores.remove(&conn);
+    }
+
+    /// The core that gets a socket's input.
+    pub fn route(&mut self, conn: ConnId, addressed: u16) -> u16 {
+        let core = self.cores.get(&conn).copied().unwrap_or(addressed);
+        self.redirections.extend((core != addressed).then_some((addressed, core)));
+        core
+    }
+
+    /// The cores that need a turn for input that was addressed to this one.
+    pub fn take_wakeups(&mut self, addressed: u16) -> impl Iterator<Item = u16> {
+        let of_core = (addressed, 0)..=(addressed, u16::MAX);
+        self.redirections.extract_if(of_core, |_| true).map(|(_, core)| core)
+    }
+
+    pub fn deliver(&mut self, id: u16, core: &mut Core) {
+        for (_, conn, client_id) in self.in_transit.extract_if(.., |it| it.0 == id) {
+            core.on_client_moved(conn, client_id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
