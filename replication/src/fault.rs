@@ -22,6 +22,8 @@ pub enum Fault {
     ScriptsUnshared,
     /// A client that moves between cores keeps rights that were revoked meanwhile.
     MovedClientUnchecked,
+    /// A split is decided before the archive has the last writes.
+    SplitUnarchived,
     /// A node keeps its own values of cluster settings.
     SettingsIgnored,
     /// Settings return to their defaults when the only node that names them leaves.

@@ -12,7 +12,7 @@
 //! | 6 | rosters that say how leaders are spread |
 //! | 7 | rosters of more than 32 nodes, and rosters that say that the shards split |
 //! | 8 | settings, events and indexes in the system keyspace; JSON documents and Bloom filters |
-//! | 9 | suggestions, synonyms, dictionaries, and further options of indexes |
+//! | 9 | suggestions, synonyms, dictionaries, further options of indexes; splits with an archive |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -44,6 +44,8 @@ impl Version {
     pub const WIDE: Version = Version(7);
     /// Adds cluster settings.
     pub const SETTINGS: Version = Version(8);
+    /// Adds splits that continue their archive.
+    pub const ARCHIVED_SPLITS: Version = Version(9);
 
     /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
     pub fn encode(self) -> [u8; 2] {

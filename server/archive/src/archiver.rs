@@ -112,7 +112,10 @@ impl Archiver {
                 draft.is_catalogue_dirty = true;
                 self.wants_base |= !draft.head.catalogue.is_whole();
             }
-            draft.fill(files, input, self.incarnation)?;
+            // After a split the base goes first, so that it serves the very next cut.
+            if !draft.head.catalogue.is_at_split() || draft.bases.is_uploaded() {
+                draft.fill(files, input, self.incarnation)?;
+            }
             has_more = draft.is_full(input);
             draft.head.catalogue.window_ms = input.policy.window_ms;
             draft.is_catalogue_dirty |= draft.head.catalogue.expire(input.policy.window_ms) > 0;
@@ -195,8 +198,7 @@ impl Archiver {
 
 /// Whether this node can read the archive, owns it, and can write to it. Returns its catalogue.
 pub fn check_access(store: &dyn ObjectStore, input: &StepInput) -> Result<Option<Catalogue>> {
-    let newest = Catalogue::fetch(store)?;
-    newest.iter().try_for_each(|newest| newest.check_owner(&input.owner()))?;
+    let newest = Catalogue::fetch(store)?.map(|newest| newest.continued_by(input)).transpose()?;
     // A follower probes too, so that it knows whether it could write as the leader.
     let probes = !input.cores.is_empty() || newest.is_some();
     if probes && store.create(PROBE, b"")? && store.create(PROBE, b"")? {

@@ -62,6 +62,15 @@ impl Bases {
         increment.iter_mut().for_each(|body| record.put(body));
     }
 
+    pub fn is_uploaded(&self) -> bool {
+        self.upload.as_ref().is_some_and(|it| it.has_manifest && it.unsent.is_none())
+    }
+
+    /// Whether every image of the last finished base has this index.
+    pub fn ends_at(&self, index: u64) -> bool {
+        self.last_images.iter().all(|image| image.index == index)
+    }
+
     /// Takes the base if it is fully stored and no image is newer than `cut`.
     pub fn take_finished(&mut self, cut: &Cut) -> Option<Base> {
         let upload = self.upload.take_if(|upload| {

@@ -17,6 +17,7 @@ use crate::earlier::EarlierStarts;
 use crate::limits::OBJECT_CUTS_MAX;
 use crate::node::{CoreView, NodeFiles, StepInput};
 use crate::object::{Kind, Record};
+use crate::split::FIRST_INDEX;
 use crate::tail::Tail;
 
 /// The error of a node whose log contradicts the archive.
@@ -61,7 +62,7 @@ impl Draft {
                 .any(|(shard, decided_index)| decided_index < catalogue.shards[shard].index),
             head: Head { cuts: Vec::new(), catalogue },
             body: Vec::new(),
-            is_catalogue_dirty: false,
+            is_catalogue_dirty: stored.is_some_and(Catalogue::is_at_split),
             has_gap: false,
             bases: Bases::default(),
             tails: input.cores.iter().map(|view| Tail::new(view, &input.keyring)).collect(),
@@ -222,9 +223,8 @@ impl Draft {
 
     /// Whether the archive has another entry at this index.
     fn contradicts(&self, shard: usize, index: u64, effects: &[u8]) -> bool {
-        let Catalogue { shards, last_cut, .. } = &self.head.catalogue;
-        let (last_index, checksum) = shards[shard].last;
-        let cut = last_cut.as_ref().filter(|cut| {
+        let (last_index, checksum) = self.head.catalogue.shards[shard].last;
+        let cut = self.head.catalogue.current_cut().filter(|cut| {
             shard == 0 && !cut.is_spread && cut.indexes.first() == Some(&(index - 1))
         });
         let logged_time_ms = || CutEffect::of_entry(effects).map(|(logged, _)| logged.time_ms);
@@ -235,7 +235,13 @@ impl Draft {
     fn add_cut(&mut self, effect: CutEffect) {
         let catalogue = &mut self.head.catalogue;
         let cut = catalogue.next_cut(effect);
-        catalogue.add_cut(&cut, self.bases.take_finished(&cut));
+        let base = self.bases.take_finished(&cut);
+        let is_seamless =
+            catalogue.is_after_split() && base.is_some() && self.bases.ends_at(FIRST_INDEX);
+        catalogue.add_cut(&cut, base);
+        if is_seamless {
+            catalogue.join_across_split();
+        }
         self.head.cuts.push(cut);
         (self.pending_cut, self.is_catalogue_dirty) = (None, true);
     }

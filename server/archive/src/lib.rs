@@ -15,6 +15,7 @@
 //! - [`reader`]: follows the log objects. [`seal`]: the mark of a forced promotion.
 //! - [`standby`]: a database that follows an archive, and its promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
+//! - [`split`]: the same archive with more shards.
 //! - `compat`: deprecated exports of earlier releases.
 
 pub mod archiver;
@@ -36,6 +37,7 @@ pub mod plan;
 pub mod reader;
 pub mod replay;
 pub mod seal;
+pub mod split;
 pub mod spread;
 pub mod standby;
 pub mod store;

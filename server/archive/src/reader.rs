@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::catalogue::{Base, Catalogue, Cut, End, Head, log_name};
 use crate::limits::{IDLE_READS_PER_LISTING, READ_AHEAD_BYTES_MAX};
 use crate::object::{self, DAMAGED, Kind, Record};
+use crate::split::WERE_SPLIT;
 use crate::store::{MISSING, ObjectStore};
 
 /// A position between two cuts. With an index for each shard, a reader can resume from it.
@@ -190,6 +191,10 @@ impl Reader {
         let (name, count) = (log_name(number), self.indexes.len());
         let (head, body): (Head, _) = object::open(&name, bytes)?;
         let head = head.checked(number)?;
+        let stored_count = head.catalogue.shards.len();
+        if head.catalogue.cluster == self.cluster && stored_count > count {
+            return Err(Error::Gap(format!("{WERE_SPLIT} from {count} into {stored_count}")));
+        }
         let has_all_shards = |cut: &Cut| [cut.indexes.len(), cut.keys.len()] == [count; 2];
         if head.catalogue.cluster != self.cluster || !head.cuts.iter().all(has_all_shards) {
             return Err(Error::Store(format!("the object {name} belongs to other data")));

@@ -132,8 +132,7 @@ impl Archiver {
         match Catalogue::newest_number(store)? {
             newest if newest == stored_number => {}
             Some(number) if Some(number) > stored_number => {
-                let newest = Catalogue::fetch_newest(store, number)?;
-                newest.check_owner(&input.owner())?;
+                let newest = Catalogue::fetch_newest(store, number)?.continued_by(input)?;
                 // A replaced (remounted) store may lack entries that the draft has skipped.
                 let mut before = self.stored.iter().flat_map(|it| &it.shards).zip(&newest.shards);
                 match before.any(|(before, new)| new.index < before.index) {
@@ -185,7 +184,7 @@ impl Archiver {
         }
         self.cuts.0.drain(..cut_count);
         if let Some(last) =
-            self.stored.iter().flat_map(|it| &it.last_cut).find(|_| !leads_first_shard)
+            self.stored.iter().flat_map(Catalogue::current_cut).find(|_| !leads_first_shard)
         {
             self.cuts.drop_through(last);
         }
@@ -261,7 +260,7 @@ fn reaches(indexes: &[u64], wanted: &[u64]) -> bool {
 
 /// False for a cut superseded by another leader, or stored by a write whose reply was lost.
 fn is_new_cut(catalogue: &Catalogue, cut: &Cut, has_base: bool) -> bool {
-    let Some(last) = &catalogue.last_cut else { return true };
+    let Some(last) = catalogue.current_cut() else { return true };
     let is_stored =
         |(name, point): &(String, Point)| (name, point.time_ms) == (&cut.mark, cut.point.time_ms);
     let is_new_mark = !cut.mark.is_empty() && !catalogue.marks.iter().any(is_stored);

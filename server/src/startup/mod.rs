@@ -484,11 +484,10 @@ fn await_old_election_timeout(
 fn warn_of_idle_cores(config: &Config, identity: &Identity, shards: usize) {
     let cores = config.cores;
     let remedy = if identity.is_member() { "run quoring-ctl split" } else { "start with" };
-    let note = if config.archive.is_on() { ", which needs a new archive prefix" } else { "" };
     if cores > shards && config.archive.standby.location.is_empty() {
         tracing::warn!(
             "{} of {cores} cores own no shard, and only serve connections. To use all of them, \
-             {remedy} --shards {cores}{note}",
+             {remedy} --shards {cores}",
             cores - shards
         );
     }

@@ -3,6 +3,10 @@
 
 use std::sync::atomic::Ordering;
 
+use ::archive::node::Owner;
+use engine::keyspace::Shards;
+
+use super::standby::with_cluster_settings;
 use crate::config::Config;
 use crate::machine::split::check_memory;
 use crate::runtime::host::ExitState;
@@ -49,18 +53,21 @@ pub fn choose_shard_count(config: &Config, identity: &Identity) -> Result<usize,
     } else if wanted < current {
         format!("Shards are split, and never merged. {copy_advice} --dir NEW --shards {wanted}")
     } else {
-        let checked = check_memory(wanted, config.maxmemory_bytes);
-        let Err(reason) = checked.and_then(|()| check_archive(config, current)) else {
+        let Err(reason) = check_memory(wanted, config.maxmemory_bytes) else {
             return Ok(wanted);
         };
         reason
     };
-    Err(format!(
+    Err(refusal(config, (current, wanted), &reason))
+}
+
+fn refusal(config: &Config, (current, wanted): (usize, usize), reason: &str) -> StartError {
+    format!(
         "{} has {current} shards, which cannot be changed to {wanted}. {reason}. To keep them, \
          leave out --shards or start with --shards {current}",
         config.dir.display()
     )
-    .into())
+    .into()
 }
 
 /// Gives the directory `shard_count` shards. Returns its new identity and data.
@@ -70,19 +77,19 @@ pub fn run(
     old: Recovered,
     shard_count: usize,
 ) -> Result<(Identity, Recovered), StartError> {
+    let archive = archive_to_continue(config, identity, &old.shards)
+        .map_err(|reason| refusal(config, (identity.shards, shard_count), &reason))?;
     tracing::info!(from = identity.shards, to = shard_count, "splitting the shards before startup");
     let settings = &config.engine_settings();
     let split = Split { directory: &config.dir, identity, settings, shard_count };
-    let new = split.run(&mut RealDisk::default(), old, crate::process::give_back)?;
+    let disk = &mut RealDisk::default();
+    let new = split.run_archived(disk, old, crate::process::give_back, archive.as_deref())?;
     tracing::info!(shards = shard_count, "shard split complete");
     Ok(new)
 }
 
 /// Checks that a restart with these settings would reach the split. Changes nothing.
 pub fn probe(config: &Config) -> Result<(), StartError> {
-    if config.archive.is_on() {
-        return Err("an archive was configured since it started".into());
-    }
     super::next_start::check(config)
 }
 
@@ -99,21 +106,31 @@ pub fn restart_if_due(
     Err(format!("cannot restart for the split: {}", exit_state.restart.run()).into())
 }
 
-/// An archive has one number of shards. Without this check the server would run without a backup.
-fn check_archive(config: &Config, current: usize) -> Result<(), String> {
-    if !config.archive.is_on() {
-        return Ok(());
+/// The location of the archive that has all writes. A split deletes the logs, so an archive that
+/// lacks some could never get them.
+fn archive_to_continue(
+    config: &Config,
+    identity: &Identity,
+    shards: &Shards,
+) -> Result<Option<String>, String> {
+    let settings = with_cluster_settings(config, shards, identity.cluster).archive;
+    // A leader completes the archive before it decides on a split.
+    if !settings.is_on() || identity.decided_split().is_some() {
+        return Ok(settings.is_on().then_some(settings.location));
     }
-    match archive::is_unused(&config.archive) {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(format!(
-            "A split begins a new archive, and --archive names one that is in use. Give it a new \
-             prefix. The old one gets the last writes by quoring-ctl archive mark, while the \
-             server runs with {current} shards"
-        )),
-        Err(error) => Err(format!(
-            "A split begins a new archive, and the store does not answer: {error}. Repeat the \
-             start once it does"
-        )),
+    let unreadable = |error| format!("The archive cannot be read: {error}");
+    if archive::is_unused(&settings).map_err(unreadable)? {
+        return Ok(None);
+    }
+    let newest = archive::newest_catalogue(&settings, &config.encryption).map_err(unreadable)?;
+    let copy_id = archive::copies::id_of(&config.dir).map_err(|error| error.to_string())?;
+    let owner = Owner { cluster: identity.cluster, shard_count: identity.shards, copy_id };
+    newest.check_owner(&owner).map_err(|error| format!("It cannot use --archive: {error}"))?;
+    let archived = newest.shards.iter().map(|position| position.index);
+    match newest.is_whole() && archived.eq(shards.held().map(|shard| shard.released())) {
+        true => Ok(Some(settings.location)),
+        false => Err("The archive does not end with this server's last write, as after a crash. \
+            First run it with its old shards until archive_status is ok, and stop it with SIGTERM"
+            .into()),
     }
 }

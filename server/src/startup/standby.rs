@@ -75,12 +75,7 @@ pub fn look_for_seal(
     cluster: u128,
 ) -> Result<(), StartError> {
     let records = shards.get(0).map(|shard| shard.system.records());
-    let (mut effective, mut settings) = (config.clone(), NodeSettings::new(config));
-    let record = records.and_then(|it| it.get(Section::Settings, RECORD));
-    if let Some(record) = record.filter(|_| config.has_port_for_nodes()) {
-        settings.cluster = ClusterSettings::decode(Some(record), public_id(cluster));
-        settings.apply(&mut effective);
-    }
+    let effective = with_cluster_settings(config, shards, cluster);
     let is_primary = records.and_then(Role::of).is_none_or(|role| role.mode == Mode::Primary);
     if !is_primary || !effective.archive.is_on() {
         return Ok(());
@@ -111,4 +106,16 @@ pub fn look_for_seal(
          promoted, keep clients away from this server"
     );
     Ok(())
+}
+
+/// The configuration that the cores will run with.
+pub(super) fn with_cluster_settings(config: &Config, shards: &Shards, cluster: u128) -> Config {
+    let records = shards.get(0).map(|shard| shard.system.records());
+    let (mut effective, mut settings) = (config.clone(), NodeSettings::new(config));
+    let record = records.and_then(|it| it.get(Section::Settings, RECORD));
+    if let Some(record) = record.filter(|_| config.has_port_for_nodes()) {
+        settings.cluster = ClusterSettings::decode(Some(record), public_id(cluster));
+        settings.apply(&mut effective);
+    }
+    effective
 }

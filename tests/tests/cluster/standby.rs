@@ -439,3 +439,26 @@ fn feed_stops_at_a_planned_switch_and_names_its_continuation() {
     let from = said.trim_end().rsplit(' ').next().unwrap();
     assert!(site.ctl(&format!("changes @b --from {from}"), true).contains("\"after\""));
 }
+
+#[test]
+fn standby_stops_at_a_split_of_its_source_and_can_follow_or_be_promoted() {
+    let (site, primary, standby) = pair();
+    let other = site.start("north", "--standby-of @a").unwrap();
+    await_equal(&other, &primary);
+    other.stop().unwrap();
+    ask(&primary, "SET k before");
+    primary.stop().unwrap();
+    let primary = archived(&site, "east", "--archive @a --shards 5");
+    ask(&primary, "SET k after");
+    wait(&standby, "INFO standby", "split from 3 into 5");
+    standby.stop().unwrap();
+    let standby = site.start("west", "--archive @b --standby-of @a --shards 5").unwrap();
+    site.run(&standby, "follow @a", true);
+    await_equal(&standby, &primary);
+
+    primary.kill().unwrap();
+    let other = site.start("north", "--standby-of @a").unwrap();
+    wait(&other, "INFO standby", "split from 3 into 5");
+    site.run(&other, "promote --force", true);
+    assert_eq!(ask(&other, "GETSET k 1"), "before");
+}

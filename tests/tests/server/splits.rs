@@ -147,7 +147,42 @@ fn a_split_server_grows_and_then_splits_no_more() {
 }
 
 #[test]
-fn a_split_begins_a_new_archive_and_leaves_the_old_one_whole() {
+fn an_archive_continues_through_splits_once_it_has_every_write() {
+    let (site, mut marks) = (Site::new().unwrap(), Vec::new());
+    let start = |shards: usize| {
+        let server = site.start("data", &format!("--archive @a --shards {shards}")).unwrap();
+        server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
+        server
+    };
+    start(2).stop().unwrap();
+    let server = site.start("data", "").unwrap();
+    ask(&server, "SET unarchived 1");
+    server.kill().unwrap();
+    check_says(&site.refuses("data", "--shards 5 --archive @a").unwrap(), &["last write"]);
+    for shards in [2, 5, 32] {
+        let server = start(shards);
+        if shards == 2 {
+            ask(&server, "FLUSHALL");
+            fill(&server);
+        } else {
+            check_says(&site.run(&server, "undo-flush @a", false), &["--only-missing"]);
+        }
+        ask(&server, &format!("MSET {{a}} {shards} {{b}} {shards}"));
+        site.run(&server, &format!("archive mark @a m{shards}"), true);
+        check_says(&ask(&server, "INFO archive"), &["archive_gaps:0"]);
+        marks.push((shards, answers(&server)));
+        server.stop().unwrap();
+    }
+    site.ctl("archive verify @a", true);
+    for (shards, expected) in marks {
+        site.ctl(&format!("restore @a --to-mark m{shards} --dir @m{shards}"), true);
+        assert_eq!(answers(&site.start(&format!("m{shards}"), "").unwrap()), expected);
+    }
+    check_says(&site.refuses("m2", "--shards 32 --archive @a").unwrap(), &["other data"]);
+}
+
+#[test]
+fn a_split_with_a_new_archive_leaves_the_old_one_whole() {
     let site = Site::new().unwrap();
     let server = site.start("data", "--archive @old").unwrap();
     server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
@@ -156,7 +191,6 @@ fn a_split_begins_a_new_archive_and_leaves_the_old_one_whole() {
     site.run(&server, "archive mark @old before", true);
     server.stop().unwrap();
     let old = contents_of(&site.path("old"));
-    check_says(&site.refuses("data", "--shards 4 --archive @old").unwrap(), &["new prefix"]);
 
     let server = site.start("data", "--shards 4 --archive @new").unwrap();
     server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();

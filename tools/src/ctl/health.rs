@@ -130,12 +130,10 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
 fn cores_without_shards(info: &Info) -> Option<Finding> {
     let cores = info.number("cores").ok()?;
     let idle = cores.checked_sub(info.number("shards").ok()?).filter(|idle| *idle > 0)?;
-    let has_archive = info.text("archive_status").is_ok_and(|status| !status.is_empty());
-    let note = if has_archive { ", which needs a new archive prefix" } else { "" };
     let remedy = match cluster::standing(info.fields()) {
         _ if standby_state(info).is_some() => "A standby has the shards of its primary".into(),
-        Some(_) => format!("To use them, run quoring-ctl split --shards {cores}{note}"),
-        None => format!("To use them, restart with --shards {cores}{note}"),
+        Some(_) => format!("To use them, run quoring-ctl split --shards {cores}"),
+        None => format!("To use them, restart with --shards {cores}"),
     };
     Some(finding(Problem::CoresWithoutShards, format!("{idle} of {cores} own no shard. {remedy}")))
 }

@@ -75,6 +75,11 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         plan.map_err(Error::msg)?.context("the time of this flush is not restorable")
     });
     let (before, after, hasher) = (before?, after?, random_hasher());
+    ensure!(
+        before.images.len() == catalogue.shards.len(),
+        "the shards were split since. Use restore --to {} --all --only-missing",
+        time::utc(before.cut.point.time_ms)
+    );
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &before.base));
     let shards = fetcher.restore_with(&before, &hasher)?;
     let records = shards[0].system.records().clone();
@@ -86,6 +91,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     if marked_at.elapsed() > MARK_AGE_MAX {
         await_archive_current(options, server, out)?;
         let previous = std::mem::replace(&mut catalogue, options.location.open()?.1);
+        ensure!(previous.shards.len() == catalogue.shards.len(), "the shards were split meanwhile");
         replay(&fetcher, previous.object + 1, &catalogue, &mut undos)?;
     }
     if catalogue.ranges.iter().any(|it| it.end == End::Gap && it.last.number >= flush.after) {

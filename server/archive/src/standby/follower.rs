@@ -25,6 +25,7 @@ use crate::limits::{BATCH_BYTES, OBJECT_BYTES, STEP_CUTS_MAX, STEPS_PER_SEAL_CHE
 use crate::plan::{Plan, Target};
 use crate::reader::{Cursor, Error, Reader};
 use crate::seal::Seal;
+use crate::split::WERE_SPLIT;
 use crate::store::ObjectStore;
 
 pub const HAS_OWN_DATA: &str = "--standby-of needs an empty data directory, and this one has keys \
@@ -35,6 +36,8 @@ const SEALED: &str = "the source is sealed, because a standby was promoted. Give
     primary's archive to quoring-ctl follow";
 const NOT_PROMOTED: &str = "the source is a standby. Promote it, or give its primary's archive to \
     quoring-ctl follow";
+const SPLIT_ALIKE: &str = "Give the standby as many shards, then run quoring-ctl follow with the \
+    same archive";
 const NO_BASE: &str = "waiting for a base backup; ARCHIVE BASE at the primary starts one";
 
 pub struct Input {
@@ -261,18 +264,16 @@ impl Follower {
                 true => self.plan(store, &catalogue, input)?,
                 false => None,
             };
-            let Some(plan) = plan.filter(|plan| is_later(&plan.base)) else {
+            let fits = |plan: &Plan| is_later(&plan.base) && plan.images.len() == input.shard_count;
+            let Some(plan) = plan.filter(fits) else {
                 output.is_caught_up = gap.is_some() && !is_any_loading;
                 // The next step reads again, since a missing object may come back.
-                return Err(self
-                    .gap
-                    .take()
-                    .map_or(NO_BASE.into(), |(_, why)| format!("{why}: {NO_BASE}")));
+                return Err(self.gap.take().map_or(NO_BASE.into(), |(_, why)| with_remedy(&why)));
             };
             self.load = Some(Load::begin(lane, &plan, history, input));
             return Ok(());
         }
-        (self.reader, self.gap) = (new_reader(&catalogue, lanes), None);
+        (self.reader, self.gap) = (new_reader(&catalogue, lanes, input.shard_count), None);
         Ok(())
     }
 
@@ -291,6 +292,17 @@ impl Follower {
             None => Target::Cut(ranges.first().map_or(0, |range| range.first.number)),
         };
         match Plan::find(store, catalogue, &target)? {
+            // The delay reaches back before a split, so the first base after it is the oldest.
+            Some(plan) if plan.images.len() < input.shard_count && !input.role.is_promoting() => {
+                for base in catalogue.bases.iter().filter(|it| it.from.number <= last_cut) {
+                    if base.from.number > plan.cut.point.number
+                        && base.fetch_images(store)?.len() == input.shard_count
+                    {
+                        return Plan::find(store, catalogue, &Target::Cut(base.from.number));
+                    }
+                }
+                Ok(None)
+            }
             Some(plan) if plan.cut.point.number > last_cut => {
                 Plan::find(store, catalogue, &Target::Cut(last_cut))
             }
@@ -357,8 +369,12 @@ impl Follower {
 fn fetch_source(store: &dyn ObjectStore, input: &Input) -> Result<(Catalogue, u64)> {
     let catalogue = Catalogue::fetch(store)?.ok_or("there is no archive at the source")?;
     let (count, local_count) = (catalogue.shards.len(), input.shard_count);
-    match history(&catalogue.cluster, count) {
+    match history(&catalogue.cluster, local_count) {
         id if id == input.local_history => Err("the source is this database's own archive".into()),
+        // The source has split. Its earlier cuts can still be applied, and promoted.
+        id if count > local_count && input.shards.iter().all(|it| it.progress.history == id) => {
+            Ok((catalogue, id))
+        }
         _ if count != local_count => Err(format!(
             "the source has {count} shards, and the standby {local_count}. Split the one with fewer"
         )),
@@ -378,10 +394,10 @@ fn log_handover_token(lanes: &mut [Lane], Input { role, shard_count, .. }: &Inpu
     lanes.iter().any(|lane| !lane.batches.is_empty())
 }
 
-fn new_reader(catalogue: &Catalogue, lanes: &[Lane]) -> Option<Reader> {
+fn new_reader(catalogue: &Catalogue, lanes: &[Lane], shard_count: usize) -> Option<Reader> {
     let cursors = lanes.iter().map(|lane| lane.progress.cursor);
     let entry_object = cursors.clone().map(|it| it.entry_object).min()?;
-    let mut indexes = vec![u64::MAX; catalogue.shards.len()];
+    let mut indexes = vec![u64::MAX; shard_count];
     let repeated = u64::from(is_injected(Fault::StandbyRepeats));
     for lane in lanes {
         indexes[usize::from(lane.shard)] = lane.progress.index.saturating_sub(repeated);
@@ -391,6 +407,13 @@ fn new_reader(catalogue: &Catalogue, lanes: &[Lane]) -> Option<Reader> {
 
 fn cursor_order(cursor: Cursor) -> (u64, u64) {
     (cursor.cut, cursor.cut_object)
+}
+
+fn with_remedy(gap: &str) -> String {
+    match gap.starts_with(WERE_SPLIT) {
+        true => format!("at the source {gap}. {SPLIT_ALIKE}"),
+        false => format!("{gap}: {NO_BASE}"),
+    }
 }
 
 fn too_long(bytes: usize) -> String {

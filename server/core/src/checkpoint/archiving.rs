@@ -188,7 +188,9 @@ impl Archiving {
 
     /// Nodes that joined a copy of a data directory lack its copy id, so a cluster ignores that id.
     fn policy(&self, context: &Context) -> Policy {
-        let policy = context.config.archive.policy.clone();
+        let settings = &context.config.archive;
+        let parent = archive::split::parent_for(&settings.policy.parent, &settings.location).into();
+        let policy = Policy { parent, ..settings.policy.clone() };
         if self.has_peers { Policy { copy_id: String::new(), ..policy } } else { policy }
     }
 
@@ -435,6 +437,7 @@ impl Archiving {
         let age_ms_max = 2 * (settings.cut_ms * ARCHIVE_IDLE_CUTS + settings.every_ms);
         let last = &self.figures.catalogue.last_cut;
         self.leader_epoch.is_none()
+            && !self.figures.catalogue.is_after_split()
             && archiver.stored.as_ref().is_some_and(|new| new.last_cut == *last)
             && last.iter().any(|cut| input.unix_ms - cut.point.time_ms > age_ms_max as i64)
     }

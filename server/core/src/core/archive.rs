@@ -159,12 +159,8 @@ pub(super) fn on_step_done(core: &mut Core, step: Box<ArchiveStep>) {
     super::role::broadcast_seal_change(core);
     // Keep the last cut in the log, so the next archiver can verify that it has the same history.
     let archiving = &core.checkpoints.archiving;
-    if let Some(cut) = archiving
-        .figures
-        .catalogue
-        .last_cut
-        .as_ref()
-        .filter(|cut| cut.indexes != archiving.archived)
+    if let Some(cut) =
+        archiving.figures.catalogue.current_cut().filter(|cut| cut.indexes != archiving.archived)
     {
         broadcast(core, &ArchiveMessage::Archived(cut.indexes.clone()));
     }

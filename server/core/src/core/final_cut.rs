@@ -163,6 +163,31 @@ fn drive_final_cut(core: &mut Core, cluster_survives: bool, can_cut: bool) -> bo
     is_done
 }
 
+/// On the leader's core 0, once all nodes have agreed to a split, which deletes the logs: pauses
+/// writes, and reports when the archive has all of them.
+#[cold]
+pub(super) fn drive_for_split(core: &mut Core) {
+    let (now_ns, archiving) = (core.context.now.mono_ns, &mut core.checkpoints.archiving);
+    let Some(cut) = core.replication.membership.split_cut() else { return };
+    if now_ns < cut.next_tick_ns || core.replication.leadership.has_lost_leadership() {
+        return;
+    }
+    let stats = &archiving.figures;
+    let lacks_base = (!stats.catalogue.is_whole()).then_some("it awaits a base backup");
+    if let Some(cause) = stats.error.as_deref().or(stats.obstacle).or(lacks_base) {
+        return cut.result = Some(Err(cause.into()));
+    }
+    if std::mem::replace(&mut cut.next_tick_ns, now_ns + FINAL_CUT_TICK_NS) == 0 {
+        tracing::info!("pausing writes to complete the archive before the split");
+        archiving.force_cut();
+    }
+    if archiving.expedite() || is_injected(Fault::SplitUnarchived) {
+        cut.result = Some(Ok(()));
+    }
+    archiving.due_ns = 0;
+    broadcast(core, &ArchiveMessage::PauseWrites(now_ns + FINAL_CUT_LEASE_NS));
+}
+
 fn warn_archive_incomplete(cause: &str) {
     tracing::warn!("the archive may lack the last writes until the next start: {cause}");
 }

@@ -37,6 +37,9 @@ impl Core {
         if self.replication.has_shard_leaders() {
             spread::drive(self);
         }
+        if self.replication.membership.split_cut().is_some() {
+            super::final_cut::drive_for_split(self);
+        }
         spread::process_local_updates(self);
         for shard in self.replication.replicas.take_discarded() {
             spread::refresh_replica_readable(self, shard);

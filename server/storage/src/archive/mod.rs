@@ -78,8 +78,12 @@ pub fn check(settings: &Archive) -> Result<()> {
 
 /// Reads the newest catalogue, and writes nothing.
 pub fn try_read(settings: &Archive, encryption: &Encryption) -> Result<()> {
-    let newest = Catalogue::fetch(&*open_readable(settings, encryption)?)?;
-    newest.map(drop).ok_or("it is empty here".into())
+    newest_catalogue(settings, encryption).map(drop)
+}
+
+/// Fails for an empty archive.
+pub fn newest_catalogue(settings: &Archive, encryption: &Encryption) -> Result<Catalogue> {
+    Catalogue::fetch(&*open_readable(settings, encryption)?)?.ok_or("it is empty here".into())
 }
 
 /// Begins the error for an encrypted archive without a configured key.

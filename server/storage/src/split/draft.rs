@@ -34,7 +34,7 @@ use crate::recovery::Recovered;
 pub const LOG: &str = "core-0";
 
 /// The log index of every new checkpoint.
-const INDEX: Index = Index(1);
+const INDEX: Index = Index(archive::split::FIRST_INDEX);
 
 /// Header, trailer and padding of a checkpoint, with room for encryption.
 const FRAME_BYTES: u64 = 4 * BLOCK_BYTES as u64;
@@ -52,6 +52,12 @@ pub fn bytes_for(old: &Recovered, shard_count: usize) -> u64 {
 
 pub fn bytes_beside_data(shard_count: usize) -> u64 {
     shard_count as u64 * FRAME_BYTES + SEGMENT_BYTES_LEAST
+}
+
+/// Describes where the new shards come from. It entitles them to continue `archive`.
+pub fn parent(identity: &Identity, old: &Shards, archive: Option<&str>) -> String {
+    let entries = old.held().map(|shard| shard.released()).sum();
+    archive::split::parent(identity.cluster, old.count(), archive.map(|it| (entries, it.trim())))
 }
 
 /// Distributes the keys of `old` over the shards of `identity`. `members` is set in a cluster.

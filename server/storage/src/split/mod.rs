@@ -61,11 +61,23 @@ impl Split<'_> {
         old: Recovered,
         on_freed: fn(),
     ) -> Result<(Identity, Recovered), StartError> {
+        self.run_archived(disk, old, on_freed, None)
+    }
+
+    /// Like [`Split::run`]. `archive` names one that has all writes, and is to be continued.
+    pub fn run_archived(
+        &self,
+        disk: &mut dyn Disk,
+        old: Recovered,
+        on_freed: fn(),
+        archive: Option<&str>,
+    ) -> Result<(Identity, Recovered), StartError> {
         let is_agreed = self.identity.decided_split().is_some();
         assert!(is_agreed || !self.identity.is_grouped(), "other nodes would keep the old shards");
         assert!(self.shard_count > self.identity.shards, "a split makes more shards");
         let (directory, draft) = (self.directory, self.directory.join(DRAFT));
-        let prepared = check_folders(directory).and_then(|()| self.prepare(disk, old, on_freed));
+        let prepared =
+            check_folders(directory).and_then(|()| self.prepare(disk, old, on_freed, archive));
         let new = prepared.map_err(|error| {
             // The next startup removes any leftovers.
             let _ = disk.run(Step::RemoveFolder(draft.clone()));
@@ -87,19 +99,17 @@ impl Split<'_> {
         disk: &mut dyn Disk,
         old: Recovered,
         on_freed: fn(),
+        archive: Option<&str>,
     ) -> Result<(Identity, Recovered), StartError> {
         check_free_space(self.directory, draft::bytes_for(&old, self.shard_count))?;
         let members = self.identity.decided_split().map(|plan| &plan.members);
-        // A new id keeps old files and archives from being mistaken for the new shards'. A cluster
-        // keeps its id, by which its nodes recognize each other.
-        let cluster = if members.is_some() { self.identity.cluster } else { random()? };
+        // A new id keeps old files and archives from being mistaken for the new shards'. Other
+        // nodes and a continued archive know the data by its id, so it stays for them.
+        let keeps_id = members.is_some() || archive.is_some();
+        let cluster = if keeps_id { self.identity.cluster } else { random()? };
         let identity =
             Identity { cluster, shards: self.shard_count, split: None, ..self.identity.clone() };
-        let parent = format!(
-            "a split of the {} shards of {:032x}\n",
-            old.files.len(),
-            self.identity.cluster
-        );
+        let parent = draft::parent(self.identity, &old.shards, archive) + "\n";
         let (draft, before) = (self.directory.join(DRAFT), Summary::of(&old.shards));
         disk.run(Step::MakeFolder(draft.clone()))?;
         draft::write_checkpoints(disk, &draft, &identity, members, old.shards)?;

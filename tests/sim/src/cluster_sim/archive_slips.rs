@@ -77,6 +77,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use replication::fault::{Fault, plant};
+    use server::mesh::members::MembershipChange;
 
     use super::super::bounds::MS;
     use super::super::plan::Plan;
@@ -167,6 +168,25 @@ mod tests {
         check_no_gap(world)
     }
 
+    /// Clients write throughout. No checkpoint replaces the first ones of the new shards.
+    fn split_under_writes(seed: u64) -> Result<(), String> {
+        let mut world = World::new(slowly_archived(seed))?;
+        world.hosts.store().end_faults();
+        world.machines.iter_mut().for_each(|it| it.config.checkpoint_log_bytes = 1 << 40);
+        world.await_archive_base()?;
+        world.order(MembershipChange::Raise(None));
+        world.run_for(500 * MS)?;
+        world.order(MembershipChange::Split(5));
+        world.run_until(20_000 * MS, "a stop", |world| world.outcome.stops > 0)?;
+        world.is_archived()?.then_some(()).ok_or("the split has left writes out")?;
+        world.run_until(20_000 * MS, "the split", |world| {
+            world.members().iter().all(|it| world.machines[*it].shards() == 5)
+        })?;
+        let left = world.left;
+        world.run_until(20_000 * MS, "writes", |world| world.left < left - 100)?;
+        check_no_gap(world)
+    }
+
     impl World {
         fn await_archive_base(&mut self) -> Result<(), String> {
             self.run_until(20_000 * MS, "a base", |world| {
@@ -203,6 +223,11 @@ mod tests {
     #[test]
     fn failover_after_growth_leaves_no_gap() {
         check(lose_founder_after_growth, 8, &[(Fault::VotesUnarchived, "a gap")]);
+    }
+
+    #[test]
+    fn split_leaves_no_gap() {
+        check(split_under_writes, 4, &[(Fault::SplitUnarchived, "left writes out")]);
     }
 
     #[test]

@@ -86,7 +86,7 @@ pub struct Plan {
 impl Plan {
     /// Adds a split, and disables the checks that depend on shard numbers.
     pub fn split(self) -> Plan {
-        Plan { splits: true, waits: false, archives: false, upgrades: false, ..self }
+        Plan { splits: true, waits: false, upgrades: false, ..self }
     }
 
     /// Adds the loss of a node, and disables the changes that need all nodes.

@@ -14,7 +14,7 @@ use server::mesh::members::MembershipChange;
 use server::storage::identity::Identity;
 use server::storage::newest::next_incarnation;
 use server::storage::split::disk::{self, Step};
-use server::storage::split::draft::{write_checkpoints, write_log};
+use server::storage::split::draft::{parent, write_checkpoints, write_log};
 
 use super::plan::Trouble;
 use super::world::{Event, World};
@@ -35,7 +35,8 @@ impl World {
             return self.allow_operations(self.plan.operations / 2);
         }
         self.allow_operations(STEP_OPERATIONS);
-        self.order(MembershipChange::Raise(Some(Version::WIDE)));
+        let version = if self.plan.archives { Version::ARCHIVED_SPLITS } else { Version::WIDE };
+        self.order(MembershipChange::Raise(Some(version)));
         self.order(MembershipChange::Split(count));
         let delay_ns = self.rng.below(STEP_NS_MAX);
         self.after(delay_ns, Event::Split);
@@ -55,7 +56,7 @@ impl World {
             self.history.note(self.now_ns, || format!("there are {count} shards"));
             self.plan.shards = count;
             self.outcome.splits += 1;
-            self.digests.clear();
+            self.digests_before_split = std::mem::take(&mut self.digests);
             self.leaders.clear();
         }
     }
@@ -80,10 +81,13 @@ impl World {
 }
 
 /// Splits a disk as startup does. `tests/tests/server/splits` tests power cuts during this.
-pub fn split_disk(config: &Config, mut old: Disk, plan: SplitPlan) -> Result<Disk, String> {
+pub fn split_disk(config: &mut Config, mut old: Disk, plan: SplitPlan) -> Result<Disk, String> {
     let before = Identity { split: Some(plan.clone()), ..identity_of(config) };
     let recovered = recover_disk_of(config, &before, &mut old, Hasher64::new([1; 4]))?;
     let identity = Identity { shards: plan.shards.into(), ..identity_of(config) };
+    let archive = &mut config.archive;
+    let location = archive.is_on().then_some(&*archive.location);
+    archive.policy.parent = parent(&before, &recovered.shards, location);
     let (mut new, folder) = (NewDisk::default(), Path::new(""));
     write_log(&mut new, folder, &identity, next_incarnation(&recovered.tails))
         .and_then(|()| {

@@ -175,6 +175,7 @@ pub struct World {
     pub calm_since_ns: u64,
     /// The first digest seen for each shard and log index.
     pub digests: BTreeMap<(u16, u64), Digest>,
+    pub(super) digests_before_split: BTreeMap<(u16, u64), Digest>,
     /// The leader by shard and term.
     pub leaders: BTreeMap<(u16, u64), usize>,
     /// The error of a node that failed without a disk fault.
@@ -248,6 +249,7 @@ impl World {
             written_ns: None,
             calm_since_ns: 0,
             digests: BTreeMap::new(),
+            digests_before_split: BTreeMap::new(),
             leaders: BTreeMap::new(),
             unexplained: None,
             outcome: Outcome::default(),

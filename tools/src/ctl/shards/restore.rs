@@ -60,6 +60,10 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let cluster = check_owner(server, &catalogue)?;
     let plan = Plan::find(&*store, &catalogue, &Target::Latest).map_err(Error::msg)?;
     let mut plan = plan.context("the archive has no restore point")?;
+    ensure!(
+        plan.images.len() == catalogue.shards.len(),
+        "the archive has no restore point since the shards were split. Restore the whole cluster"
+    );
     writeln!(out, "lost shards {}", list(&lost))?;
     writeln!(out, "archived to {}; later writes may be lost", time::both(plan.cut.point.time_ms))?;
     let nodes = remaining_nodes(options, server)?;

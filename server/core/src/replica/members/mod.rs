@@ -155,6 +155,15 @@ pub struct SplitState {
     shutdown_at_ns: Option<u64>,
     /// Why this node aborted the last split.
     failure: Option<String>,
+    /// On a leader with an archive, once all nodes have agreed.
+    final_cut: Option<SplitCut>,
+}
+
+/// The upload of the last writes before a split.
+#[derive(Debug, Default)]
+pub(crate) struct SplitCut {
+    pub next_tick_ns: u64,
+    pub result: Option<Result<(), String>>,
 }
 
 #[derive(Default)]

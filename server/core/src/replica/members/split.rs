@@ -7,6 +7,8 @@
 //!               asked ─ a node refuses, or times out → abandoned
 //! ```
 //!
+//! With an archive, the leader first pauses writes and uploads the last ones (`docs/adr/0094`).
+//!
 //! Invariant: once a split is decided, every node's logs hold the same data, and get no more.
 //!
 //! The request and the decision are stored in the roster, the replicated member list.
@@ -19,9 +21,9 @@ use replication::group::{Members, NodeId};
 use replication::version::Version;
 
 use super::Membership;
-use super::SplitState;
 use super::limits::{SPLIT_ASKED_NS_MAX, SPLIT_HELD_NS_MAX};
 use super::plan::FIRST_SHARD;
+use super::{SplitCut, SplitState};
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::SPLIT_VOTE;
@@ -31,8 +33,8 @@ use crate::replica::members::plan::members_for_change;
 use crate::replica::replicas::Replicas;
 use crate::store::Store;
 
-const ARCHIVE_ENABLED_ERROR: &str = "a split begins a new archive. Restart the nodes one by one \
-                           without --archive, and after the split with a new prefix";
+const ARCHIVE_VERSION_ERROR: &str = "with an archive this needs version 9 of the cluster. Upgrade \
+    all nodes, then run quoring-ctl raise-version";
 
 impl Replication {
     /// Advances a split, on each tick of every core. A peer that connects with more shards has
@@ -98,11 +100,14 @@ impl Replication {
             return false;
         };
         let paused_since_ns = *self.membership.split.paused_since_ns.get_or_insert(now_ns);
+        let is_archived = !context.config.archive.is_on()
+            || self.membership.split_cut().is_some_and(|cut| cut.result == Some(Ok(())));
         let is_agreed = self.membership.split_objector(&self.replicas).is_none()
+            && is_archived
             && (is_fully_replicated || is_injected(Fault::SplitUnawaited));
         match is_agreed {
             true => roster.layout.split = Split::Decided(count),
-            false if now_ns < paused_since_ns + SPLIT_HELD_NS_MAX => return false,
+            false if is_archived && now_ns < paused_since_ns + SPLIT_HELD_NS_MAX => return false,
             false => {
                 roster.layout.split = Split::None;
                 roster.layout.revision += 1;
@@ -113,7 +118,9 @@ impl Replication {
             is_proposed = first_shard.group.can_change()
                 && first_shard.group.step_to(&voters, &learners, &roster).is_ok();
         });
-        if is_proposed && !is_agreed {
+        if is_proposed && !is_archived {
+            self.membership.record_split_failure("the leader changed".into());
+        } else if is_proposed && !is_agreed {
             let is_lagging = |node: &&NodeId| {
                 let mut groups = self.replicas.iter().map(|(_, replica)| &replica.group);
                 groups.any(|group| group.lag_of(**node) != Some(0))
@@ -192,7 +199,16 @@ impl Membership {
         let reason = match self.split_objector(replicas) {
             Some((node, Some(reason))) => format!("node {}: {reason}", node.0),
             Some((node, None)) if has_timed_out => format!("node {} has not answered", node.0),
-            None if has_timed_out => "timeout waiting for pending writes".into(),
+            None if has_timed_out => match self.split_cut() {
+                Some(SplitCut { result: None, .. }) => "timeout waiting for the archive".into(),
+                _ => "timeout waiting for pending writes".into(),
+            },
+            None if context.config.archive.is_on() => {
+                match &self.split.final_cut.get_or_insert_default().result {
+                    Some(Err(cause)) => format!("the archive cannot take the last writes: {cause}"),
+                    result => return result.is_some(),
+                }
+            }
             objector => return objector.is_none(),
         };
         if let Some(mut target) = members_for_change(links, replicas, context) {
@@ -202,6 +218,11 @@ impl Membership {
             }
         }
         false
+    }
+
+    #[inline]
+    pub(crate) fn split_cut(&mut self) -> Option<&mut SplitCut> {
+        self.split.final_cut.as_mut()
     }
 
     fn record_split_failure(&mut self, reason: String) {
@@ -250,7 +271,9 @@ pub(super) fn check_split(
         _ if roster.layout.leaders != Leaders::Together => {
             "every node has to hold every shard. Run quoring-ctl leaders together first".into()
         }
-        _ if context.config.archive.is_on() => ARCHIVE_ENABLED_ERROR.into(),
+        _ if context.config.archive.is_on() && roster.version < Version::ARCHIVED_SPLITS => {
+            ARCHIVE_VERSION_ERROR.into()
+        }
         _ if !members.learners.is_empty() => "a node is joining; ask again in a moment".into(),
         _ if roster.nodes.iter().any(|member| member.duty == Duty::Leaving) => {
             "a node is being removed; ask again in a moment".into()
@@ -266,8 +289,8 @@ fn accept_split_plan(
     plan: SplitPlan,
     restart_check: Result<(), String>,
 ) -> Result<(), String> {
-    if context.config.archive.is_on() {
-        return Err(ARCHIVE_ENABLED_ERROR.into());
+    if context.config.archive.is_on() && plan.members.roster.version < Version::ARCHIVED_SPLITS {
+        return Err(ARCHIVE_VERSION_ERROR.into());
     }
     // A restart may replay the roster of an earlier attempt.
     let (node_state, revision) =
