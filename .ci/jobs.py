@@ -42,6 +42,7 @@ SIMULATIONS = {
         "--seed 12642 --nodes 4 --shards 2 --cores 3 --buggify true --spreads"
     ),
     "a paused command at a new leader": "--seed 3 --nodes 3",
+    "a reader ahead of its follower": "--seed 1798712453906416312 --nodes 3",
     "a script that its leader never got": "--seed 1798711446033525250 --nodes 3",
 }
 DIFFERENTIALS = {

@@ -11,6 +11,8 @@ pub(crate) struct Order {
     pub has_writes_ahead: bool,
     pub proof: Proof,
     pub seen: Seen,
+    /// The leader has answered a read after READONLY, and this follower may still be behind that.
+    pub has_read_ahead: bool,
 }
 
 /// Whether a connection's replies show that its writes are durable.

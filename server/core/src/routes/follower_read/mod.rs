@@ -25,11 +25,14 @@ use crate::connection::order::Seen;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 
+const BEHIND_CLIENT: &str = "CLUSTERDOWN This node has lost its primary, and may be behind what \
+    this connection has read. Connect again to read its copy";
+
 /// Whether a read that this follower would answer goes to the leader, for lack of a read point.
 /// Such reads go one at a time, since the leader's cores would run them concurrently.
 pub(crate) fn needs_leader(
     core: &mut Core,
-    connection: &Connection,
+    connection: &mut Connection,
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> bool {
@@ -42,7 +45,9 @@ pub(crate) fn needs_leader(
     }
     core.read_points.last_read_ns = Some(core.context.now.mono_ns);
     let needed = core.shards_of_operation(connection, spec, args);
-    !is_in_order(core, connection, only_shard(connection, spec, &needed))
+    let is_behind = !is_in_order(core, connection, only_shard(connection, spec, &needed));
+    connection.replies.order.has_read_ahead = is_behind;
+    is_behind
 }
 
 /// Admits a command that this follower answers. The leader owes the client no reply.
@@ -58,6 +63,12 @@ pub(crate) fn admit(
     let needed = core.shards_of_operation(connection, spec, args);
     if !record_read(core, connection, spec, only_shard(connection, spec, &needed)) {
         return core.waiting.enter(connection, Waiting::for_release(args));
+    }
+    // Even an unordered read must not take one key back.
+    if connection.replies.order.has_read_ahead && core.read_points.fallback == Fallback::Unordered {
+        core.context.measures.calls.reject(spec);
+        core.reject_command(connection, args, BEHIND_CLIENT.as_bytes().into());
+        return connection.closing = true;
     }
     // Other cores run a read at its place in the mesh's order. This one must not run it earlier.
     let may_run_now = connection.replies.awaited_of_cores() == 0
@@ -154,6 +165,7 @@ fn record_read(
     }
     if is_in_order(core, connection, only_shard) {
         connection.replies.order.seen = connection.replies.order.seen.with(only_shard);
+        connection.replies.order.has_read_ahead = false;
         return true;
     }
     shards::want(core);

@@ -116,7 +116,7 @@ impl Core {
 
     fn choose_node(
         &mut self,
-        connection: &Connection,
+        connection: &mut Connection,
         spec: &CommandSpec,
         args: Args<'_>,
     ) -> Place {
@@ -253,15 +253,15 @@ impl Core {
             execution_site(connection, spec) == Place::Primary
                 || connection.hears_upstream() && spec.changes_session()
         };
-        if !watches
-            && !queued().any(needs_leader)
-            && !follower_read::needs_leader(self, connection, spec, args)
-        {
+        let harmless = queued().all(CommandSpec::is_read);
+        let may_run_here = !watches && !queued().any(needs_leader);
+        if may_run_here && !follower_read::needs_leader(self, connection, spec, args) {
             return self.run_without_proxy(connection, spec, args);
         }
         if connection.replies.has_held() {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
         }
+        let Some(transaction) = connection.transaction.take() else { return };
         let changes_session =
             |command: &&OwnedArgs| spec_of(command).is_some_and(CommandSpec::changes_session);
         let session_changes: Vec<OwnedArgs> =
@@ -269,7 +269,7 @@ impl Core {
         let proxied = ProxiedCommand {
             kind: Kind::Exec,
             silent: connection.is_silent(),
-            harmless: queued().all(CommandSpec::is_read),
+            harmless,
             reads: true,
             hidden: 1 + transaction.commands().len(),
             protocol: connection.protocol,
@@ -277,7 +277,6 @@ impl Core {
             ..ProxiedCommand::default()
         };
         let has_session_changes = !proxied.after.is_empty();
-        let Some(transaction) = connection.transaction.take() else { return };
         self.tunnels.enqueue_for_leader(
             &mut self.context,
             &mut self.waiting,
