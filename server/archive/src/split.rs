@@ -70,8 +70,10 @@ impl Catalogue {
     pub(crate) fn join_across_split(&mut self) {
         if let [.., old, new] = &mut self.ranges[..]
             && old.last.number + 1 == new.first.number
-            && old.last.time_ms <= new.first.time_ms
         {
+            if new.first.time_ms < old.last.time_ms {
+                return old.end = End::Clock;
+            }
             (old.last, old.end) = (new.last, new.end);
             self.ranges.pop();
         }

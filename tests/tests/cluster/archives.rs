@@ -117,22 +117,3 @@ fn last_plain_node_completes_the_plain_archive_at_its_stop() {
     assert_eq!(restored.client().unwrap().run("GET a").unwrap().flat(), "last");
     assert!(site.run(&restored, "undo-flush @plain", false).contains("archive of other data"));
 }
-
-#[test]
-fn split_continues_the_archive() {
-    let (site, cluster, leader) = start();
-    cluster.ask("MSET a 1 b 1").unwrap();
-    site.run(node(&cluster, leader), &format!("archive mark @archive m1 {KEY}"), true);
-    site.run(node(&cluster, leader + 1), "split --shards 8", true);
-    let leader = cluster.leader().unwrap();
-    cluster.await_reply(leader, "INFO archive", "archive_status:ok").unwrap();
-    cluster.ask("MSET a 2 b 2").unwrap();
-    site.run(node(&cluster, leader), &format!("archive mark @archive m2 {KEY}"), true);
-    cluster.await_reply(leader, "INFO archive", "archive_gaps:0").unwrap();
-    for value in ["1", "2"] {
-        site.ctl(&format!("restore @archive --to-mark m{value} --dir @m{value} {KEY}"), true);
-        let restored = site.start(&format!("m{value}"), KEY).unwrap();
-        let mut client = restored.client().unwrap();
-        assert_eq!(["GET a", "GET b"].map(|it| client.run(it).unwrap().flat()), [value; 2]);
-    }
-}

@@ -443,7 +443,9 @@ fn version_1_certificate_is_logged_with_cause_and_remedy() -> Result<()> {
 #[ignore = "needs openssl"]
 fn plain_and_encrypted_clients_move_to_their_keys_within_a_pipeline() -> Result<()> {
     for io in ["", "--io epoll"] {
-        let secured = Secured::start(&format!("{io} --client-move-threshold 10"))?;
+        let plain = Port::reserve()?;
+        let secured =
+            Secured::start(&format!("{io} --port {} --client-move-threshold 10", plain.number))?;
         for mut client in [secured.client("client")?, secured.server.client()?] {
             client.run("CONFIG RESETSTAT")?;
             let id = client.run("CLIENT ID")?.flat();

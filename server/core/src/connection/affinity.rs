@@ -4,7 +4,7 @@
 const DOUBLINGS_MAX: u8 = 10;
 
 #[derive(Debug, Default)]
-pub struct Affinity {
+pub(crate) struct Affinity {
     candidate: u16,
     /// Commands for the candidate, less those for other remote cores.
     votes: u64,

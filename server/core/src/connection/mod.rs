@@ -154,7 +154,6 @@ pub struct Connection {
     pub export_id: Option<i64>,
     pub sync: SyncState,
     pub commands_total: u64,
-    pub affinity: affinity::Affinity,
     pub bytes_in: u64,
     pub bytes_out: u64,
     /// Memory usage when last measured.
@@ -228,7 +227,6 @@ impl Connection {
             export_id: None,
             sync: SyncState::default(),
             commands_total: 0,
-            affinity: Default::default(),
             bytes_in: 0,
             bytes_out: 0,
             noted_bytes: 0,

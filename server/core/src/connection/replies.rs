@@ -137,6 +137,8 @@ pub struct Replies {
     /// Replies of unknown size that scatters owe, although the client's next commands run.
     pub(crate) scattered_unsized: usize,
     pub(crate) order: super::order::Order,
+    /// Which core sends most of them.
+    pub(crate) affinity: super::affinity::Affinity,
 }
 
 impl Replies {

@@ -21,7 +21,7 @@ use crate::admin::tokens::expired_logins;
 use crate::admin::transaction::on_unwatch;
 use crate::completion::LogDone;
 use crate::mesh::events::EventKind;
-use crate::mesh::message::Message;
+use crate::mesh::message::{GroupMessages, Message};
 use crate::replica::members::hung_disk::has_pending_writes;
 use crate::routes::delegation::pool;
 use crate::routes::fan_out::messages::{CoreResponse, Requester};
@@ -395,9 +395,7 @@ impl Core {
             Message::Home { shards, origin, gathering, transaction } => {
                 self.on_returned(Loan::from_message(shards), origin, gathering, transaction)
             }
-            Message::GroupMessages(messages) => {
-                replication.on_group_messages(context, store, checkpoints, &messages)
-            }
+            Message::GroupMessages(messages) => self.on_group_messages(&messages),
             Message::ShardLoaded { loaded_ns } => replication.floors.on_load(loaded_ns),
             Message::Started => checkpoints.on_core_started(),
             Message::Growth(step) => super::growth::on_step(self, *step),
@@ -444,6 +442,11 @@ impl Core {
             Message::ReadPoint(step) => follower_read::shards::on_message(self, *step),
             Message::WaitEnded(requester) => replication.holders.forget(requester),
         }
+    }
+
+    fn on_group_messages(&mut self, messages: &GroupMessages) {
+        let Core { context, store, checkpoints, replication, .. } = self;
+        replication.on_group_messages(context, store, checkpoints, messages)
     }
 
     fn on_answers(&mut self, answers: Box<Answers>) {

@@ -39,7 +39,11 @@ impl Core {
         if connection.closing || connection.sync.is_running {
             return self.clients.connections.put_back(connection);
         }
-        if connection.affinity.has_reached(self.context.config.multicore.client_move_threshold) {
+        if connection
+            .replies
+            .affinity
+            .has_reached(self.context.config.multicore.client_move_threshold)
+        {
             crate::routes::client_move::offer(self, &mut connection);
         }
         let has_no_backlog = connection.query.is_empty() && !self.context.budget.crowded;

@@ -48,7 +48,7 @@ impl Core {
         let owners = [needed.first(), needed.last()].map(|it| Some(self.context.owner_of(*it?)));
         let owner = owners[0].filter(|owner| owners[1] == owners[0] && *owner != self.context.id);
         let count = connection.transaction.as_ref().map_or(1, |it| it.commands().len() + 2);
-        connection.affinity.record_routed(owner, count as u64, connection.commands_total);
+        connection.replies.affinity.record_routed(owner, count as u64, connection.commands_total);
         connection.waiting = Waiting::Trip { command: OwnedArgs::copy_of(args), needed };
         self.waiting.unrouted.push(connection.id);
         self.scatters.is_active = true;

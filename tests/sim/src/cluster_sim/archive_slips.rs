@@ -135,7 +135,11 @@ mod tests {
         world.calm_down()?;
         world.run_for(5_000 * MS)?;
         world.audit_archive()?;
-        if world.outcome.gaps == 0 { Ok(()) } else { Err("the archive has a gap".into()) }
+        let store = &world.hosts.store().inner;
+        match Catalogue::fetch(store)?.filter(|_| world.outcome.gaps > 0) {
+            Some(it) => Err(format!("the archive has a gap: {:?}, {:?}", it.ranges, it.bases)),
+            None => Ok(()),
+        }
     }
 
     /// Each start has a random number of cores.

@@ -184,3 +184,25 @@ fn lost_shards_are_restored_alone_and_their_old_nodes_stay_out() {
     }
     assert_eq!(run(&nodes, 1, "GET KEY2"), "after");
 }
+
+#[test]
+fn split_continues_the_archive_and_spread_leaders_share_it() {
+    let site = Site::new().unwrap();
+    let nodes = Nodes::start_with(3, "3000", &format!(" {}", site.expand("--archive @a")));
+    let mark = |name: &str| {
+        assert_eq!(nodes.router().repeat(&format!("SET k {name}")), "OK");
+        nodes.ctl_until(&site.expand(&format!("archive mark @a {name}")), |is_done, said| {
+            is_done || said.contains("this mark exists")
+        });
+    };
+    mark("before");
+    nodes.ctl_until("split --shards 8 --wait 60", |is_done, _| is_done);
+    mark("after");
+    nodes.ctl_until("leaders spread --replicas 2", |is_done, _| is_done);
+    mark("spread");
+    for name in ["before", "after", "spread"] {
+        site.ctl(&format!("restore @a --to-mark {name} --dir @{name}"), true);
+        let restored = site.start(name, "").unwrap();
+        assert_eq!(restored.client().unwrap().run("GET k").unwrap().flat(), name);
+    }
+}

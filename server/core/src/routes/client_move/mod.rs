@@ -30,7 +30,7 @@ pub(crate) fn offer(core: &mut Core, connection: &mut Connection) {
     let is_idle = connection.may_run() && connection.query.is_empty();
     if is_idle
         && is_movable(core, connection)
-        && let Some(target) = connection.affinity.take_result(connection.commands_total)
+        && let Some(target) = connection.replies.affinity.take_result(connection.commands_total)
     {
         core.client_moves.unanswered_offers += 1;
         core.waiting.enter(connection, Waiting::Answer);

@@ -229,7 +229,7 @@ fn on_result(core: &mut Core, delegation: Delegation) {
             }
             core.context.stats.delegated += 1;
             connection.commands_total += commands;
-            connection.affinity.record_batch(connection.commands_total);
+            connection.replies.affinity.record_batch(connection.commands_total);
             let Core { context, store, waiting, pubsub, .. } = core;
             pubsub.transaction_messages = publications;
             pubsub.publish_after_commit(context, store, waiting, &mut connection);

@@ -46,7 +46,7 @@ impl Core {
             connection.replies.order.record_write(&[shard]);
         }
         self.context.stats.forwarded += 1;
-        connection.affinity.record(core, 1, connection.commands_total);
+        connection.replies.affinity.record(core, 1, connection.commands_total);
         let now_ns = self.context.now.mono_ns;
         match self.store.shards.received.as_ref().and_then(|it| ArgsBatch::take_over(args, it)) {
             None => self.context.outbox.add_command(core, header, args, now_ns),

@@ -174,7 +174,7 @@ impl Core {
             if connection.may_run() {
                 self.run_pipeline(&mut connection, held);
             }
-            connection.affinity.record_batch(connection.commands_total);
+            connection.replies.affinity.record_batch(connection.commands_total);
         }
         self.reschedule_connection(connection);
     }
