@@ -27,6 +27,7 @@ const SURPLUS_CLIENTS: usize = 8;
 /// Suspends a client and offers it to its preferred core. Called when its next commands arrive.
 #[cold]
 pub(crate) fn offer(core: &mut Core, connection: &mut Connection) {
+    // Without a partial command, the runtime cannot borrow the client's buffer during the move.
     let is_idle = connection.may_run() && connection.query.is_empty();
     if is_idle
         && is_movable(core, connection)
@@ -116,12 +117,13 @@ fn resume(core: &mut Core, mut connection: Box<Connection>) {
     core.reschedule_connection(connection);
 }
 
-fn allows_moves(Core { context, replication, clients, .. }: &Core) -> bool {
+fn allows_moves(Core { context, replication, clients, client_moves, .. }: &Core) -> bool {
     replication.leadership.admission() == Admission::Local
         && replication.handover.is_idle()
         && !replication.are_commands_paused()
         && !context.lifecycle.is_draining()
         && clients.listings.is_empty()
+        && client_moves.deferred_requests.is_empty()
         && context.host.can_move_clients()
 }
 
@@ -132,7 +134,6 @@ fn has_room(Core { context, clients, client_moves, .. }: &Core) -> bool {
     let clients_max = share + share * (cores.len() - 1) / cores.len() + SURPLUS_CLIENTS;
     cores.contains(&context.id.into())
         && clients.connections.served() + client_moves.expected < clients_max
-        && client_moves.deferred_requests.is_empty()
 }
 
 fn is_movable(core: &Core, c: &mut Connection) -> bool {

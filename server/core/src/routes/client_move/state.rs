@@ -17,7 +17,7 @@ pub(crate) struct ClientMoves {
     pub(super) expected: usize,
     /// By client id.
     pub(super) awaiting_socket: BTreeMap<u64, (Box<Connection>, LeaderEpoch)>,
-    /// While there are any, no further offer is accepted.
+    /// While there are any, no client leaves and no offer is accepted.
     pub(super) deferred_requests: Vec<(Requester, CoreRequest)>,
 }
 

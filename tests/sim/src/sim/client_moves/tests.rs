@@ -128,3 +128,29 @@ fn a_moving_client_loses_revoked_rights() {
     assert!(!is_always_enforced());
     plant(None);
 }
+
+#[test]
+fn client_kill_finds_all_while_clients_move_in_every_direction() {
+    const CLIENTS: u32 = 12;
+    let core_of = |number: u32| number as u16 % CORES;
+    for seed in 0..300 {
+        let (mut driver, mut rng) = (start(1), Rng::new(seed));
+        let send = |driver: &mut ManualDriver, number, text: &str| {
+            driver.node.add(core_of(number), QueuedInput::Received(client(number), lines(text)))
+        };
+        for number in 1..=CLIENTS {
+            driver.node.add(core_of(number), QueuedInput::Accepted(client(number)));
+            send(&mut driver, number, &format!("GET {0}; GET {0}", rng.below(100)));
+        }
+        driver.settle();
+        for number in 1..=CLIENTS {
+            send(&mut driver, number, "PING");
+            if number == CLIENTS / 2 {
+                send(&mut driver, 0, "CLIENT KILL TYPE normal");
+            }
+            driver.turn(rng.below(CORES.into()) as u16);
+        }
+        driver.settle();
+        assert_eq!(driver.text(0), format!(":{CLIENTS}\r\n"), "seed {seed}");
+    }
+}
