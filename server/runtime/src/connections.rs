@@ -250,6 +250,11 @@ impl Connections {
         Ok(self.free_if_done(ring, conn.index))
     }
 
+    #[inline]
+    pub(crate) fn has_handed(&self) -> bool {
+        !self.handovers.is_empty()
+    }
+
     /// Drains the connections that are ready to move to another core.
     pub fn take_handed(&mut self) -> std::vec::Drain<'_, (u16, Handover)> {
         self.handovers.drain(..)

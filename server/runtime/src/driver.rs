@@ -181,7 +181,9 @@ impl<M: Drives> Driver<M> {
         self.deliver_completions()?;
         self.deadline_ns = self.machine.end_turn(&mut self.outputs);
         let has_new_write = !self.outputs.is_empty() && self.execute_outputs()?;
-        self.send_handovers();
+        if self.connections.has_handed() {
+            self.send_handovers();
+        }
         if self.mesh.has_unpublished() {
             self.publish_and_wake()?;
         }

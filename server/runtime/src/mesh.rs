@@ -141,6 +141,7 @@ impl<M> Mesh<M> {
     }
 
     /// By core: the messages in excess of its inbox's capacity, if this core has added to them.
+    #[inline]
     pub fn waiting(&mut self) -> &[u32] {
         if self.has_waiting {
             for (count, inbox) in self.waiting.iter_mut().zip(&*self.inboxes) {
@@ -156,6 +157,7 @@ impl<M> Mesh<M> {
         self.has_waiting
     }
 
+    #[inline]
     pub fn has_incoming(&self) -> bool {
         self.inboxes[self.core].len.load(Acquire) > 0
             || self.deferred.iter().any(|envelope| envelope.stamp.load(SeqCst) != SENDING)

@@ -174,6 +174,7 @@ impl Ring {
 
     /// Submits all operations and waits for a completion according to `wait`. May return early on a
     /// signal, timeout or kernel memory shortage.
+    #[inline]
     pub fn enter(&mut self, wait: Wait, buffers: &mut Buffers) -> Result<(), RuntimeError> {
         match self {
             Ring::Uring(ring) => ring.enter(wait),
