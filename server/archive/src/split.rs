@@ -6,33 +6,32 @@
 //! Invariant: a base, the log objects that it needs and its cuts have the same shards.
 
 use crate::Result;
-use crate::catalogue::{Catalogue, Cut, End, Position};
+use crate::catalogue::{Base, Catalogue, Cut, End, Position};
 use crate::node::StepInput;
 
 /// The log index of a new shard's checkpoint.
 pub const FIRST_INDEX: u64 = 1;
 
 /// Begins a reader's error at a split.
-pub(crate) const WERE_SPLIT: &str = "the shards were split";
+pub const WERE_SPLIT: &str = "the shards were split";
 
-const PREFIX: &str = "a split of the ";
-const ARCHIVED_AT: &str = " entries archived at ";
+const ARCHIVED_AT: &str = " archived at ";
 
-/// The `parent` of a directory after a split. `archived`: the sum of the old shards' indexes, and
-/// the archive that has all their writes.
-pub fn parent(cluster: u128, old_count: usize, archived: Option<(u64, &str)>) -> String {
-    let note = archived.map(|(entries, location)| format!(", {entries}{ARCHIVED_AT}{location}"));
-    format!("{PREFIX}{old_count} shards of {cluster:032x}{}", note.unwrap_or_default())
+/// The `parent` of a directory after a split. `entries` is the sum of the old shards' indexes.
+/// `archive` is known to have all their writes.
+pub fn parent(cluster: u128, old_count: usize, entries: u64, archive: Option<&str>) -> String {
+    let note = archive.map(|location| format!("{ARCHIVED_AT}{}", location.trim()));
+    format!("{}{entries} entries{}", origin(cluster, old_count), note.unwrap_or_default())
 }
 
 /// The part of `parent` that holds for the archive at `location`.
 pub fn parent_for<'p>(parent: &'p str, location: &str) -> &'p str {
-    match parent.split_once(ARCHIVED_AT) {
-        Some((start, named)) if named != location.trim() => {
-            start.rsplit_once(", ").map_or(start, |(origin, _)| origin)
-        }
-        _ => parent,
-    }
+    let other = parent.split_once(ARCHIVED_AT).filter(|(_, named)| *named != location.trim());
+    other.map_or(parent, |(start, _)| start)
+}
+
+fn origin(cluster: u128, old_count: usize) -> String {
+    format!("a split of the {old_count} shards of {cluster:032x}, ")
 }
 
 impl Catalogue {
@@ -48,17 +47,29 @@ impl Catalogue {
 
     /// This catalogue as the node continues it. Fails if the archive is another database's.
     pub(crate) fn continued_by(mut self, input: &StepInput) -> Result<Catalogue> {
-        let origin = parent(input.cluster, self.shards.len(), None) + ", ";
-        let note = input.policy.parent.strip_prefix(&origin);
-        let entries = note.and_then(|it| it.split_once(ARCHIVED_AT)?.0.parse::<u128>().ok());
-        // An archive with more entries was continued by another copy of the old shards.
-        if entries >= Some(self.shards.iter().map(|it| u128::from(it.index)).sum()) {
+        if self.ends_at_split(input) == Some(true) {
             self.shards = vec![Position { index: FIRST_INDEX, last: (0, 0) }; input.shard_count];
             self.request = None;
             self.flushes.pending.clear();
             self.end_range(End::Gap);
         }
         self.check_owner(&input.owner()).map(|()| self)
+    }
+
+    /// Whether the node's shards were split from just the data that this archive has.
+    fn ends_at_split(&self, input: &StepInput) -> Option<bool> {
+        let note = input.policy.parent.strip_prefix(&origin(input.cluster, self.shards.len()))?;
+        let entries: u128 = note.split_once(' ')?.0.parse().ok()?;
+        let archived: u128 = self.shards.iter().map(|it| u128::from(it.index)).sum();
+        // A cluster logs its decision after the final cut.
+        Some(archived == entries || archived < entries && note.contains(ARCHIVED_AT))
+    }
+
+    /// The base with which the history goes on, if the shards were split right after this cut.
+    pub fn base_after_split(&self, cut: u64) -> Option<&Base> {
+        let has_gap = self.ranges.iter().any(|it| it.last.number == cut && it.end == End::Gap);
+        let has_expired = self.ranges.first().is_none_or(|it| it.first.number > cut);
+        self.bases.iter().find(|base| base.from.number == cut + 1 && !has_gap && !has_expired)
     }
 
     /// Whether no entry is archived since a split.

@@ -106,8 +106,8 @@ pub fn restart_if_due(
     Err(format!("cannot restart for the split: {}", exit_state.restart.run()).into())
 }
 
-/// The location of the archive that has all writes. A split deletes the logs, so an archive that
-/// lacks some could never get them.
+/// The location of the archive, if there is one. Fails if it lacks writes: a split deletes the
+/// logs, so it could never get them.
 fn archive_to_continue(
     config: &Config,
     identity: &Identity,
@@ -119,8 +119,9 @@ fn archive_to_continue(
         return Ok(settings.is_on().then_some(settings.location));
     }
     let unreadable = |error| format!("The archive cannot be read: {error}");
+    // It may be a new one, or a volume that is not mounted yet.
     if archive::is_unused(&settings).map_err(unreadable)? {
-        return Ok(None);
+        return Ok(Some(settings.location));
     }
     let newest = archive::newest_catalogue(&settings, &config.encryption).map_err(unreadable)?;
     let copy_id = archive::copies::id_of(&config.dir).map_err(|error| error.to_string())?;

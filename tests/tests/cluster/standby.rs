@@ -459,6 +459,9 @@ fn standby_stops_at_a_split_of_its_source_and_can_follow_or_be_promoted() {
     primary.kill().unwrap();
     let other = site.start("north", "--standby-of @a").unwrap();
     wait(&other, "INFO standby", "split from 3 into 5");
-    site.run(&other, "promote --force", true);
+    assert!(site.run(&other, "promote --force", false).contains("add --to"));
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+    site.run(&other, &format!("promote --force --to {now_ms}"), true);
     assert_eq!(ask(&other, "GETSET k 1"), "before");
+    assert!(site.ctl("changes @a --surplus", true).contains("after"));
 }

@@ -174,6 +174,8 @@ fn an_archive_continues_through_splits_once_it_has_every_write() {
         server.stop().unwrap();
     }
     site.ctl("archive verify @a", true);
+    let feed = site.ctl("changes @a --from-mark m2 --to-mark m32", true);
+    assert_eq!(feed.matches("{b}").count(), 2, "{feed}");
     for (shards, expected) in marks {
         site.ctl(&format!("restore @a --to-mark m{shards} --dir @m{shards}"), true);
         assert_eq!(answers(&site.start(&format!("m{shards}"), "").unwrap()), expected);
@@ -200,9 +202,14 @@ fn a_split_with_a_new_archive_leaves_the_old_one_whole() {
     check_says(&site.ctl("archive describe @new", true), &["a split of the 2 shards"]);
     server.stop().unwrap();
 
-    let server = site.start("data", "--archive @old").unwrap();
-    server.client().unwrap().await_reply("INFO archive", "belongs to other data").unwrap();
     assert!(contents_of(&site.path("old")) == old);
+
+    // The new location may have been a typing error.
+    let server = site.start("data", "--archive @old").unwrap();
+    server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
+    site.run(&server, "archive mark @old again", true);
+    site.ctl("restore @old --to-mark again --dir @again", true);
+    assert_eq!(answers(&site.start("again", "").unwrap()), after);
     for (archive, mark, expected) in [("old", "before", before), ("new", "after", after)] {
         site.ctl(&format!("restore @{archive} --to-mark {mark} --dir @{mark}"), true);
         assert_eq!(answers(&site.start(mark, "").unwrap()), expected, "{archive}");

@@ -195,7 +195,7 @@ impl Options {
         let mut saved_at = Instant::now();
         while last != Some(tail.point.number) {
             let is_at_end = self.to == Some(tail.point.time_ms);
-            match tail.peek() {
+            match tail.peek_across_splits() {
                 Ok(Next::Cut(cut)) if is_after_end(cut.point.time_ms) => break,
                 Ok(Next::Cut(cut)) if self.follow || cut.point.object <= catalogue.object => {
                     let (before, mut successor) = (tail.point, None);

@@ -13,6 +13,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, bail, ensure};
+use archive::split::WERE_SPLIT;
 use archive::standby::progress::Stage;
 use archive::standby::promotion::{self, Force, Status, Step};
 use base::config::archive::parse_duration;
@@ -85,7 +86,13 @@ fn force(run: &mut Promotion<'_, impl Write>, options: &Options) -> Result<bool>
     let until_ms = options.to.or(options.latest.then_some(i64::MAX));
     let force = Force { until_ms, is_offline: options.offline };
     run.interrupt = Interrupt::catch()?;
-    run.drive(|status, _| promotion::forced(status, force)).context(
+    let step = |status: &Status, _: &Status| match &status.error {
+        Some(error) if error.contains(WERE_SPLIT) && options.to.is_none() && !options.offline => {
+            Err(format!("{error}. To give up all writes since that split, add --to with a time"))
+        }
+        _ => promotion::forced(status, force),
+    };
+    run.drive(step).context(
         "the server was not promoted. Repeat this command, or cancel it with quoring-ctl follow",
     )?;
     let Some(moment) = run.data_time.take() else {

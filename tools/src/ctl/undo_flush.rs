@@ -77,7 +77,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let (before, after, hasher) = (before?, after?, random_hasher());
     ensure!(
         before.images.len() == catalogue.shards.len(),
-        "the shards were split since. Use restore --to {} --all --only-missing",
+        "the shards were split since. Use restore --to '{}' --all --only-missing",
         time::utc(before.cut.point.time_ms)
     );
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &before.base));

@@ -29,7 +29,8 @@ use crate::split::WERE_SPLIT;
 use crate::store::ObjectStore;
 
 pub const HAS_OWN_DATA: &str = "--standby-of needs an empty data directory, and this one has keys \
-    of its own. Remove the setting, or choose another --dir";
+    of its own. Remove the setting, or choose another --dir. After a split of the standby, run \
+    quoring-ctl follow with its source instead";
 const OTHER_DATA: &str = "the source now holds another database. To replace the standby's data \
     with it, run quoring-ctl follow with its location";
 const SEALED: &str = "the source is sealed, because a standby was promoted. Give the new \

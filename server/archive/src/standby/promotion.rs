@@ -15,6 +15,7 @@ use super::progress::Progress;
 use super::role::{Mode, Role, Source, Standby, Switch, Token};
 use crate::Result;
 use crate::seal::Seal;
+use crate::split::WERE_SPLIT;
 
 const ARCHIVE_SEALED: &str =
     "its own archive is sealed. Restart it with a new --archive prefix first";
@@ -150,6 +151,8 @@ pub fn planned(candidate: &Status, primary: &Status) -> Result<Step> {
     };
     if positions.clone().any(|it| it.is_loading() || it.epoch < standby.since) {
         return Ok(candidate.wait("the standby to load its data"));
+    } else if let Some(error) = candidate.error.as_ref().filter(|it| it.contains(WERE_SPLIT)) {
+        return Err(error.clone());
     } else if positions.clone().any(|it| it.history != primary.history) {
         return Err("the standby does not follow the server at --primary".into());
     } else if candidate.source_seal.is_some() || standby.until_cut.is_some() {

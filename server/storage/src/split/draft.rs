@@ -57,7 +57,7 @@ pub fn bytes_beside_data(shard_count: usize) -> u64 {
 /// Describes where the new shards come from. It entitles them to continue `archive`.
 pub fn parent(identity: &Identity, old: &Shards, archive: Option<&str>) -> String {
     let entries = old.held().map(|shard| shard.released()).sum();
-    archive::split::parent(identity.cluster, old.count(), archive.map(|it| (entries, it.trim())))
+    archive::split::parent(identity.cluster, old.count(), entries, archive)
 }
 
 /// Distributes the keys of `old` over the shards of `identity`. `members` is set in a cluster.

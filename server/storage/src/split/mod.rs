@@ -64,7 +64,7 @@ impl Split<'_> {
         self.run_archived(disk, old, on_freed, None)
     }
 
-    /// Like [`Split::run`]. `archive` names one that has all writes, and is to be continued.
+    /// Like [`Split::run`]. With `archive`, the location of the server's, that can go on.
     pub fn run_archived(
         &self,
         disk: &mut dyn Disk,
@@ -109,7 +109,9 @@ impl Split<'_> {
         let cluster = if keeps_id { self.identity.cluster } else { random()? };
         let identity =
             Identity { cluster, shards: self.shard_count, split: None, ..self.identity.clone() };
-        let parent = draft::parent(self.identity, &old.shards, archive) + "\n";
+        // A leader completes the archive before it decides on a split.
+        let complete = archive.filter(|_| members.is_some());
+        let parent = draft::parent(self.identity, &old.shards, complete) + "\n";
         let (draft, before) = (self.directory.join(DRAFT), Summary::of(&old.shards));
         disk.run(Step::MakeFolder(draft.clone()))?;
         draft::write_checkpoints(disk, &draft, &identity, members, old.shards)?;

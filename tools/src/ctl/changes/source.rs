@@ -12,6 +12,7 @@ use archive::catalogue::{Catalogue, Cut, Point};
 use archive::plan::{Plan, Target};
 use archive::reader::{Cursor, Entry, Error, Reader};
 use archive::seal::Seal;
+use archive::split::{FIRST_INDEX, WERE_SPLIT};
 use archive::standby::role::{RECORD, Role};
 use archive::store::ObjectStore;
 use engine::effect::decode::{Change, Decoder};
@@ -171,6 +172,22 @@ impl Tail {
         Ok(cut.map_or(Next::Idle, Next::Cut))
     }
 
+    /// Like [`Tail::peek`], for a caller that keeps no state by shard. Goes on after a split.
+    pub fn peek_across_splits(&mut self) -> Result<Next> {
+        let error = match self.peek() {
+            Err(error) if is_gap(&error) && error.to_string().contains(WERE_SPLIT) => error,
+            other => return other,
+        };
+        let (catalogue, last) = (self.source.catalogue()?, self.point.number);
+        if catalogue.last_cut.as_ref().is_some_and(|cut| cut.point.number == last) {
+            return Ok(Next::Idle);
+        }
+        let base = catalogue.base_after_split(last).ok_or(error)?;
+        let indexes = vec![FIRST_INDEX; self.source.request(|it| base.fetch_images(it))?.len()];
+        self.reader = Reader::new(&self.source.data_id, Cursor::from_base(base), indexes);
+        self.peek()
+    }
+
     /// Reads on from `cut`, since a switch may have been undone or reversed. Returns the successor
     /// at the end of the archive.
     pub fn confirm_successor(
@@ -183,7 +200,7 @@ impl Tail {
         }
         let mut ahead = self.source.tail(&self.source.catalogue()?, cut)?;
         while successor.is_some()
-            && let Next::Cut(cut) = ahead.peek()?
+            && let Next::Cut(cut) = ahead.peek_across_splits()?
         {
             ahead.read(&cut, |entry| {
                 successor = successor_after(entry, successor.take())?;
