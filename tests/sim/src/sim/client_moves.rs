@@ -20,8 +20,8 @@ pub(super) struct MovedSockets {
     cores: BTreeMap<ConnId, u16>,
     /// Target core, socket and client id.
     in_transit: Vec<(u16, ConnId, u64)>,
-    /// Pairs of a core that input was addressed to, and the core that got it.
-    redirections: BTreeSet<(u16, u16)>,
+    /// By the core that input was addressed to: the cores that got it.
+    redirections: BTreeMap<u16, BTreeSet<u16>>,
 }
 
 impl MovedSockets {
@@ -37,14 +37,15 @@ impl MovedSockets {
     /// The core that gets a socket's input.
     pub fn route(&mut self, conn: ConnId, addressed: u16) -> u16 {
         let core = self.cores.get(&conn).copied().unwrap_or(addressed);
-        self.redirections.extend((core != addressed).then_some((addressed, core)));
+        if core != addressed {
+            self.redirections.entry(addressed).or_default().insert(core);
+        }
         core
     }
 
     /// The cores that need a turn for input that was addressed to this one.
     pub fn take_wakeups(&mut self, addressed: u16) -> impl Iterator<Item = u16> {
-        let of_core = (addressed, 0)..=(addressed, u16::MAX);
-        self.redirections.extract_if(of_core, |_| true).map(|(_, core)| core)
+        self.redirections.remove(&addressed).into_iter().flatten()
     }
 
     pub fn deliver(&mut self, id: u16, core: &mut Core) {
