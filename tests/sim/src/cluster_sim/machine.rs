@@ -334,7 +334,7 @@ impl Machine {
         let mut disk = std::mem::take(&mut **disk);
         if let Some(plan) = self.metadata.split().filter(|plan| plan.is_decided) {
             let shards = plan.shards;
-            disk = super::split::split_disk(&mut self.config, disk, plan)?;
+            disk = super::split::split_node(&mut self.config, disk, plan)?;
             self.metadata.note_split(None).map_err(|error| error.to_string())?;
             self.set_shards(shards);
         }

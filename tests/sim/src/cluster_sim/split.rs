@@ -81,7 +81,16 @@ impl World {
 }
 
 /// Splits a disk as startup does. `tests/tests/server/splits` tests power cuts during this.
-pub fn split_disk(config: &mut Config, mut old: Disk, plan: SplitPlan) -> Result<Disk, String> {
+pub fn split_disk(config: &Config, old: Disk, plan: SplitPlan) -> Result<Disk, String> {
+    split_node(&mut config.clone(), old, plan)
+}
+
+/// Also notes the new directory's parent in `config`.
+pub(super) fn split_node(
+    config: &mut Config,
+    mut old: Disk,
+    plan: SplitPlan,
+) -> Result<Disk, String> {
     let before = Identity { split: Some(plan.clone()), ..identity_of(config) };
     let recovered = recover_disk_of(config, &before, &mut old, Hasher64::new([1; 4]))?;
     let identity = Identity { shards: plan.shards.into(), ..identity_of(config) };
