@@ -96,6 +96,24 @@ impl Group {
         }
     }
 
+    /// All that a removed node still does: it rejects requests for its vote, with its commit index.
+    /// A voter that crashed before it logged the removal as committed learns of it that way.
+    pub fn receive_as_removed(&mut self, bytes: &[u8]) {
+        let Ok(request) = Message::parse_from_bytes(bytes) else { return };
+        // A pre-vote names the term after its sender's.
+        let (msg_type, term) = match request.get_msg_type() {
+            MessageType::MsgRequestPreVote => {
+                (MessageType::MsgRequestPreVoteResponse, request.term.saturating_sub(1))
+            }
+            MessageType::MsgRequestVote => (MessageType::MsgRequestVoteResponse, request.term),
+            _ => return,
+        };
+        let (from, to) = (self.raft.raft.id, request.from);
+        let mut response = Message { msg_type, from, to, term, reject: true, ..Message::default() };
+        (response.commit, response.commit_term) = self.raft.raft.raft_log.commit_info();
+        self.outbox.extend((response.commit > request.commit).then_some(response));
+    }
+
     /// Steps down. Any voter may be elected next, including this node.
     pub fn resign(&mut self) {
         if self.role() == Role::Leader {

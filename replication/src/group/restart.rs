@@ -279,14 +279,22 @@ impl<P: Deref<Target = [u8]>> ShardRecovery<P> {
 
     fn finish(self) -> GroupStart {
         let (index, _) = self.applied;
-        let latest = self.members.into_iter().rev().find(|(as_of, _)| *as_of <= index);
-        let members = latest.map_or(self.base.members, |(_, members)| members);
+        let latest = self.members.iter().rev().find(|(as_of, _)| *as_of <= index);
+        let members = latest.map_or(self.base.members, |(_, members)| members.clone());
+        // A logged membership proves that its change is committed. After a removal, a majority of
+        // the old voters may never again be there to confirm that.
+        let removal = self.members.iter().rev().find(|(as_of, later)| {
+            let entry = self.pending.iter().find(|entry| entry.index == *as_of);
+            entry.is_some_and(|entry| matches!(entry.content, Content::Change { .. }))
+                && !later.is_vacant
+                && members.voters.iter().any(|voter| !later.voters.contains(voter))
+        });
         let pending = self.pending.iter().filter_map(from_record);
         let entries: Vec<Entry> = self.cached.into_iter().chain(pending).collect();
         let (base_index, term) = self.before_cached;
         let base = SnapshotMeta { index: base_index.0, term: term.0, members, ended: self.ended };
         let (vote, checkpoint) = (Default::default(), None);
-        let (committed, applied) = (index, index);
+        let (committed, applied) = (removal.map_or(index, |(as_of, _)| *as_of), index);
         GroupStart { base, applied, checkpoint, vote, committed, entries, ..GroupStart::default() }
     }
 }

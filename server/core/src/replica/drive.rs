@@ -49,6 +49,11 @@ impl Replication {
             );
         };
         if is_raft_stopped(&self.membership, &self.handover, context) {
+            if self.membership.has_applied_own_removal()
+                && let Some(replica) = self.replicas.get_mut(shard)
+            {
+                replica.group.receive_as_removed(bytes);
+            }
             return;
         }
         let Some(replica) = self.replicas.get_mut(shard) else {

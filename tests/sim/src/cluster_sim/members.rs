@@ -170,3 +170,47 @@ impl World {
             })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::bounds::MS;
+    use super::super::plan::Plan;
+    use super::*;
+
+    /// How many of the machine's groups have this many voters.
+    fn groups_with(world: &World, machine: usize, voters: usize) -> usize {
+        let host = &world.machines[machine];
+        let members = |shard| host.node()?.core(host.home_of(shard)).see().members(shard);
+        world.shards().filter_map(members).filter(|it| it.voters.len() == voters).count()
+    }
+
+    /// The last voter loses power as soon as the other knows of its removal, or after it is gone.
+    fn shrink_to_one_voter(seed: u64) -> Result<(), String> {
+        let plan = Plan { nodes: 3, kinds: 0, operations: 20, ..super::super::tests::plan(seed) };
+        let mut world = World::new(Plan { shards: 3, cores: 2, buggify: false, ..plan })?;
+        world.run_until(20_000 * MS, "the operations", |world| world.left == 0)?;
+        world.run_for(2_000 * MS)?;
+        let last = world.newest_leader().ok_or("no leader")?;
+        let [first, second] = [1, 2].map(|step| (last + step) % 3);
+        for (removed, voters) in [(first, 2), (second, 1)] {
+            world.run_for(500 * MS)?;
+            world.order(MembershipChange::Remove(NodeId(removed as u64 + 1)));
+            world.run_until(5_000 * MS, "a removal", |it| groups_with(it, last, voters) == 3)?;
+        }
+        if seed.is_multiple_of(2) {
+            world.machines[last].disk_stands_until_ns = world.now_ns + 200 * MS;
+        } else {
+            world.stop(second, false, 1_000_000 * MS);
+        }
+        world.run_for(100 * MS)?;
+        world.stop(last, true, 200 * MS);
+        world.run_until(15_000 * MS, "one voter", |world| groups_with(world, last, 1) == 3)
+    }
+
+    #[test]
+    fn the_last_voter_restarts_without_the_removed_one() {
+        for seed in 0..12 {
+            assert_eq!(shrink_to_one_voter(seed), Ok(()), "seed {seed}");
+        }
+    }
+}

@@ -347,6 +347,10 @@ impl Replication {
 }
 
 impl Membership {
+    pub(crate) fn has_applied_own_removal(&self) -> bool {
+        self.view.is_removed && self.exclusion.is_none()
+    }
+
     pub(crate) fn other_nodes(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
         self.peers.iter().map(|(node, address)| (*node, *address))
     }
