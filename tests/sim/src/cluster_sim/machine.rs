@@ -90,7 +90,7 @@ pub struct Machine {
     address_changes: u8,
     hosts: Hosts,
     /// The directory's small files: its ID, its boot count, and what it knows of peers.
-    metadata: Known,
+    pub(super) metadata: Known,
     /// The real directory, while the node runs with an empty or stale one.
     original_directory: Option<(Box<Disk>, Known, u64)>,
     /// An earlier copy of the directory.

@@ -3,6 +3,7 @@
 //! and an operator replaces it. Its data must never diverge from the other nodes'.
 
 use replication::group::NodeId;
+use server::machine::known_peers::KnownPeers;
 use server::mesh::members::MembershipChange;
 
 use super::machine::State;
@@ -16,7 +17,8 @@ impl World {
     /// Flips a bit in a checkpoint, or in a log record that later records mark durable. A majority
     /// of the disks stays intact.
     pub fn rot(&mut self, machine: usize) {
-        let corrupt = self.machines.iter().filter(|machine| machine.is_rotten).count();
+        let corrupt = self.machines.iter().filter(|machine| machine.is_rotten).count()
+            + self.founders_awaiting(machine);
         let max_corrupt = match self.plan.spreads {
             // A shard has three replicas, and those of a server that has grown may still be coming.
             true => usize::from(!self.plan.grows),
@@ -46,6 +48,18 @@ impl World {
         self.outcome.rotten_checkpoints += usize::from(!hits_log);
         self.history
             .note(self.now_ns, || format!("a bit of node {} flips: {location}", machine + 1));
+    }
+
+    /// The founders that have no data and have never met this one. They cannot be told from wiped
+    /// nodes, and must not vote without it (ADR 12). So they would be lost with it.
+    fn founders_awaiting(&self, machine: usize) -> usize {
+        let founders = if self.plan.grows { 0..0 } else { 0..self.plan.nodes as usize };
+        let others = founders.clone().filter(|it| *it != machine && founders.contains(&machine));
+        others
+            .map(|other| &self.machines[other])
+            .filter(|it| !it.is_wiped() && it.metadata.known(machine as u64 + 1).is_none())
+            .filter(|it| it.compared.iter().any(|(_, index)| *index == 0))
+            .count()
     }
 
     /// Handles a corrupt node's refused start. The error must locate the corruption.
