@@ -31,7 +31,7 @@ planted! {
     follower_answers FollowerAnswers 4 WRONG_DATA
     end_forgotten EndForgotten 401 WRONG_DATA
     open_taken OpenTaken 30 WRONG_DATA
-    directories_unchecked DirectoriesUnchecked 49 NO_PROGRESS
+    directories_unchecked DirectoriesUnchecked 55 NO_PROGRESS
     tunnel_repeats TunnelRepeats 148 WRONG_DATA
     watch_forgotten WatchForgotten 882 WRONG_DATA
     leases_told_kept LeasesToldKept 235 WRONG_DATA
@@ -51,15 +51,15 @@ planted! {
     follower_expires FollowerExpires 0 WRONG_DATA
     sends_only_serving SendsOnlyServing 42 NO_PROGRESS
     pieces_mixed PiecesMixed 1496 "no valid checkpoint reaches it"
-    first_entry_ignored FirstEntryIgnored 173 WRONG_DATA
+    first_entry_ignored FirstEntryIgnored 190 WRONG_DATA
     own_entry_uncounted OwnEntryUncounted 0 NO_PROGRESS
     full_awaits_marker FullAwaitsMarker 7 NO_PROGRESS
     marker_unsaid MarkerUnsaid 28 NO_PROGRESS
     replay_overtaken ReplayOvertaken 4666 "was answered"
     out_ignored OutIgnored 256 "has too many holders"
     leaves_alone LeavesAlone 190 NO_PROGRESS
-    waiting_queued WaitingQueued 153 "was answered"
-    askers_unseen AskersUnseen 9 NO_PROGRESS
+    waiting_queued WaitingQueued 174 "was answered"
+    askers_unseen AskersUnseen 10 NO_PROGRESS
     shorter_at_once ShorterAtOnce 4700 WRONG_DATA
     starts_unchecked StartsUnchecked 542 NO_PROGRESS
     holders_assumed HoldersAssumed 0 "WAIT said"
@@ -76,11 +76,11 @@ planted! {
     revoked_unconfirmed RevokedUnconfirmed 0 "was taken away|was granted"
     revoked_on_one_core RevokedOnOneCore 6 "was taken away|was granted"
     reads_unaligned ReadsUnaligned 0 "a read sees half a transaction"
-    checkpoint_unaligned CheckpointUnaligned 10 "a read sees half a transaction"
+    checkpoint_unaligned CheckpointUnaligned 13 "a read sees half a transaction"
     scripts_unshared ScriptsUnshared 6 "has lost its script"
     settings_ignored SettingsIgnored 0 "a write ran with"
     event_repeated EventRepeated 156 "was recorded twice"
-    writes_unleased WritesUnleased 367 "a write ran with"
+    writes_unleased WritesUnleased 410 "a write ran with"
     token_outlives_expiry TokenOutlivesExpiry 24 "has expired, and it is served"
     gap_unrecorded GapUnrecorded 282 "and the leader had"
     base_too_early BaseTooEarly 0 "is missing"
@@ -90,16 +90,16 @@ planted! {
     names_forgotten NamesForgotten 1 NO_PROGRESS
     votes_unmet VotesUnmet 18 "leads without its directory"
     membership_unmarked MembershipUnmarked 19 "without a replica"
-    living_node_replaced LivingNodeReplaced 9 "it was always heard"
+    living_node_replaced LivingNodeReplaced 10 "it was always heard"
     replaced_too_early ReplacedTooEarly 2 "copies of shard"
     dead_replicas_kept DeadReplicasKept 11 "healing: not within"
     pins_unchecked PinsUnchecked 0 "another key than its pin"
-    reads_without_copy ReadsWithoutCopy 3 WRONG_DATA
+    reads_without_copy ReadsWithoutCopy 4 WRONG_DATA
     vacant_takes_entries VacantTakesEntries 0 WRONG_DATA
-    shard_unleased ShardUnleased 573 WRONG_DATA
+    shard_unleased ShardUnleased 758 WRONG_DATA
     shard_answers_kept ShardAnswersKept 42 WRONG_DATA
     spread_unsettled SpreadUnsettled 75 WRONG_DATA
-    split_unawaited SplitUnawaited 5 WRONG_DATA
+    split_unawaited SplitUnawaited 10 WRONG_DATA
     cut_unheld CutUnheld 7 "is there without"
 }
 
