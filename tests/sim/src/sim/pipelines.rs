@@ -7,7 +7,10 @@ use super::manual_node::{ManualDriver, config, key};
 
 /// Client 0 is fresh; the other clients have had their first replies.
 fn start(clients: u32) -> ManualDriver {
-    let mut driver = ManualDriver::start(config(2), clients + 1);
+    let mut config = config(2);
+    // A client that has moved forwards nothing.
+    config.multicore.client_move_threshold = 0;
+    let mut driver = ManualDriver::start(config, clients + 1);
     (1..=clients).for_each(|number| driver.send(number, gets(100)));
     driver.settle();
     driver.received.clear();
