@@ -370,12 +370,15 @@ impl Follower {
 fn fetch_source(store: &dyn ObjectStore, input: &Input) -> Result<(Catalogue, u64)> {
     let catalogue = Catalogue::fetch(store)?.ok_or("there is no archive at the source")?;
     let (count, local_count) = (catalogue.shards.len(), input.shard_count);
+    // A newly chosen source may have begun after the split.
+    let is_followed = |id| {
+        let mut positions = input.shards.iter().map(|it| it.progress);
+        positions.all(|it| (it.history, it.epoch) == (id, input.role.epoch))
+    };
     match history(&catalogue.cluster, local_count) {
         id if id == input.local_history => Err("the source is this database's own archive".into()),
         // The source has split. Its earlier cuts can still be applied, and promoted.
-        id if count > local_count && input.shards.iter().all(|it| it.progress.history == id) => {
-            Ok((catalogue, id))
-        }
+        id if count > local_count && is_followed(id) => Ok((catalogue, id)),
         _ if count != local_count => Err(format!(
             "the source has {count} shards, and the standby {local_count}. Split the one with fewer"
         )),
