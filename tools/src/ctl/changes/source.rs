@@ -180,7 +180,9 @@ impl Tail {
         };
         let (catalogue, last) = (self.source.catalogue()?, self.point.number);
         if catalogue.last_cut.as_ref().is_some_and(|cut| cut.point.number == last) {
-            return Ok(Next::Idle);
+            // This is not the end of the writes: later ones wait behind the base backup.
+            let pending = || anyhow!("{WERE_SPLIT}, and the archive still lacks the writes since");
+            return self.source.retries.then_some(Next::Idle).ok_or_else(pending);
         }
         let base = catalogue.base_after_split(last).ok_or(error)?;
         let indexes = vec![FIRST_INDEX; self.source.request(|it| base.fetch_images(it))?.len()];
