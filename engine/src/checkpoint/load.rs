@@ -94,7 +94,7 @@ impl Loader {
         let mut shard = Box::new(Shard::new(id, hasher.clone()));
         for (database, keys) in shard.databases.iter_mut().zip(contents.keys) {
             let capacity = usize::try_from(keys).unwrap_or(usize::MAX).min(capacity_max);
-            database.table = Table::with_room(hasher.clone(), capacity);
+            database.table.main = Table::with_room(hasher.clone(), capacity);
         }
         Loader {
             shard,
@@ -119,7 +119,7 @@ impl Loader {
                 Record::Whole { head, kind, content } => {
                     self.validate_head(&head, offset)?;
                     let hash = self.hasher.hash(head.key);
-                    self.shard.databases[usize::from(head.db)].table.prefetch_segment(hash);
+                    self.shard.databases[usize::from(head.db)].table.main.prefetch_segment(hash);
                     batch.push(PendingKey { offset, hash, head, kind, content });
                     if batch.len() == PREFETCHED_KEYS_MAX {
                         self.insert_batch(&mut batch)?;
@@ -196,7 +196,7 @@ impl Loader {
         batch: &mut SmallVec<[PendingKey<'_>; PREFETCHED_KEYS_MAX]>,
     ) -> Result<(), LoadError> {
         for PendingKey { hash, head, .. } in batch.iter() {
-            self.shard.databases[usize::from(head.db)].table.prefetch_chunk(*hash);
+            self.shard.databases[usize::from(head.db)].table.main.prefetch_chunk(*hash);
         }
         for PendingKey { offset, hash, head, kind, content } in batch.drain(..) {
             let Head { key, expires_at_ms, .. } = head;
@@ -224,14 +224,14 @@ impl Loader {
         self.shard.start_timer(db, entry.key(), entry.value().part_deadline_ms());
         let database = &mut self.shard.databases[usize::from(db)];
         let (bytes, expires_at_ms) = (entry.memory_bytes(), entry.expires_at_ms());
-        match database.table.probe(hash, entry.key()) {
+        match database.table.main.probe(hash, entry.key()) {
             Probe::Vacant(vacant) => vacant.insert(entry),
             Probe::Occupied(_) => return Err(self.invalid_record(offset, "duplicate key")),
         };
         database.entry_bytes += bytes;
         if let Some(at_ms) = expires_at_ms {
             database.volatile += 1;
-            database.table.lower_deadline(hash, at_ms);
+            database.table.main.lower_deadline(hash, at_ms);
         }
         Ok(())
     }

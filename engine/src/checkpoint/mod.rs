@@ -42,7 +42,7 @@ impl Shard {
     ///
     /// # Panics
     ///
-    /// If a checkpoint is in progress, or the shard has changed since its last entry was closed.
+    /// If a checkpoint is in progress, the shard is divided, or it has changes in its open entry.
     pub fn begin_checkpoint(&mut self) -> (u64, Contents) {
         assert!(self.walker.is_none(), "one checkpoint of a shard is under way at a time");
         assert!(self.effects.is_empty(), "a checkpoint begins between two entries");

@@ -93,7 +93,8 @@ impl Walker {
         for (db, database) in databases.iter_mut().enumerate() {
             contents.keys[db] = database.len() as u64;
             database.checkpoint_db = Some(db as u16);
-            database.table.begin_walk();
+            assert!(database.table.parts().is_empty(), "a divided shard has no checkpoints");
+            database.table.main.begin_walk();
         }
         Walker {
             index,
@@ -255,7 +256,7 @@ impl Walker {
         let next = match find(origin, databases, &mut flushed) {
             Some(database) => {
                 self.work += SEGMENT_WORK_BYTES;
-                database.table.walk_slice(self.cursor, |entry| {
+                database.table.main.walk_slice(self.cursor, |entry| {
                     self.take(origin, entry);
                     self.work < budget_bytes && !self.output.is_full()
                 })
@@ -273,7 +274,7 @@ impl Walker {
             None => {
                 (self.database, self.cursor) = (origin + 1, 0);
                 if let Some(database) = find(origin, databases, &mut []) {
-                    database.table.end_walk();
+                    database.table.main.end_walk();
                 }
                 let done = self.flushed.iter().position(|d| d.checkpoint_db == Some(origin));
                 left.extend(done.map(|at| Left::Database(self.flushed.swap_remove(at))));
@@ -286,7 +287,7 @@ impl Walker {
     #[cold]
     pub fn before_change(&mut self, database: &mut Database, hash: u64, key: &[u8]) {
         let Some(origin) = database.checkpoint_db else { return };
-        database.table.visit_before(hash, key, |entry| self.take(origin, entry));
+        database.table.main.visit_before(hash, key, |entry| self.take(origin, entry));
     }
 
     /// Writes a key as it is now, or announces it if it is large.
@@ -450,7 +451,7 @@ impl Walker {
         }
         for database in databases {
             database.checkpoint_db = None;
-            database.table.end_walk();
+            database.table.main.end_walk();
         }
         let values = self.orphans.into_iter().map(|(_, value)| Left::Value(value));
         let snapshots = self.snapshots.into_iter().map(|it| Left::Snapshot(it.1.into_snapshot()));

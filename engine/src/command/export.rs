@@ -19,7 +19,7 @@ pub fn begin(call: &mut Call<'_, '_>) -> CommandResult {
     if shards.shown_mut().any(|shard| shard.is_exporting()) {
         return Err(CommandError::new("TRYAGAIN another export is under way"));
     }
-    if shards.shown_mut().any(|shard| shard.checkpoint_under_way().is_some()) {
+    if shards.shown_mut().any(|it| it.checkpoint_under_way().is_some() || it.is_divided()) {
         shards.shown_mut().for_each(|shard| shard.reserve_export(now_ms));
         return Err(CommandError::new("TRYAGAIN a checkpoint is under way"));
     }

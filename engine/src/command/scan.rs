@@ -9,6 +9,7 @@ use crate::error::{CommandError, CommandResult, INVALID_CURSOR, SYNTAX};
 use crate::keyspace::shard::Database;
 use crate::keyspace::{Entry, Shards, ValueRef};
 use crate::number::{parse_i64, parse_u64};
+use crate::slot::{first_slot_of, shard_of_slot};
 
 /// MATCH, COUNT, TYPE, NOVALUES and NOSCORES of a scan.
 pub struct ScanOptions<'a> {
@@ -103,9 +104,33 @@ pub fn parse_options<'a>(
     Ok(options)
 }
 
-/// The shard that a SCAN with this cursor reads first: the cursor is position × shards + shard.
+/// Cursors from here on hold a shard's first slot and 31 bits of position, so they survive a
+/// split. They have 14 digits, which Lua still prints. Others are position × shards + shard.
+const SLOT_CURSORS: u64 = 1 << 45;
+
+/// The shard that a SCAN with this cursor reads first.
 pub fn shard_of_cursor(cursor: u64, shard_count: usize) -> usize {
-    (cursor % shard_count as u64) as usize
+    decode_cursor(cursor, shard_count).0
+}
+
+/// The shard, and the cursor of its table. After a split, the later children of the cursor's shard
+/// are read from their start, which repeats keys and misses none.
+fn decode_cursor(cursor: u64, shard_count: usize) -> (usize, u64) {
+    if cursor / SLOT_CURSORS != 1 {
+        return ((cursor % shard_count as u64) as usize, cursor / shard_count as u64);
+    }
+    let (slot, position) = ((cursor % SLOT_CURSORS / (1 << 31)) as u16, cursor % (1 << 31));
+    let shard = shard_of_slot(slot, shard_count);
+    (shard, if slot == first_slot_of(shard, shard_count) { position * 4 + 1 } else { 0 })
+}
+
+fn encode_cursor(shards: &Shards, (shard, position): (usize, u64)) -> u64 {
+    match shards.has_slot_cursors && (shard, position) != (0, 0) && position < 1 << 33 {
+        true => {
+            SLOT_CURSORS | u64::from(first_slot_of(shard, shards.count())) << 31 | position >> 2
+        }
+        false => position * shards.count() as u64 + shard as u64,
+    }
 }
 
 /// The shards after `first` that a SCAN may continue into. If the shards held by this core have
@@ -131,12 +156,11 @@ pub fn further_shards(shards: &Shards, first: usize, args: Args<'_>) -> std::ops
 pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let cursor = parse_cursor(call.args.at(1))?;
     let options = parse_options(call.args, 2, Scanned::Keys)?;
-    let (db, count) = (call.space.db(), call.space.shards.count() as u64);
+    let (db, count) = (call.space.db(), call.space.shards.count());
     if options.count > call.bound.elements_max.max(crate::limits::SCAN_IN_PLACE_COUNT_MAX) {
         call.bound.admit(call.space.shards.held().map(|shard| shard.database(db).len()).sum())?;
     }
-    let mut shard = shard_of_cursor(cursor, count as usize);
-    let mut position = cursor / count;
+    let (mut shard, mut position) = decode_cursor(cursor, count);
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     let mut visited = 0;
     let scope = call.space.scope.clone().unwrap_or(0..count as u16);
@@ -145,15 +169,15 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let next = loop {
         // Only the cursor's shard is sure to be held, so enter the scope on the next call.
         if !(first..end).contains(&shard) {
-            break if shard < first && first < end { first as u64 } else { 0 };
+            break (if shard < first && first < end { first } else { 0 }, 0);
         }
         // With spread leaders (a leader per shard), a call reads only one shard.
         let shards = &call.space.shards;
         if shards.are_spread() && (shard != start_shard || shards.is_hidden(shard)) {
-            break (shard..end).find(|next| !shards.is_hidden(*next)).unwrap_or(0) as u64;
+            break ((shard..end).find(|next| !shards.is_hidden(*next)).unwrap_or(0), 0);
         }
         let Some(shard_data) = call.space.shards.get_mut(shard) else {
-            break position * count + shard as u64;
+            break (shard, position);
         };
         shard_data.observe_all();
         let wanted = options.count - visited;
@@ -166,15 +190,15 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
         if position == 0 {
             shard += 1;
             if shard == end {
-                break 0;
+                break (0, 0);
             }
         }
         if visited >= options.count {
-            break position * count + shard as u64;
+            break (shard, position);
         }
     };
     keys.retain(|key| call.space.peek(key).is_some());
-    write_scan(call, next, keys.iter().map(|key| &**key));
+    write_scan(call, encode_cursor(call.space.shards, next), keys.iter().map(|key| &**key));
     Ok(())
 }
 

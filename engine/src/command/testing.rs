@@ -70,6 +70,16 @@ impl Fixture {
         &mut self.shards
     }
 
+    /// Splits the shards and their replicas into a multiple of their number.
+    pub fn split(&mut self, count: usize) {
+        for shards in [&mut self.shards, &mut self.followers] {
+            let counts = (shards.count(), count);
+            let parents = Vec::from_iter((0..counts.0).filter_map(|id| shards.take(id)));
+            shards.set_count(count);
+            parents.into_iter().flat_map(|it| it.split(counts, 0)).for_each(|it| shards.put(it));
+        }
+    }
+
     pub fn advance_ms(&mut self, ms: i64) {
         self.now_ms += ms;
     }

@@ -10,6 +10,7 @@ pub use rank::Rank;
 
 use super::access::AccessClock;
 use super::entry::Entry;
+use super::key_table::SegmentId;
 use super::shard::{Database, Shard};
 use super::shards::Shards;
 use crate::classes::Classes;
@@ -299,9 +300,8 @@ fn sample_keys(
     if !volatile || database.volatile() * DENSE_ONE_IN >= database.len() {
         return database.table.sample(rng.next_u64(), SAMPLED_KEYS_MAX, check);
     }
-    let segment = database.next_volatile_segment(rng);
-    if let Some(hash) = segment {
-        database.table.sample_segment(hash, rng.next_u64(), &mut check);
+    if let Some(segment) = database.next_volatile_segment(rng) {
+        database.table.sample_segment(segment, rng.next_u64(), &mut check);
     }
 }
 
@@ -320,24 +320,24 @@ fn random_key(shard: &mut Shard, db: u16, volatile: bool, rng: &mut Rng) -> Opti
 }
 
 impl Database {
-    /// Returns a hash in the next segment that has keys with a TTL. Resumes from the last search,
+    /// Returns the next segment that has keys with a TTL. Resumes from the last search,
     /// and examines a bounded number of segments.
-    fn next_volatile_segment(&mut self, rng: &mut Rng) -> Option<u64> {
+    fn next_volatile_segment(&mut self, rng: &mut Rng) -> Option<SegmentId> {
         if self.eviction_cursor == 0 {
             // Start at random, to avoid a bias towards the first segments.
             self.eviction_cursor = rng.next_u64() >> (64 - crate::table::CURSOR_BITS);
         }
         let (found, next) =
             self.table.find_due(NO_DEADLINE - 1, self.eviction_cursor, SAMPLED_SEGMENTS_MAX);
-        let hash = found.as_ref().map(|view| view.hash());
+        let segment = found.as_ref().map(|(segment, _)| *segment);
         // Clear a stale deadline, or every search would find this segment again.
-        let stale = found.is_some_and(|view| view.iter().all(|e| e.expires_at_ms().is_none()));
+        let stale = found.is_some_and(|(_, view)| view.iter().all(|e| e.expires_at_ms().is_none()));
         self.eviction_cursor = next;
-        if let Some(hash) = hash.filter(|_| stale) {
-            self.table.set_deadline(hash, NO_DEADLINE);
+        if let Some(segment) = segment.filter(|_| stale) {
+            self.table.set_deadline(segment, NO_DEADLINE);
             return None;
         }
-        hash
+        segment
     }
 }
 

@@ -1,10 +1,10 @@
 //! Deletes a shard's expired keys: lazily on access, and actively in bounded slices of work.
 
 use super::entry::Entry;
+use super::key_table::KeyTable;
 use super::shard::{Database, Shard};
 use crate::classes::Classes;
 use crate::limits::ENTRY_CLOSED_BYTES;
-use crate::table::Table;
 
 impl Shard {
     /// Whether a key or hash field has been deleted that may have been alive at this time.
@@ -54,8 +54,8 @@ impl Shard {
             let (found, next) =
                 database.table.find_due(now_ms - 1, database.expiry_cursor, max - work);
             database.expiry_cursor = next;
-            let Some(view) = found else { break };
-            let (hash, mut next_ms) = (view.hash(), i64::MAX);
+            let Some((segment, view)) = found else { break };
+            let mut next_ms = i64::MAX;
             let mut due: Vec<Box<[u8]>> = Vec::new();
             let mut due_bytes = 0;
             for entry in view.iter() {
@@ -69,7 +69,7 @@ impl Shard {
                     None => {}
                 }
             }
-            database.table.set_deadline(hash, next_ms);
+            database.table.set_deadline(segment, next_ms);
             work += 1 + due.len();
             for key in due {
                 let hash = self.databases[db_index].table.hash(&key);
@@ -81,6 +81,6 @@ impl Shard {
 }
 
 #[inline(never)]
-fn is_due(table: &Table<Entry>, hash: u64, key: &[u8], now_ms: i64) -> bool {
+fn is_due(table: &KeyTable, hash: u64, key: &[u8], now_ms: i64) -> bool {
     table.get(hash, key).and_then(Entry::expires_at_ms).is_some_and(|at_ms| now_ms > at_ms)
 }

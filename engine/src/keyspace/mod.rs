@@ -8,6 +8,7 @@
 //! - [`garbage`]: lazy freeing; [`eviction`]: `maxmemory`, using the LRU/LFU data of [`access`].
 //! - `undo_log`, `undo`: rollback of scripts.
 //! - `expiry`: expiry of keys. [`timers`]: expiry inside values.
+//! - `key_table`: the keys of one database. `split`: splitting a shard.
 //! - `counts`: the cache of PFCOUNT.
 //! - [`digest`], [`rebuild`]: DEBUG DIGEST and DEBUG RELOAD.
 //! - [`touched`], [`watched`], [`waiters`], [`notices`]: tracking and notification of changes.
@@ -22,6 +23,7 @@ mod expiry;
 pub mod garbage;
 pub mod hash;
 pub mod key;
+pub(crate) mod key_table;
 pub mod list;
 pub mod notices;
 pub mod rebuild;
@@ -31,6 +33,7 @@ pub mod shard;
 mod shard_bits;
 pub mod shards;
 pub mod space;
+mod split;
 pub mod stream;
 pub mod string;
 pub mod timers;

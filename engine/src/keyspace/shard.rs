@@ -7,6 +7,7 @@ use std::cell::Cell;
 use super::counts::Counts;
 use super::entry::{Entry, Value, ValueRef};
 use super::garbage::Garbage;
+use super::key_table::KeyTable;
 use super::notices::{Notice, Notices};
 use super::touched::Touched;
 use super::undo_log::{PriorState, UndoLog};
@@ -21,14 +22,14 @@ use crate::limits::DATABASE_COUNT;
 use crate::rng::Rng;
 use crate::search::Indexes;
 use crate::system::System;
-use crate::table::Table;
+
 use crate::types::Extension;
 use crate::value::ZSet;
 use crate::value::limits::EncodingLimits;
 
 /// One shard's part of a database.
 pub struct Database {
-    pub(crate) table: Table<Entry>,
+    pub(crate) table: KeyTable,
     /// Keys with an expiry.
     pub(crate) volatile: usize,
     /// Memory used by the entries and their values.
@@ -44,9 +45,9 @@ pub struct Database {
 }
 
 impl Database {
-    fn new(hasher: Hasher64) -> Database {
+    pub(super) fn new(hasher: Hasher64) -> Database {
         Database {
-            table: Table::new(hasher),
+            table: KeyTable::new(hasher),
             volatile: 0,
             entry_bytes: 0,
             expiry_cursor: 0,
@@ -94,7 +95,7 @@ impl Database {
     /// Estimates the mean TTL of the keys that have one, from one table segment.
     pub fn average_ttl_ms(&self, now_ms: i64) -> Option<f64> {
         let searched = if self.volatile == 0 { 0 } else { crate::limits::SAMPLED_SEGMENTS_MAX };
-        let segment = self.table.find_due(crate::table::NO_DEADLINE - 1, 0, searched).0?;
+        let (_, segment) = self.table.find_due(crate::table::NO_DEADLINE - 1, 0, searched).0?;
         let deadlines =
             segment.iter().filter_map(Entry::expires_at_ms).take(crate::limits::SAMPLED_KEYS_MAX);
         let (count, sum) = deadlines.fold((0.0, 0.0), |(count, sum), at_ms| {
@@ -377,7 +378,7 @@ impl Shard {
         self.counts.clear();
     }
 
-    pub(crate) fn table(&mut self, db: u16) -> &mut Table<Entry> {
+    pub(crate) fn table(&mut self, db: u16) -> &mut KeyTable {
         &mut self.databases[usize::from(db)].table
     }
 

@@ -34,6 +34,8 @@ pub struct Shards {
     /// By shard: another node leads it, so commands on the whole keyspace leave it out. Empty
     /// while one node leads all.
     pub hidden: Vec<bool>,
+    /// SCAN returns cursors that survive a split. Nodes before cluster version 9 misread them.
+    pub has_slot_cursors: bool,
     /// Counts the calls of [`Shards::reset_stats`].
     stats_epoch: u64,
 }
@@ -71,8 +73,16 @@ impl Shards {
             has_notices: false,
             received,
             hidden,
+            has_slot_cursors: false,
             stats_epoch: 0,
         }
+    }
+
+    /// Changes the number of shards, while none is held.
+    pub fn set_count(&mut self, shard_count: usize) {
+        assert!(self.held().next().is_none(), "a shard's keys depend on the count");
+        self.by_id.resize_with(shard_count, || None);
+        (self.in_use, self.cached) = (ShardBits::new(shard_count), CachedLocation::EMPTY);
     }
 
     /// Number of shards of the node, held here or not.
@@ -228,7 +238,7 @@ impl Shards {
     /// As [`Shards::prefetch`], for keys of several databases.
     pub fn prefetch_each(&self, keys: impl Iterator<Item = (u16, KeyPlace)>) {
         prefetch_lookups(keys.take(PREFETCHED_KEYS_MAX).filter_map(|(db, location)| {
-            let table = &self.get(usize::from(location.shard))?.database(db).table;
+            let table = &self.get(usize::from(location.shard))?.database(db).table.main;
             // Estimate the total from this shard. A small keyspace is in the CPU cache anyway.
             (table.len() * self.count() >= PREFETCHED_TABLE_LEN_MIN)
                 .then_some((table, location.hash))

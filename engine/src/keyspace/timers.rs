@@ -23,24 +23,30 @@ impl ValueRef<'_> {
     }
 }
 
+impl Database {
+    pub(super) fn start_timer(&mut self, key: &[u8], at_ms: i64) {
+        let limits =
+            EncodingLimits { zset_max_listpack_entries: TIMERS_PACKED_MAX, ..Default::default() };
+        let timers = self.timers.get_or_insert_with(ZSet::new);
+        if timers.score(key).is_none_or(|listed_ms| listed_ms > at_ms as f64) {
+            timers.set(key, at_ms as f64, &limits, self.table.hasher());
+        }
+    }
+
+    pub(super) fn stop_timer(&mut self, key: &[u8]) {
+        self.timers.take_if(|timers| timers.remove(key).is_some() && timers.is_empty());
+    }
+}
+
 impl Shard {
     /// Schedules the key for `at_ms`, unless it is already scheduled earlier.
     pub(crate) fn start_timer(&mut self, db: u16, key: &[u8], at_ms: Option<i64>) {
         let Some(at_ms) = at_ms else { return };
-        let limits =
-            EncodingLimits { zset_max_listpack_entries: TIMERS_PACKED_MAX, ..Default::default() };
-        self.update_database(db, |Database { timers, table, .. }| {
-            let timers = timers.get_or_insert_with(ZSet::new);
-            if timers.score(key).is_none_or(|listed_ms| listed_ms > at_ms as f64) {
-                timers.set(key, at_ms as f64, &limits, table.hasher());
-            }
-        });
+        self.update_database(db, |database| database.start_timer(key, at_ms));
     }
 
     pub(super) fn stop_timer(&mut self, db: u16, key: &[u8]) {
-        self.update_database(db, |database| {
-            database.timers.take_if(|timers| timers.remove(key).is_some() && timers.is_empty());
-        });
+        self.update_database(db, |database| database.stop_timer(key));
     }
 
     /// Removes up to `max` expired parts. Returns the number of parts and keys examined.

@@ -193,6 +193,16 @@ impl Waiters {
         }
     }
 
+    /// Visits all registrations in the order of their arrival.
+    pub(super) fn for_each(&self, mut visit: impl FnMut(u16, &[u8], Waiter, Option<Reading>)) {
+        let names: BTreeMap<_, _> = self.queues.iter().map(|(name, it)| (it.id, name)).collect();
+        let mut registrations = Vec::from_iter(&self.by_waiter);
+        registrations.sort_unstable_by_key(|((.., place), _)| *place);
+        for ((id, waiter, _), (_, reading)) in registrations {
+            visit(names[id].0, &names[id].1, *waiter, reading.clone());
+        }
+    }
+
     /// The number of keys with waiters, and of those whose deletion unblocks a client.
     pub fn key_counts(&self) -> [usize; 2] {
         [self.queues.len(), self.group_key_count]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::key_table::Children;
 use crate::table::alloc_size;
 
 #[derive(Debug)]
@@ -77,6 +78,20 @@ impl Watched {
             .get(&db)
             .and_then(|keys| keys.get(key))
             .is_some_and(|watched| watched.version == version)
+    }
+
+    /// The watches of each new shard, with their versions.
+    pub(super) fn split(self, children: &Children) -> Vec<Watched> {
+        let empty = |_| Watched { last_version: self.last_version, ..Watched::default() };
+        let mut parts = Vec::from_iter(children.ids.clone().map(empty));
+        for (db, keys) in self.keys {
+            for (key, watched) in keys {
+                let part = &mut parts[children.position_of(&key)];
+                part.key_bytes += alloc_size(key.len()) + TREE_SLOT_BYTES;
+                part.keys.entry(db).or_default().insert(key, watched);
+            }
+        }
+        parts
     }
 
     pub(super) fn begin_undo_log(&mut self) {

@@ -6,8 +6,9 @@ use search::source::{Document, Scalar, Source};
 use search::vector::VectorField;
 use smallvec::SmallVec;
 
+use crate::keyspace::key_table::KeyTable;
 use crate::keyspace::{Entry, ValueRef};
-use crate::table::{Table, prefetch_lookups, prefetch_slice};
+use crate::table::{prefetch_lookups, prefetch_slice};
 use crate::types::json::{TYPE, root};
 use crate::value::expiring_hash::LiveFields;
 
@@ -17,8 +18,8 @@ const PATH_STEPS_MAX: usize = 500_000;
 /// The processor prefetches the rest of a value by itself.
 const PREFETCHED_BYTES_MAX: usize = 2048;
 
-pub struct Keys<'a> {
-    pub table: &'a Table<Entry>,
+pub(crate) struct Keys<'a> {
+    pub table: &'a KeyTable,
     /// Hash fields that expire before this time are hidden.
     pub now_ms: i64,
 }
@@ -45,7 +46,7 @@ impl Source for Keys<'_> {
     /// Each stage takes all keys one pointer further, so that their cache misses overlap.
     fn prefetch(&self, keys: &[&[u8]], field: &str) {
         let field = field.as_bytes();
-        prefetch_lookups(keys.iter().map(|key| (self.table, self.table.hash(key))));
+        prefetch_lookups(keys.iter().map(|key| (&self.table.main, self.table.hash(key))));
         let hash = |key: &&[u8]| match self.table.get(self.table.hash(key), key)?.value() {
             ValueRef::Hash(hash) => Some(hash),
             _ => None,

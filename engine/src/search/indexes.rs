@@ -25,6 +25,8 @@ use super::catalog::Prefixes;
 use super::documents::Keys;
 use super::{Catalog, LEXICON_VERSION};
 use crate::keyspace::Shard;
+use crate::keyspace::key_table::Children;
+use crate::keyspace::shard::Database;
 use crate::system::Table;
 
 /// With a longer queue, as at a follower that catches up, a backfill (reindexing all keys) is
@@ -60,6 +62,8 @@ pub struct Indexes {
     /// The memory counted in the shard's `data_bytes`, and the memory waiting to be freed.
     bytes: usize,
     pub(crate) garbage_bytes: usize,
+    /// Before a split: the indexes of the new shards, built beside these. `bytes` omits them.
+    children: Option<(Children, Vec<Indexes>)>,
 }
 
 struct ActiveIndex {
@@ -92,6 +96,9 @@ pub struct ShardQuery {
 impl Indexes {
     #[inline(never)]
     fn queue_change(&mut self, db: u16, key: &[u8]) {
+        if let Some((children, indexes)) = &mut self.children {
+            indexes[children.position_of(key)].queue_change(db, key);
+        }
         let is_queued = self.is_reset || self.queue.back().is_some_and(|last| **last == *key);
         if db == 0 && !is_queued && self.prefixes.covers(key) {
             self.queue.push_back(key.into());
@@ -101,10 +108,50 @@ impl Indexes {
 
     /// Frees part of a discarded shard's indexes. Returns true once the rest is small.
     pub(crate) fn drain(&mut self, budget: &mut Budget) -> bool {
+        self.retire_children();
         self.retired.extend(self.active.drain(..).map(|it| *it.index));
         (self.busy, self.prefixes) = Default::default();
         self.retired.pop_if(|index| index.drain(budget));
         self.retired.is_empty()
+    }
+
+    pub(crate) fn take_children(&mut self) -> Vec<Indexes> {
+        self.children.take().map(|(_, indexes)| indexes).unwrap_or_default()
+    }
+
+    fn retire_children(&mut self) {
+        for Indexes { active, retired, .. } in self.take_children() {
+            self.retired.extend(active.into_iter().map(|it| *it.index).chain(retired));
+            self.is_idle = false;
+        }
+    }
+
+    /// Calls `update` unless the indexes are idle, and counts their memory.
+    fn update(
+        &mut self,
+        catalog: &Catalog,
+        database: &Database,
+        update: impl FnOnce(&mut Indexes, &Keys<'_>),
+    ) {
+        // Hide no expired hash fields: they stay indexed until their deletion is logged.
+        let keys = Keys { table: &database.table, now_ms: i64::MIN };
+        if self.is_reset || !Arc::ptr_eq(&self.table, &catalog.table) {
+            self.sync_with_catalog(catalog, &keys);
+        }
+        if !self.is_idle {
+            update(self, &keys);
+            self.update_accounts();
+        }
+    }
+
+    fn maintain(&mut self, keys: &Keys<'_>, budget: &mut Budget, spare_bytes: &mut usize) {
+        while self.retired.pop_if(|index| index.drain(budget)).is_some() {}
+        self.for_each_busy(|it| it.run_backfill(keys, budget, spare_bytes));
+        self.for_each_busy(|active| {
+            let may_grow = *spare_bytes > 0;
+            active.charge_growth(spare_bytes, |it| it.maintain(keys, may_grow, budget));
+        });
+        self.is_idle = !budget.is_spent() && *spare_bytes > 0 && self.queue.is_empty();
     }
 
     fn position(&self, schema: &Schema) -> Option<usize> {
@@ -260,15 +307,11 @@ impl Shard {
         budget: &mut Budget,
         spare_bytes: &mut usize,
     ) {
-        self.with_indexes(catalog, |indexes, keys| {
-            while indexes.retired.pop_if(|index| index.drain(budget)).is_some() {}
-            indexes.for_each_busy(|it| it.run_backfill(keys, budget, spare_bytes));
-            indexes.for_each_busy(|active| {
-                let may_grow = *spare_bytes > 0;
-                active.charge_growth(spare_bytes, |it| it.maintain(keys, may_grow, budget));
-            });
-            indexes.is_idle = !budget.is_spent() && *spare_bytes > 0 && indexes.queue.is_empty();
-        });
+        self.with_indexes(catalog, |indexes, keys| indexes.maintain(keys, budget, spare_bytes));
+        self.indexes
+            .iter_mut()
+            .filter(|it| it.active.is_empty())
+            .for_each(|it| it.retire_children());
         self.indexes.take_if(|it| it.active.is_empty() && it.retired.is_empty());
     }
 
@@ -288,6 +331,7 @@ impl Shard {
     pub(crate) fn reindex_all(&mut self, db: u16) {
         if let Some(indexes) = self.indexes.as_mut().filter(|_| db == 0) {
             (indexes.is_reset, indexes.is_idle) = (true, false);
+            indexes.retire_children();
         }
     }
 
@@ -300,21 +344,51 @@ impl Shard {
         if self.indexes.is_none() && catalog.schemas().len() == 0 {
             return;
         }
-        // Hide no expired hash fields: they stay indexed until their deletion is logged.
-        let (indexes, keys) = (
-            self.indexes.get_or_insert_default(),
-            Keys { table: &self.databases[0].table, now_ms: i64::MIN },
-        );
+        let indexes = self.indexes.get_or_insert_default();
         let before = indexes.bytes;
-        if indexes.is_reset || !Arc::ptr_eq(&indexes.table, &catalog.table) {
-            indexes.sync_with_catalog(catalog, &keys);
-        }
-        if indexes.is_idle {
-            return;
-        }
-        update(indexes, &keys);
-        indexes.update_accounts();
+        indexes.update(catalog, &self.databases[0], update);
         self.data_bytes = self.data_bytes + indexes.bytes - before;
+    }
+
+    /// Builds the indexes of the shards that this one is divided for, and keeps them current.
+    pub fn index_children(&mut self, catalog: &Catalog, budget: &mut Budget) {
+        let Some(Indexes { children: Some((_, indexes)), now_ms, .. }) =
+            self.indexes.as_deref_mut()
+        else {
+            return;
+        };
+        for (indexes, part) in indexes.iter_mut().zip(self.databases[0].table.parts()) {
+            indexes.now_ms = *now_ms;
+            indexes.update(catalog, part, |indexes, keys| {
+                let mut unlimited = usize::MAX;
+                indexes.index_queued(keys, budget);
+                indexes.maintain(keys, budget, &mut unlimited);
+            });
+        }
+    }
+
+    /// The children have indexes only while all keys are in their parts.
+    pub(crate) fn divide_indexes(&mut self, children: Option<&Children>) {
+        let Some(indexes) = &mut self.indexes else { return };
+        let children = children.filter(|it| self.databases[0].table.undivided_len(it) == 0);
+        if indexes.children.as_ref().map(|(current, _)| current) != children {
+            indexes.retire_children();
+            indexes.children = children
+                .map(|it| (it.clone(), it.ids.clone().map(|_| Indexes::default()).collect()));
+        }
+    }
+
+    pub(crate) fn unindexed_child_keys(&self) -> usize {
+        let Some(indexes) = self.indexes.as_ref().filter(|it| !it.active.is_empty()) else {
+            return 0;
+        };
+        let Some((_, children)) = &indexes.children else { return self.databases[0].len() };
+        let unindexed = |(child, part): (&Indexes, &Database)| {
+            let backfills = child.active.iter().flat_map(|it| &it.backfill);
+            let unread = backfills.map(|it| part.len().saturating_sub(it.keys_read).max(1));
+            unread.sum::<usize>().checked_div(child.active.len()).unwrap_or(part.len())
+        };
+        children.iter().zip(self.databases[0].table.parts()).map(unindexed).sum()
     }
 
     pub fn is_backfilling(&self) -> bool {

@@ -38,6 +38,7 @@ pub use entry::{Occupied, Probe, Vacant};
 pub use memory::alloc_size;
 pub(crate) use prefetch::prefetch_slice;
 pub use scan::SegmentView;
+pub(crate) use scan::scan_together;
 use segment::{SPLIT_CHUNKS, Segment};
 use slab::Slab;
 use smallvec::SmallVec;
@@ -199,6 +200,24 @@ impl<E: Entry> Table<E> {
 
     pub fn iter(&self) -> impl Iterator<Item = &E> {
         self.segments.iter().flat_map(Segment::iter)
+    }
+
+    /// Removes the entries of one segment. `None` if the table is empty. `turn` counts the calls,
+    /// which are spread evenly over the hashes: a table that is filled in hash order cannot split.
+    pub(crate) fn take_segment(&mut self, turn: &mut u64) -> Option<Vec<E>> {
+        assert!(!self.walking, "a snapshot would miss these entries");
+        if self.is_empty() {
+            return None;
+        }
+        *turn += 1;
+        let (hash, index) = (turn.reverse_bits(), self.index(turn.reverse_bits()));
+        let segment = &mut self.segments[index];
+        self.chunk_bytes -= segment.memory_bytes();
+        let entries = segment.take_all();
+        self.chunk_bytes += segment.memory_bytes();
+        self.len -= entries.len();
+        self.shrink(hash);
+        Some(entries)
     }
 
     /// Frees everything at once; `drain_slice` does it in parts.

@@ -9,8 +9,11 @@ use super::{CURSOR_BITS, Entry, Table};
 const CURSOR_END: u64 = 1 << CURSOR_BITS;
 const CURSOR_SHIFT: u32 = 64 - CURSOR_BITS;
 
-/// A scan stops only at multiples of this.
+/// The unit of a short cursor.
 const SCAN_STEP: u64 = 1 << 16;
+
+/// A scan stops only at multiples of this, so 31 bits hold its position.
+const STOP_STEP: u64 = 2 * SCAN_STEP;
 
 /// The short form of a cursor is odd and below 2^33, which leaves room for the number of a shard.
 /// Older releases take it for an earlier position, so they repeat entries and miss none.
@@ -70,8 +73,17 @@ impl<E: Entry> Table<E> {
     ///
     /// An entry that is in the table from the call with cursor 0 to the one that returns 0 is
     /// visited exactly once, regardless of other changes between the calls.
-    pub fn scan(&self, cursor: u64, at_least: usize, mut visit: impl FnMut(&E)) -> u64 {
-        let (mut from, mut end, mut visited) = (expand_cursor(cursor), CURSOR_END, 0);
+    pub fn scan(&self, cursor: u64, at_least: usize, visit: impl FnMut(&E)) -> u64 {
+        self.scan_range((expand_cursor(cursor), CURSOR_END), at_least, visit)
+    }
+
+    fn scan_range(
+        &self,
+        (mut from, mut end): (u64, u64),
+        at_least: usize,
+        mut visit: impl FnMut(&E),
+    ) -> u64 {
+        let mut visited = 0;
         let mut chunks_left = at_least.saturating_add(1).saturating_mul(CHUNKS_PER_WANTED);
         while from < end {
             let segment = self.segment(from << CURSOR_SHIFT);
@@ -84,7 +96,7 @@ impl<E: Entry> Table<E> {
             });
             (from, chunks_left) = (segment.cursor_after(home), chunks_left.saturating_sub(1));
             if visited >= at_least || chunks_left == 0 {
-                end = end.min(from.next_multiple_of(SCAN_STEP));
+                end = end.min(from.next_multiple_of(STOP_STEP));
             }
         }
         shorten_cursor(end)
@@ -175,6 +187,21 @@ impl<E: Entry> Table<E> {
             segment.iter().nth(skip)
         })
     }
+}
+
+/// As [`Table::scan`] over the union of tables that have one hasher. It visits `count` entries on
+/// average.
+pub(crate) fn scan_together<'t, E: Entry + 't>(
+    tables: impl Iterator<Item = &'t Table<E>> + Clone,
+    cursor: u64,
+    count: usize,
+    mut visit: impl FnMut(&E),
+) -> u64 {
+    let (from, len) = (expand_cursor(cursor), tables.clone().map(Table::len).sum::<usize>());
+    let width = CURSOR_END.div_ceil(len.max(1) as u64) * count.clamp(1, len.max(1)) as u64;
+    let end = (from + width).next_multiple_of(STOP_STEP).min(CURSOR_END);
+    tables.for_each(|table| _ = table.scan_range((from, end), usize::MAX, &mut visit));
+    shorten_cursor(end)
 }
 
 /// The generator of splitmix64 (Steele, Lea, Flood 2014).

@@ -221,6 +221,13 @@ impl<E: Entry> Segment<E> {
         self.chunks.iter_mut().flat_map(Chunk::drain).map(|(_, entry)| entry)
     }
 
+    /// Unlike `drain`, this leaves a segment that can be used again.
+    pub(super) fn take_all(&mut self) -> Vec<E> {
+        let entries = self.drain().inspect(prefetch_entry_target).collect();
+        *self = Self { prefix: self.prefix, depth: self.depth, ..Self::new() };
+        entries
+    }
+
     /// Visits entries from chunk `start`, wrapping around, until `visit` returns true.
     pub(super) fn visit_from(&self, start: usize, mut visit: impl FnMut(&E) -> bool) {
         let (before, after) = self.chunks.split_at(start);
