@@ -7,4 +7,5 @@ mod lease;
 mod prefixes;
 mod read_points;
 mod reports;
+mod split;
 mod takeover;
