@@ -24,6 +24,12 @@ pub enum Fault {
     MovedClientUnchecked,
     /// A split is decided before the archive has the last writes.
     SplitUnarchived,
+    /// The archive records an online split before it has the old shards' last entries.
+    SplitTailUnarchived,
+    /// A node promises an online split although its log ends elsewhere.
+    SplitLogUnchecked,
+    /// A node drops the old shards' files before the new shards have checkpoints.
+    SplitSettledEarly,
     /// A node keeps its own values of cluster settings.
     SettingsIgnored,
     /// Settings return to their defaults when the only node that names them leaves.

@@ -46,6 +46,8 @@ impl Version {
     pub const SETTINGS: Version = Version(8);
     /// Adds splits that continue their archive.
     pub const ARCHIVED_SPLITS: Version = Version(9);
+    /// Shards split while the nodes serve, and SCAN cursors survive that.
+    pub const ONLINE_SPLITS: Version = Version(9);
 
     /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
     pub fn encode(self) -> [u8; 2] {

@@ -82,6 +82,10 @@ impl Lease {
         }
     }
 
+    pub(super) fn inherit(&mut self, until_ns: u64) {
+        self.until_ns = until_ns;
+    }
+
     pub fn holds(&self, now_ns: u64) -> bool {
         now_ns < self.until_ns
     }

@@ -17,7 +17,7 @@
 //! - `admission`: message validation. `vacancy`: a removed replica drops its data.
 //! - `storage`: the crate's view of the log. [`fetch`]: reading entries from disk; [`terms`]: their
 //!   terms. `outgoing`: encoding and filtering of messages.
-//! - `commit_propagation`: propagation of the commit index.
+//! - `commit_propagation`: propagation of the commit index. `split`: groups of new shards.
 //! - [`work`]: a group's inputs and outputs. `view`: read-only state.
 
 mod admission;
@@ -33,6 +33,7 @@ mod promise;
 pub mod restart;
 mod rng;
 pub mod roster;
+mod split;
 mod standalone;
 mod storage;
 pub mod terms;

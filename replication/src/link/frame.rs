@@ -3,7 +3,7 @@
 //! | offset | size | what |
 //! | --- | --- | --- |
 //! | 0 | 4 | length of the payload |
-//! | 4 | 2 | shard whose group it is for |
+//! | 4 | 2 | shard whose group it is for. Top 4 bits: rise of log2(shards) since the hello |
 //! | 6 | 1 | kind: 1 a message or its last part, 2 a part that others follow, 3 see below |
 //! | 7 | 1 | 0; or in a part, n: the message has less than 2 to the power of n bytes |
 //! | 8 | 4 | number of the frame on this link, from 0 |

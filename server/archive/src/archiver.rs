@@ -91,6 +91,19 @@ impl Archiver {
         files: &mut dyn NodeFiles,
         input: &StepInput,
     ) -> Result<(Need, bool)> {
+        match self.stored.as_ref().filter(|_| self.is_current).and_then(|it| input.before_split(it))
+        {
+            Some(old) => self.step_to_split(store, files, &old),
+            None => self.step_current_shards(store, files, input),
+        }
+    }
+
+    pub(crate) fn step_current_shards(
+        &mut self,
+        store: &dyn ObjectStore,
+        files: &mut dyn NodeFiles,
+        input: &StepInput,
+    ) -> Result<(Need, bool)> {
         if let Some(share) = input.share {
             return self.step_multi_leader(store, files, input, share);
         }
@@ -138,6 +151,9 @@ impl Archiver {
             draft.head.cuts.clear();
             draft.head.catalogue.object += 1;
             store.maintain(false)?;
+        }
+        if input.ending_split().is_some() {
+            return Ok((Need::Nothing, has_more));
         }
         if std::mem::take(&mut self.wants_base) {
             draft.bases.begin_whole();

@@ -40,6 +40,9 @@ pub struct Catalogue {
     pub damaged: Vec<String>,
     #[serde(default, skip_serializing_if = "Flushes::is_empty")]
     pub flushes: Flushes,
+    /// Online splits, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub splits: Vec<crate::online_split::ArchivedSplit>,
 }
 
 /// A base that the leaders of a spread cluster are to upload.
@@ -143,6 +146,7 @@ impl Head {
             point.object <= *object && largest <= NUMBER_MAX
         };
         *object <= NUMBER_MAX
+            && self.catalogue.splits.iter().all(|split| split.is_valid())
             && shards.iter().all(|shard| shard.index <= NUMBER_MAX)
             && self.cuts.iter().chain(last_cut).all(|cut| is_in_bounds(cut.point))
             && ranges.iter().all(|range| is_in_bounds(range.first) && is_in_bounds(range.last))
@@ -270,7 +274,10 @@ impl Catalogue {
     }
 
     pub(crate) fn is_base_due(&self, every_ms: u64) -> bool {
-        let is_young = |base: &Base| self.age_ms().saturating_sub(base.from.age_ms) < every_ms;
+        let is_young = |base: &Base| {
+            self.age_ms().saturating_sub(base.from.age_ms) < every_ms
+                && self.splits.last().is_none_or(|split| split.cut < base.from.number)
+        };
         !self.is_whole() || !self.bases.last().is_some_and(is_young)
     }
 

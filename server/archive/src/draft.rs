@@ -161,8 +161,13 @@ impl Draft {
         let led_shards =
             view.points.iter().map(|&(shard, decided_index)| (usize::from(shard), decided_index));
         let tail = &mut self.tails[usize::from(view.log.core)];
-        let Some(record) = tail.next(files, view)? else {
-            let has_all = tail.lsn() >= view.appended;
+        let record = tail.next(files, view)?;
+        let is_past_split = record
+            .as_ref()
+            .zip(input.ending_split())
+            .is_some_and(|(it, split)| !it.follows_hole && it.header.index.0 >= split.index);
+        let Some(record) = record.filter(|_| !is_past_split) else {
+            let has_all = is_past_split || tail.lsn() >= view.appended;
             for (shard, decided_index) in led_shards.filter(|_| has_all) {
                 self.entries[shard].decide(decided_index);
                 self.add_decided(shard, input);
@@ -177,7 +182,7 @@ impl Draft {
         if record.follows_hole {
             led_shards.clone().for_each(|(shard, _)| self.entries[shard].drop_undecided());
         }
-        if let Some(shard) = record.shard()
+        if let Some(shard) = record.shard().filter(|_| input.covers(&record.header))
             && led_shards.into_iter().any(|(led, _)| led == shard)
         {
             self.entries[shard].add_record(&record.header, record.payload, input.is_grouped)?;

@@ -112,7 +112,7 @@ impl EarlierStarts {
             drop_undecided();
             *hole_incarnation = self.incarnation;
         }
-        let Some(shard) = record.shard() else { return Ok(None) };
+        let Some(shard) = record.shard().filter(|_| input.covers(header)) else { return Ok(None) };
         if input.decided_indexes().all(|(led, _)| led != shard) {
             return Ok(None);
         }

@@ -15,7 +15,7 @@
 //! - [`reader`]: follows the log objects. [`seal`]: the mark of a forced promotion.
 //! - [`standby`]: a database that follows an archive, and its promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
-//! - [`split`]: the same archive with more shards.
+//! - [`online_split`], [`split`]: the same archive with more shards, without or with a restart.
 //! - `compat`: deprecated exports of earlier releases.
 
 pub mod archiver;
@@ -33,6 +33,7 @@ mod joint_base;
 pub mod limits;
 pub mod node;
 pub mod object;
+pub mod online_split;
 pub mod plan;
 pub mod reader;
 pub mod replay;

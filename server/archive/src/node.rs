@@ -84,6 +84,7 @@ pub struct StepInput {
     pub policy: Policy,
     pub unix_ms: i64,
     pub nonce: u64,
+    pub split: Option<crate::online_split::LoggedSplit>,
 }
 
 impl StepInput {

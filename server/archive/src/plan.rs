@@ -5,6 +5,7 @@
 
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Cut, Head, Image, Point, Range, log_name};
+use crate::online_split::ArchivedSplit;
 use crate::store::ObjectStore;
 
 #[derive(Clone, Debug)]
@@ -22,6 +23,8 @@ pub struct Plan {
     pub cut: Cut,
     pub base: Base,
     pub images: Vec<Image>,
+    /// The online splits between the base and the cut.
+    pub splits: Vec<ArchivedSplit>,
 }
 
 impl Plan {
@@ -35,12 +38,17 @@ impl Plan {
         let base = catalogue.bases.iter().rfind(|base| base.from.number <= cut.point.number);
         let base = base.ok_or("the catalogue has a range without a base")?.clone();
         let images = base.fetch_images(store)?;
+        let mut splits = catalogue.splits.clone();
+        splits.retain(|split| (base.from.number..cut.point.number).contains(&split.cut));
+        let count = splits.iter().try_fold(images.len(), |count, split| {
+            (count == usize::from(split.from)).then_some(split.shards.into())
+        });
         if !matches!(u16::try_from(images.len()), Ok(1..))
-            || [cut.indexes.len(), cut.keys.len()] != [images.len(); 2]
+            || [cut.indexes.len(), cut.keys.len()].map(Some) != [count; 2]
         {
             return Err(format!("{} has other shards than its cuts", base.name));
         }
-        Ok(Some(Plan { cut, base, images }))
+        Ok(Some(Plan { cut, base, images, splits }))
     }
 
     /// The names of the log objects, in order. They follow the parts of the images.

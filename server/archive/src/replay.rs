@@ -10,6 +10,7 @@ use engine::settings::Settings;
 
 use crate::Result;
 use crate::object::{self, Kind, Record};
+use crate::online_split::ArchivedSplit;
 use crate::plan::Plan;
 use crate::store::ObjectStore;
 
@@ -17,9 +18,12 @@ pub struct Replay<'a> {
     plan: &'a Plan,
     settings: &'a Settings,
     shard: u16,
-    /// The last entry to apply: the cut's, unless the caller lowers it.
+    /// The last entry to apply: the cut's, unless the caller changes it.
     pub through: u64,
-    index: u64,
+    /// The last entry applied to the shard or, after a split, to each of its children.
+    indexes: Vec<u64>,
+    /// The splits that lie ahead.
+    splits: &'a [ArchivedSplit],
     loader: Option<Loader>,
     shards: Shards,
 }
@@ -28,17 +32,31 @@ impl<'a> Replay<'a> {
     pub fn new(plan: &'a Plan, shard: u16, settings: &'a Settings, hasher: Hasher64) -> Replay<'a> {
         let (through, shards) =
             (plan.cut.indexes[usize::from(shard)], Shards::new(plan.images.len(), hasher));
-        Replay { plan, settings, shard, through, index: 0, loader: None, shards }
+        Replay {
+            plan,
+            settings,
+            shard,
+            through,
+            indexes: vec![0],
+            splits: &plan.splits,
+            loader: None,
+            shards,
+        }
     }
 
     /// Fetches and applies the objects in order.
-    pub fn run(mut self, store: &dyn ObjectStore) -> Result<Box<Shard>> {
+    pub fn run(self, store: &dyn ObjectStore) -> Result<Box<Shard>> {
+        only_shard(self.run_split(store)?)
+    }
+
+    /// As [`Replay::run`], for a plan that may have splits. Returns the shard's children.
+    pub fn run_split(mut self, store: &dyn ObjectStore) -> Result<Vec<Box<Shard>>> {
         let parts = self.plan.images[usize::from(self.shard)].parts.iter().cloned();
         for name in parts.chain(self.plan.log_objects()) {
             let body = object::body(&name, &store.require(&name)?)?;
             self.take(&body).map_err(|error| format!("{name}: {error}"))?;
         }
-        self.finish()
+        self.finish_split()
     }
 
     /// Applies the body of the next object: the shard's parts, then the log objects.
@@ -47,52 +65,99 @@ impl<'a> Replay<'a> {
         while !body.is_empty() {
             let Record { kind, shard, index, bytes } =
                 Record::take(&mut body).ok_or("a record is malformed")?;
+            if self.splits.first().is_some_and(|split| index > split.index) {
+                self.apply(&std::mem::take(&mut entries))?;
+                self.split_before(index)?;
+            }
+            let child = usize::from(shard).wrapping_sub(shard_id * self.indexes.len());
+            let Some(&applied) = self.indexes.get(child) else { continue };
+            let through = self.last_wanted(shard.into());
             match (kind, &mut self.loader) {
-                _ if shard != self.shard => {}
-                (Kind::Entry, _) if index <= self.index || index > self.through => {}
+                (Kind::Entry, _) if index <= applied || index > through => {}
                 (Kind::Entry, _) => {
                     self.end_checkpoint()?;
-                    self.index = index;
-                    entries.push((shard_id, bytes));
+                    self.indexes[child] = index;
+                    entries.push((shard.into(), bytes));
                 }
                 (Kind::Block, Some(loader)) => {
                     loader.load(bytes).map_err(|error| error.to_string())?
                 }
-                (Kind::Contents, None) if index <= self.through && !self.shards.holds(shard_id) => {
+                (Kind::Contents, None) if index <= through && !self.shards.holds(shard.into()) => {
                     let contents = Contents::decode(bytes).map_err(|error| error.to_string())?;
                     let (hasher, limits) = (self.shards.hasher(), self.settings.encoding);
                     let (count, image) = (self.shards.count(), &self.plan.images[shard_id]);
                     // Tables are presized from this value, so bound it by the parts' size.
                     let bytes = image.payload_bytes.min((body.len() * image.parts.len()) as u64);
                     self.loader = Some(Loader::new(shard, count, hasher, limits, contents, bytes));
-                    self.index = index;
+                    self.indexes[child] = index;
                 }
                 _ => return Err("a checkpoint is out of place".into()),
             }
         }
-        apply_batch(&mut self.shards, self.settings, &entries)
-            .map_err(|(_, error)| error.to_string())
+        self.apply(&entries)
     }
 
     /// At the cut, the shard must have as many keys as the leader counted.
-    pub fn finish(mut self) -> Result<Box<Shard>> {
-        self.end_checkpoint()?;
-        let (shard_id, cut) = (usize::from(self.shard), &self.plan.cut);
-        let shard = self.shards.take(shard_id).expect("its checkpoint is loaded");
-        let (actual, expected) = (shard.key_count(), cut.keys[shard_id]);
-        match actual == expected || self.through != cut.indexes[shard_id] {
-            true => Ok(shard),
-            false => {
-                Err(format!("shard {shard_id} has {actual} keys, and the leader had {expected}"))
+    pub fn finish(self) -> Result<Box<Shard>> {
+        only_shard(self.finish_split()?)
+    }
+
+    /// As [`Replay::finish`], for a plan that may have splits. Returns the shard's children.
+    pub fn finish_split(mut self) -> Result<Vec<Box<Shard>>> {
+        self.split_before(u64::MAX)?;
+        let (shards, cut) = (self.take_shards(), &self.plan.cut);
+        for (id, actual) in shards.iter().map(|it| (usize::from(it.id()), it.key_count())) {
+            if actual != cut.keys[id] && self.last_wanted(id) == cut.indexes[id] {
+                return Err(format!(
+                    "shard {id} has {actual} keys, and the leader had {}",
+                    cut.keys[id]
+                ));
             }
         }
+        Ok(shards)
+    }
+
+    fn last_wanted(&self, shard: usize) -> u64 {
+        let indexes = &self.plan.cut.indexes;
+        if self.through == indexes[usize::from(self.shard)] { indexes[shard] } else { self.through }
+    }
+
+    fn apply(&mut self, entries: &[(usize, &[u8])]) -> Result<()> {
+        apply_batch(&mut self.shards, self.settings, entries)
+            .map_err(|(_, error)| error.to_string())
+    }
+
+    /// Carries out the splits that precede an entry.
+    fn split_before(&mut self, index: u64) -> Result<()> {
+        self.end_checkpoint()?;
+        while let Some((split, later)) = self.splits.split_first().filter(|it| it.0.index < index) {
+            let (parents, counts) = (self.take_shards(), (split.from.into(), split.shards.into()));
+            self.shards.set_count(counts.1);
+            parents
+                .into_iter()
+                .flat_map(|it| it.split(counts, 0))
+                .for_each(|it| self.shards.put(it));
+            (self.indexes, self.splits) = (vec![split.index; self.shards.held().count()], later);
+        }
+        Ok(())
+    }
+
+    fn take_shards(&mut self) -> Vec<Box<Shard>> {
+        (0..self.shards.count()).filter_map(|id| self.shards.take(id)).collect()
     }
 
     fn end_checkpoint(&mut self) -> Result<()> {
-        if !self.shards.holds(self.shard.into()) {
+        if !self.shards.holds(usize::from(self.shard) * self.indexes.len()) {
             let loader = self.loader.take().ok_or("a shard has no checkpoint")?;
             self.shards.put(loader.finish(0).map_err(|error| error.to_string())?);
         }
         Ok(())
     }
+}
+
+fn only_shard(mut shards: Vec<Box<Shard>>) -> Result<Box<Shard>> {
+    shards
+        .pop()
+        .filter(|_| shards.is_empty())
+        .ok_or("the shard was split after its base backup".into())
 }

@@ -1,4 +1,4 @@
-//! An archive continues after a split of its database's shards (ADR 94).
+//! An archive continues after an offline split of its database's shards (ADR 94).
 //!
 //! Every new shard begins with a checkpoint at [`FIRST_INDEX`]. The archive's range ends at the
 //! split, and is reopened if those checkpoints become the next base.
@@ -7,7 +7,7 @@
 
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Cut, End, Position};
-use crate::node::StepInput;
+use crate::node::{Owner, StepInput};
 
 /// The log index of a new shard's checkpoint.
 pub const FIRST_INDEX: u64 = 1;
@@ -47,6 +47,11 @@ impl Catalogue {
 
     /// This catalogue as the node continues it. Fails if the archive is another database's.
     pub(crate) fn continued_by(mut self, input: &StepInput) -> Result<Catalogue> {
+        self.begin_new_shards();
+        let (shard_count, split) = (self.shards.len(), input.split.as_ref().map(|it| &it.point));
+        if split.is_some_and(|it| [it.parents.len(), it.shards].contains(&shard_count)) {
+            return self.check_owner(&Owner { shard_count, ..input.owner() }).map(|()| self);
+        }
         if self.ends_at_split(input) == Some(true) {
             self.shards = vec![Position { index: FIRST_INDEX, last: (0, 0) }; input.shard_count];
             self.request = None;

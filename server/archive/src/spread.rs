@@ -95,6 +95,7 @@ impl Archiver {
             return Ok((Need::Nothing, true));
         }
         self.spread.is_due |= share.is_due;
+        self.cuts.0.retain(|cut| cut.effect.indexes.len() >= input.shard_count);
         let shards: Vec<usize> = input.decided_indexes().map(|(shard, _)| shard).collect();
         let has_no_new_shards =
             shards.iter().all(|shard| self.spread.shards.binary_search(shard).is_ok());
@@ -111,6 +112,9 @@ impl Archiver {
         self.spread.is_due |= is_full || draft.has_gap || self.wants_base;
         if self.spread.is_due {
             self.spread.is_due = !self.append(store, input, share.is_first)?;
+        }
+        if input.ending_split().is_some() {
+            return Ok((Need::Nothing, is_full || self.spread.is_due));
         }
         let need = self.step_base(store, files, input, share.is_first)?;
         let has_more = is_full || self.spread.is_due || need == Need::Step;
@@ -135,7 +139,8 @@ impl Archiver {
                 let newest = Catalogue::fetch_newest(store, number)?.continued_by(input)?;
                 // A replaced (remounted) store may lack entries that the draft has skipped.
                 let mut before = self.stored.iter().flat_map(|it| &it.shards).zip(&newest.shards);
-                match before.any(|(before, new)| new.index < before.index) {
+                let has_other_shards = newest.shards.len() != input.shard_count;
+                match has_other_shards || before.any(|(before, new)| new.index < before.index) {
                     true => self.reset(),
                     false => self.set_stored(newest),
                 }

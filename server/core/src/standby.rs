@@ -69,6 +69,12 @@ impl Standby {
         self.stats.is_source_replica = false;
     }
 
+    /// Drops the cycle and the batches of the old shards.
+    pub fn on_split(&mut self) {
+        (self.queues, self.report, self.cycle, self.last_step, self.batches) = Default::default();
+        (self.due_ns, self.next_cycle_ns, self.next_step_ns) = (0, 0, 0);
+    }
+
     /// Frees the reader's cache after a promotion.
     pub fn stop_following(&mut self) {
         (self.last_step, self.batches, self.stats.status.error) = (None, Vec::new(), None);
@@ -172,6 +178,9 @@ impl Standby {
     }
 
     pub fn on_step_done(&mut self, context: &Context, mut step: Box<StandbyStep>) {
+        if step.input.shard_count != context.shard_count() {
+            return (self.is_step_running, self.due_ns) = (false, 0);
+        }
         let (output, stats) = (std::mem::take(&mut step.output), &mut self.stats);
         stats.status.is_caught_up |= output.is_caught_up;
         stats.status.source_seal = step.follower.seal;

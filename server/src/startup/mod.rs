@@ -378,7 +378,7 @@ impl InitialState {
         origin::keep_secret(&config.dir)?;
         let shard_count = split::choose_shard_count(config, &identity)?;
         config.shards = Some(shard_count);
-        warn_of_idle_cores(config, &identity, shard_count);
+        warn_of_idle_cores(config, shard_count);
         config.take_part(identity.cluster(config.cluster.as_ref()))?;
         encryption::unlock_directory(config, &mut identity)?;
         identity.warn_of_flags(config);
@@ -413,7 +413,7 @@ impl InitialState {
             (identity, recovered) = split::run(config, &identity, recovered, shard_count)?;
             config.archive.policy.parent = parent_of(&config.dir)?;
         }
-        let retired = retire_logs(config, &mut recovered);
+        let retired = retire_logs(config, &identity, &mut recovered);
         make_first_segments(config, &identity, &mut recovered.tails)?;
         let covered: Vec<_> = recovered.files.iter().map(Files::newest).collect();
         let covered = Some(&covered[..]).filter(|_| !identity.is_member());
@@ -481,21 +481,22 @@ fn await_old_election_timeout(
     saved.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()).into())
 }
 
-fn warn_of_idle_cores(config: &Config, identity: &Identity, shards: usize) {
+fn warn_of_idle_cores(config: &Config, shards: usize) {
     let cores = config.cores;
-    let remedy = if identity.is_member() { "run quoring-ctl split" } else { "start with" };
+
     if cores > shards && config.archive.standby.location.is_empty() {
         tracing::warn!(
             "{} of {cores} cores own no shard, and only serve connections. To use all of them, \
-             {remedy} --shards {cores}",
-            cores - shards
+             run quoring-ctl split --shards {}",
+            cores - shards,
+            cores.next_multiple_of(shards)
         );
     }
 }
 
 /// Returns the cores that no longer exist and whose logs can be removed, because checkpoints cover
 /// them.
-fn retire_logs(config: &Config, recovered: &mut Recovered) -> Vec<usize> {
+fn retire_logs(config: &Config, identity: &Identity, recovered: &mut Recovered) -> Vec<usize> {
     let covered = |shard: ShardId| {
         recovered.files.get(usize::from(shard.0)).map_or(Index(0), |files| files.covered(false))
     };
@@ -511,6 +512,7 @@ fn retire_logs(config: &Config, recovered: &mut Recovered) -> Vec<usize> {
             tail_votes.all(|(shard, vote)| votes.get(shard).is_some_and(|v| v.covers(vote)));
         let may_be_unarchived = config.archive.is_on() && Some(tail.incarnation) == last_start;
         if covered_votes
+            && !identity.online_splits.needs_parents
             && !may_be_unarchived
             && tail.uses.iter().all(|segment| segment.is_covered(&covered))
         {

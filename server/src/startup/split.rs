@@ -27,12 +27,11 @@ pub fn choose_shard_count(config: &Config, identity: &Identity) -> Result<usize,
     if wanted == current {
         return Ok(current);
     }
-    // The flag predates a split of the cluster.
-    if wanted < current
-        && identity.is_member()
-        && config.archive.policy.parent.starts_with("a split")
-    {
-        tracing::warn!("--shards {wanted} is ignored: the cluster was split into {current}");
+    // The flag predates the split of a running server.
+    let was_split = identity.online_splits.last.is_some()
+        || identity.is_member() && config.archive.policy.parent.starts_with("a split");
+    if wanted < current && was_split {
+        tracing::warn!("--shards {wanted} is ignored: the shards were split into {current}");
         return Ok(current);
     }
     let copy_advice = format!(
@@ -99,7 +98,8 @@ pub fn restart_if_due(
     exit_state: &ExitState,
     signals: &Signals,
 ) -> Result<(), StartError> {
-    let is_due = Identity::load(&config.dir).is_ok_and(|it| it.decided_split().is_some());
+    let is_due = Identity::load(&config.dir)
+        .is_ok_and(|it| it.decided_split().is_some() || it.online_splits.needs_parents);
     if !is_due || exit_state.is_stop_asked.load(Ordering::Relaxed) || signals.leave_pending() {
         return Ok(());
     }

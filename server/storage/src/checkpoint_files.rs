@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::limits::TRANSFER_PIECE_BYTES;
@@ -25,6 +26,10 @@ use super::identity::Identity;
 use super::orders::{Piece, PieceOrder, VerifyOrder};
 use super::progress::Progress;
 use super::replay::Bases;
+use crate::parents::{identity_before_split, initial_shard, recover_children};
+use crate::readers::{Reading, read_logs};
+use crate::replay::Replayed;
+use crate::segments::core_directories;
 
 /// The checkpoint subdirectory of a data directory.
 pub const DIRECTORY: &str = "checkpoints";
@@ -100,7 +105,11 @@ pub fn load_checkpoints(
     let supported = Versions::OWN;
     let plan = LoadPlan { identity, settings, hasher: &hasher, names: &names, applied: supported };
     let progress = Progress::begin("checkpoints", newest_bytes(&names));
-    let loaded = load_all(&plan, &Directory { path: &directory, progress: &progress }, |_| {})?;
+    let inherited = Mutex::new(load_children(data, &plan, None)?);
+    let take_inherited = |id: usize| inherited.lock().ok()?.as_mut()?.take(id);
+    let loaded = load_all(&plan, &Directory { path: &directory, progress: &progress }, |loaded| {
+        loaded.shard.iter().for_each(|shard| drop(take_inherited(shard.id().into())));
+    })?;
     let keys = loaded.iter().filter_map(|loaded| loaded.shard.as_deref()).map(key_count);
     let (shards_found, keys) = keys.fold((0, 0), |(shards, all), keys| (shards + 1, all + keys));
     if shards_found > 0 {
@@ -118,11 +127,34 @@ pub fn load_checkpoints(
             );
         }
         outdated.extend(decision.remove.iter().map(|name| directory.join(name)));
-        shards.put(shard.unwrap_or_else(|| Box::new(Shard::new(id as u16, hasher.clone()))));
+        shards.put(initial_shard(&plan, id as u16, shard.or_else(|| take_inherited(id)))?);
         files.push(shard_files);
     }
     outdated.retain(|path| path.exists());
     Ok(Loaded { shards, files, bases, outdated })
+}
+
+/// The new shards as an unfinished split has left them: all, or the children of one parent.
+pub(crate) fn load_children(
+    data: &Path,
+    plan: &LoadPlan<'_>,
+    parent: Option<usize>,
+) -> Result<Option<Shards>, StartError> {
+    let Some(identity) = &identity_before_split(plan.identity) else { return Ok(None) };
+    let (mut children, parents) = (None, parent.map_or(0..identity.shards, |it| it..it + 1));
+    let (cores, no_bases) = (core_directories(data)?, Bases::Alone(Vec::new()));
+    read_logs(&cores, identity, &no_bases, Reading::WhileWritten, |logs| {
+        with_checkpoints(data, |directory, names| {
+            children = Some(recover_children(
+                &LoadPlan { identity, names, ..*plan },
+                directory,
+                logs,
+                parents,
+            )?);
+            Ok(Replayed::default())
+        })
+    })?;
+    Ok(children)
 }
 
 /// Calls `read` with the checkpoint directory, and its file names and sizes.
@@ -185,7 +217,13 @@ pub fn inspect_checkpoints_but(
     };
     let progress = Progress::begin("checkpoints", newest_bytes(&names));
     let directory = Directory { path: &directory, progress: &progress };
-    load_all(&plan, &directory, |loaded| loaded.shard = None)
+    let loaded = load_all(&plan, &directory, |loaded| loaded.shard = None)?;
+    if load_children(data, &plan, None)?.is_none() {
+        for (id, _) in (0..).zip(&loaded).filter(|(_, it)| it.decision.newest.is_none()) {
+            initial_shard(&plan, id, None)?;
+        }
+    }
+    Ok(loaded)
 }
 
 fn key_count(shard: &Shard) -> usize {

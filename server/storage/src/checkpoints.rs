@@ -61,7 +61,13 @@ impl LoadPlan<'_> {
             .collect();
         candidates.sort_unstable_by_key(|(index, ..)| std::cmp::Reverse(*index));
         let (mut loaded, mut checked, mut valid_files) = (None, Vec::new(), Vec::new());
+        let indexes = self.identity.online_splits.indexes_of(self.identity.shards);
         for (index, name, bytes) in candidates {
+            if !indexes.contains(&index.0) {
+                // It belongs to another side of a split. A running core removes the parents' files.
+                valid_files.push((index, bytes));
+                continue;
+            }
             let result = match &loaded {
                 None => self.load_file(directory, name, id).map(|(shard, base)| {
                     loaded = Some((shard, base));
@@ -87,8 +93,18 @@ impl LoadPlan<'_> {
             !decision.remove.contains(&name)
         });
         let (shard, base) = loaded.unzip();
-        let base = base.unwrap_or_else(|| self.initial_base());
+        let base = base.or_else(|| self.inherited_base(id)).unwrap_or_else(|| self.initial_base());
         Ok(LoadedShard { shard, base, files: Files::found(valid_files), decision })
+    }
+
+    /// The position of a new shard whose data must come from its parent.
+    fn inherited_base(&self, id: ShardId) -> Option<SnapshotMeta> {
+        let Identity { online_splits, shards, node, .. } = self.identity;
+        let split = online_splits.unsettled().filter(|split| split.point.shards == *shards)?;
+        let base = split.base_of(id.0, *node);
+        let members =
+            if split.groups.is_empty() { self.initial_base().members } else { base.members };
+        Some(SnapshotMeta { members, ..base })
     }
 
     /// The initial state of a shard without a checkpoint.

@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base::machine::founding::{Founding, FoundingError};
 use base::machine::known_peers::{Announced, KeysChange, KnownPeer, KnownPeers};
+use base::machine::online_split::SplitHistory;
 use base::machine::split::SplitPlan;
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Keys;
@@ -143,6 +144,22 @@ impl KnownPeers for PersistedPeers {
             checked.map_err(io::Error::other)?;
         }
         self.update_identity(|identity| identity.split = plan)
+    }
+
+    fn split_history(&self) -> SplitHistory {
+        self.identity().online_splits.clone()
+    }
+
+    fn store_split_history(&self, history: SplitHistory) -> io::Result<()> {
+        self.update_identity(|identity| {
+            identity.shards = history.last.as_ref().map_or(identity.shards, |it| it.point.shards);
+            identity.online_splits = history;
+        })
+    }
+
+    fn check_split_space(&self, shard_count: usize) -> Result<(), String> {
+        super::split::check_space(&self.directory, shard_count, (self.memory_bytes)())
+            .map_err(|error| error.to_string())
     }
 
     fn change_keys(&self, current_keys: Keys, change: KeysChange<'_>) -> Result<Keys, String> {

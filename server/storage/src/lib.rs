@@ -8,7 +8,7 @@
 //! - [`journal`]: completes the logs from the file in which cores share a write.
 //! - [`rebuild`], [`rebuild_files`]: reload one shard while the server runs.
 //! - [`repair`], [`offline`]: offline changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
-//! - [`split`]: increases the shard count at startup.
+//! - [`split`]: increases the shard count at startup. [`parents`]: recovery after an online split.
 //! - [`archive`]: archive stores. [`http`]: the client for S3, key services and issuers.
 //! - [`issuers`]: token issuers' keys. [`audit_log`]: the audit log writer.
 //! - `compat`: deprecated exports of earlier releases.
@@ -30,6 +30,7 @@ pub mod marker;
 pub mod new_directory;
 pub mod newest;
 pub mod offline;
+pub mod parents;
 pub mod progress;
 pub mod readers;
 pub mod rebuild;

@@ -43,8 +43,14 @@ impl Newest {
         Ok(Newest { incarnation, segments, ends, reached, mixed })
     }
 
-    /// A server that became a cluster since its last startup may have received checkpoints.
-    pub fn for_node(self, identity: &Identity) -> Newest {
+    /// A server that became a cluster since its last startup may have received checkpoints. The
+    /// shards of an online split begin at an index that no log has.
+    pub fn for_node(mut self, identity: &Identity) -> Newest {
+        if let Some((ends, split)) = self.ends.as_mut().zip(identity.online_splits.last.as_ref()) {
+            ends.extend(
+                (0..identity.shards as u16).map(|id| (ShardId(id), Index(split.point.index))),
+            );
+        }
         Newest { ends: self.ends.filter(|_| !identity.grown), ..self }
     }
 

@@ -110,9 +110,11 @@ fn read_log(
         Reading::ToRecover => recover,
         Reading::WhileWritten => read_chain,
     };
+    let indexes = identity.online_splits.indexes_of(identity.shards);
     let tail = read(&mut source, identity.log(core), &identity.keyring, &mut |entry| {
         let is_entry = !matches!(entry.content, Content::Members { .. });
-        if is_entry && entry.index <= bases.index(entry.shard) {
+        if is_entry && entry.index <= bases.index(entry.shard) || !indexes.contains(&entry.index.0)
+        {
             return Ok(());
         }
         batch.entries.push(place(entry, |payload| batch.bytes.append(payload)));

@@ -23,6 +23,17 @@ pub fn load_checkpoint<D: CheckpointDirectory>(
     directory: &D,
     names: &[(String, u64)],
 ) -> Result<(Box<Shard>, SnapshotMeta), StartError> {
+    load_or_inherit(request, directory, names, |_, _| Ok(None))
+}
+
+/// As [`load_checkpoint`]. For a new shard that has none yet, `load_children` gets its parent's
+/// number. See [`crate::parents::recover_children`].
+pub fn load_or_inherit<D: CheckpointDirectory>(
+    request: &RebuildOrder,
+    directory: &D,
+    names: &[(String, u64)],
+    load_children: impl FnOnce(&LoadPlan<'_>, usize) -> Result<Option<Shards>, StartError>,
+) -> Result<(Box<Shard>, SnapshotMeta), StartError> {
     let RebuildOrder { shard, identity, settings, hasher, through, applied, .. } = request;
     // Skip a checkpoint received from a peer that Raft has not installed yet.
     let reached = |(name, _): &&(String, u64)| {
@@ -33,8 +44,12 @@ pub fn load_checkpoint<D: CheckpointDirectory>(
     let names = &names;
     let plan = LoadPlan { identity, settings, hasher, names, applied: *applied };
     let loaded = plan.load(directory, *shard)?;
-    let empty = || Box::new(Shard::new(shard.0, hasher.clone()));
-    Ok((loaded.shard.unwrap_or_else(empty), loaded.base))
+    let data = match (loaded.shard, identity.online_splits.unsettled()) {
+        (None, Some(split)) => load_children(&plan, split.parent_of(shard.0))?
+            .and_then(|mut it| it.take(shard.0.into())),
+        (data, _) => data,
+    };
+    Ok((crate::parents::initial_shard(&plan, shard.0, data)?, loaded.base))
 }
 
 /// Applies the shard's entries after the checkpoint, up to the requested index. Returns the shard

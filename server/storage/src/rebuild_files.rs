@@ -6,12 +6,15 @@ use super::checkpoint_files::with_checkpoints;
 use super::error::StartError;
 use super::orders::{RebuildOrder, Rebuilt};
 use super::readers::{Reading, read_logs};
-use super::rebuild::{apply_logs, load_checkpoint};
+use super::rebuild::{apply_logs, load_or_inherit};
 use super::replay::{Bases, Replayed};
 use super::segments::core_directories;
 
 /// Retries are needed because obsolete segments may be removed or recycled during the read.
 const ATTEMPTS: usize = 5;
+
+/// Each new shard of a split needs its whole parent in memory, so they take turns.
+static LOADING_PARENT: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
 /// Reloads a shard. Blocks, so it needs a background thread.
 pub fn rebuild_shard(request: &RebuildOrder) -> Result<Rebuilt, StartError> {
@@ -27,7 +30,11 @@ pub fn rebuild_shard(request: &RebuildOrder) -> Result<Rebuilt, StartError> {
 
 fn try_rebuild(request: &RebuildOrder) -> Result<Rebuilt, StartError> {
     let loaded = with_checkpoints(&request.directory, |directory, names| {
-        load_checkpoint(request, directory, names)
+        let mut guard = None;
+        load_or_inherit(request, directory, names, |plan, parent| {
+            guard = Some(LOADING_PARENT.lock());
+            crate::checkpoint_files::load_children(&request.directory, plan, Some(parent))
+        })
     })?;
     let directories = core_directories(&request.directory)?;
     let empty_bases = vec![SnapshotMeta::default(); request.identity.shards];

@@ -55,7 +55,7 @@ struct Options {
     #[arg(long, conflicts_with_all = ["upgrades", "grows", "splits"])]
     loses_node: bool,
     /// A second cluster follows the first as its standby, and is promoted.
-    #[arg(long, requires = "nodes", conflicts_with_all = ["splits", "loses_node"])]
+    #[arg(long, requires = "nodes", conflicts_with = "loses_node")]
     standby: bool,
     /// The one kind of troubles of a cluster, by its name in the code; all kinds if left out.
     #[arg(long, value_parser = trouble_named)]

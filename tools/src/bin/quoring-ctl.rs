@@ -186,7 +186,7 @@ enum Action {
     },
     #[command(flatten)]
     Shard(ShardAction),
-    /// Increase the number of shards; all nodes restart and load their data twice
+    /// Increase the number of shards while clients are served
     Split {
         #[command(flatten)]
         options: tools::ctl::split::Options,

@@ -130,10 +130,12 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
 fn cores_without_shards(info: &Info) -> Option<Finding> {
     let cores = info.number("cores").ok()?;
     let idle = cores.checked_sub(info.number("shards").ok()?).filter(|idle| *idle > 0)?;
-    let remedy = match cluster::standing(info.fields()) {
-        _ if standby_state(info).is_some() => "A standby has the shards of its primary".into(),
-        Some(_) => format!("To use them, run quoring-ctl split --shards {cores}"),
-        None => format!("To use them, restart with --shards {cores}"),
+    let remedy = match standby_state(info) {
+        Some(_) => "A standby has the shards of its primary".into(),
+        None => format!(
+            "To use them, run quoring-ctl split --shards {}",
+            cores.checked_next_multiple_of(cores - idle)?
+        ),
     };
     Some(finding(Problem::CoresWithoutShards, format!("{idle} of {cores} own no shard. {remedy}")))
 }

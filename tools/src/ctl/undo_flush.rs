@@ -76,7 +76,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     });
     let (before, after, hasher) = (before?, after?, random_hasher());
     ensure!(
-        before.images.len() == catalogue.shards.len(),
+        before.cut.indexes.len() == catalogue.shards.len(),
         "the shards were split since. Use restore --to '{}' --all --only-missing",
         time::utc(before.cut.point.time_ms)
     );
@@ -84,8 +84,9 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let shards = fetcher.restore_with(&before, &hasher)?;
     let records = shards[0].system.records().clone();
     let spans = before.cut.indexes.iter().copied().zip(after.cut.indexes);
-    let begin =
-        |(shard, span)| Undo::new(Shards::new(before.images.len(), hasher.clone()), shard, span);
+    let begin = |(shard, span)| {
+        Undo::new(Shards::new(before.cut.indexes.len(), hasher.clone()), shard, span)
+    };
     let mut undos: Vec<Undo> = shards.into_iter().zip(spans).map(begin).collect();
     replay(&fetcher, first_object_after(&fetcher, &before)?, &catalogue, &mut undos)?;
     if marked_at.elapsed() > MARK_AGE_MAX {

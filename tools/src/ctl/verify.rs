@@ -175,7 +175,8 @@ fn verify_core(
     let (mut entries, mut payload_bytes) = (0u64, 0u64);
     let recovered = recover(&mut source, identity.log(core), &identity.keyring, &mut |entry| {
         entries += 1;
-        if !matches!(entry.content, Content::Members { .. }) {
+        let is_current = entry.index.0 >= identity.online_splits.first_index();
+        if is_current && !matches!(entry.content, Content::Members { .. }) {
             shards.add(entry.shard.0, entry.index.0);
         }
         let Content::Entry { payload, .. } = entry.content else { return Ok(()) };

@@ -21,7 +21,7 @@ const BASE: Layers = &[
     ("placement", "limits"),
     ("resp", "limits"),
     ("acl", "limits machine"),
-    ("machine", "acl limits"),
+    ("machine", "acl limits placement"),
     ("config", "acl limits machine placement"),
     ("directory", "config limits machine"),
 ];

@@ -19,6 +19,7 @@ use super::load::Load;
 use super::progress::{NOT_JOINED, Progress, Stage};
 use super::role::{Standby, history};
 use super::source_role::is_standby;
+use super::split::{awaits_split, followed_count, next_split, skip_to_split};
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Point};
 use crate::limits::{BATCH_BYTES, OBJECT_BYTES, STEP_CUTS_MAX, STEPS_PER_SEAL_CHECK};
@@ -82,6 +83,8 @@ pub struct Follower {
     pub seal: Option<Seal>,
     /// The lowest cluster version of the shards. `None` outside a cluster.
     pub cluster_version: Option<u16>,
+    /// All shards of the last step wait at a split of the source, into this many.
+    pub wanted_shards: Option<u16>,
     /// The version that the next batches need, as long as the role is this one.
     awaited: Option<(u16, Standby)>,
     /// The shards and their stamps after the last step's batches.
@@ -108,6 +111,7 @@ impl Follower {
             !current_stamps.iter().any(|it| it.0 == load.shard && self.expected.contains(it))
         });
         let mut output = Output::default();
+        self.wanted_shards = None;
         if !log_handover_token(&mut lanes, input) {
             output.error =
                 store.and_then(|it| self.advance(it, &mut lanes, input, &mut output)).err();
@@ -197,7 +201,7 @@ impl Follower {
         match first.map(|lane| lane.progress) {
             _ if self.seal.is_some() => {}
             Some(Progress { cursor, time_ms, history, .. }) => {
-                if fetch_source(store, input)?.1 != history {
+                if followed_count(&fetch_source(store, input)?.0, history).is_none() {
                     return Err(OTHER_DATA.into());
                 }
                 self.seal =
@@ -226,7 +230,11 @@ impl Follower {
         let is_unadopted =
             role.epoch > role.since && lanes.iter().all(|lane| lane.progress.epoch != role.epoch);
         for (lane, state) in lanes.iter_mut().zip(&input.shards) {
+            if awaits_split(lane, &catalogue, input) {
+                continue;
+            }
             let progress = lane.progress;
+            let is_same_source = followed_count(&catalogue, progress.history).is_some();
             let gap = self
                 .gap
                 .as_ref()
@@ -235,7 +243,7 @@ impl Follower {
                 _ if progress.epoch < role.since && state.has_keys && role.epoch == role.since => {
                     return Err(HAS_OWN_DATA.into());
                 }
-                _ if progress.epoch == role.epoch && progress.history != history => {
+                _ if progress.epoch == role.epoch && !is_same_source => {
                     return Err(OTHER_DATA.into());
                 }
                 _ if progress.epoch < role.since || progress.stage == Stage::Image => {}
@@ -256,26 +264,66 @@ impl Follower {
             if is_unadopted && progress.history != history && is_standby(store, &catalogue)? {
                 return Err(NOT_PROMOTED.into());
             }
-            let is_later = |base: &Base| {
-                gap.is_none_or(|(at, _)| cursor_order(Cursor::from_base(base)) > cursor_order(*at))
-            };
-            // Without such a base, the search for a cut could fail at the gap.
-            let bridges_gap = |base: &Base| is_later(base) && self.allows(base.from, input);
-            let plan = match gap.is_none() || catalogue.bases.iter().any(bridges_gap) {
-                true => self.plan(store, &catalogue, input)?,
-                false => None,
-            };
-            let fits = |plan: &Plan| is_later(&plan.base) && plan.images.len() == input.shard_count;
-            let Some(plan) = plan.filter(fits) else {
-                output.is_caught_up = gap.is_some() && !is_any_loading;
-                // The next step reads again, since a missing object may come back.
-                return Err(self.gap.take().map_or(NO_BASE.into(), |(_, why)| with_remedy(&why)));
-            };
-            self.load = Some(Load::begin(lane, &plan, history, input));
+            let is_in_gap = gap.is_some();
+            match self.plan_after(store, &catalogue, gap.map(|it| it.0), input)? {
+                Some(plan) if plan.images.len() == input.shard_count => {
+                    self.load = Some(Load::begin(lane, &plan, history, input))
+                }
+                Some(plan)
+                    if plan.images.len() > input.shard_count
+                        && skip_to_split(lane, &catalogue, input) =>
+                {
+                    continue;
+                }
+                _ => {
+                    output.is_caught_up = is_in_gap && !is_any_loading;
+                    // The next step reads again, since a missing object may come back.
+                    let gap = self.gap.take();
+                    return Err(gap.map_or(NO_BASE.into(), |(_, why)| with_remedy(&why)));
+                }
+            }
             return Ok(());
         }
-        (self.reader, self.gap) = (new_reader(&catalogue, lanes, input.shard_count), None);
+        self.read_or_split(&catalogue, lanes, input, output);
         Ok(())
+    }
+
+    /// Starts the reader, unless all shards have reached a split of the source.
+    fn read_or_split(
+        &mut self,
+        catalogue: &Catalogue,
+        lanes: &mut [Lane],
+        input: &Input,
+        output: &mut Output,
+    ) {
+        let are_all_waiting = lanes.iter_mut().all(|lane| awaits_split(lane, catalogue, input));
+        match next_split(catalogue, input).filter(|_| are_all_waiting && !lanes.is_empty()) {
+            Some(split) => {
+                (self.wanted_shards, output.is_caught_up) =
+                    (Some(split.shards), self.last_cut(input) <= split.cut)
+            }
+            None => self.reader = new_reader(catalogue, lanes, input.shard_count),
+        }
+        self.gap = None;
+    }
+
+    /// A plan whose base lies after the gap, if there is a gap.
+    fn plan_after(
+        &self,
+        store: &dyn ObjectStore,
+        catalogue: &Catalogue,
+        gap: Option<Cursor>,
+        input: &Input,
+    ) -> Result<Option<Plan>> {
+        let is_later = |base: &Base| {
+            gap.is_none_or(|at| cursor_order(Cursor::from_base(base)) > cursor_order(at))
+        };
+        // Without such a base, the search for a cut could fail at the gap.
+        let bridges_gap = |base: &Base| is_later(base) && self.allows(base.from, input);
+        match gap.is_none() || catalogue.bases.iter().any(bridges_gap) {
+            true => Ok(self.plan(store, catalogue, input)?.filter(|plan| is_later(&plan.base))),
+            false => Ok(None),
+        }
     }
 
     /// The newest cut within the limits. If all are too new for the delay, the oldest.
@@ -368,7 +416,8 @@ impl Follower {
 
 /// The source's newest catalogue, and its data set.
 fn fetch_source(store: &dyn ObjectStore, input: &Input) -> Result<(Catalogue, u64)> {
-    let catalogue = Catalogue::fetch(store)?.ok_or("there is no archive at the source")?;
+    let mut catalogue = Catalogue::fetch(store)?.ok_or("there is no archive at the source")?;
+    catalogue.begin_new_shards();
     let (count, local_count) = (catalogue.shards.len(), input.shard_count);
     // A newly chosen source may have begun after the split.
     let is_followed = |id| {
@@ -379,6 +428,7 @@ fn fetch_source(store: &dyn ObjectStore, input: &Input) -> Result<(Catalogue, u6
         id if id == input.local_history => Err("the source is this database's own archive".into()),
         // The source has split. Its earlier cuts can still be applied, and promoted.
         id if count > local_count && is_followed(id) => Ok((catalogue, id)),
+        id if next_split(&catalogue, input).is_some() => Ok((catalogue, id)),
         _ if count != local_count => Err(format!(
             "the source has {count} shards, and the standby {local_count}. Split the one with fewer"
         )),

@@ -13,5 +13,6 @@ pub mod progress;
 pub mod promotion;
 pub mod role;
 mod source_role;
+mod split;
 
 pub use lane::Batch;

@@ -88,6 +88,12 @@ impl Files {
         self.checkpoints.iter().map(|(_, bytes)| bytes).sum()
     }
 
+    /// Removes and returns the name of a file before `index`, at which a split began the shard.
+    pub fn take_before(&mut self, shard: ShardId, index: Index) -> Option<String> {
+        self.checkpoints.first().filter(|(first, _)| *first < index)?;
+        Some(file_name(shard, self.checkpoints.remove(0).0))
+    }
+
     /// Removes and returns the name of an obsolete file, if any.
     #[inline]
     pub fn take_outdated(&mut self, shard: ShardId, is_disk_low: bool) -> Option<String> {

@@ -22,6 +22,7 @@ use super::origin::{Origin, write_whole};
 use crate::config::Config;
 use crate::config::cluster::{Cluster, Token};
 use crate::limits::ELECTION_TIMEOUT_MS;
+use crate::machine::online_split::SplitHistory;
 use crate::machine::split::SplitPlan;
 
 pub const FILE: &str = "node.toml";
@@ -62,6 +63,7 @@ pub struct Identity {
     pub election_timeout_ms: u64,
     /// The node has agreed to split the cluster's shards.
     pub split: Option<SplitPlan>,
+    pub online_splits: SplitHistory,
     /// Distinguishes the directory from its copies and earlier states.
     pub origin: Origin,
     /// The data keys, once they are unwrapped. They have a file of their own.

@@ -13,6 +13,7 @@ use replication::link::proof::Keys;
 use replication::link::start::{KnownStart, StartHistory, StartId};
 
 use super::founding::{Founding, FoundingError};
+use super::online_split::SplitHistory;
 use super::split::SplitPlan;
 
 /// Computes a node's next token keys, or refuses with a reason.
@@ -63,6 +64,21 @@ pub trait KnownPeers: Send + Sync {
 
     /// Stores the plan durably. Refuses a new plan that the directory could not carry out.
     fn note_split(&self, plan: Option<SplitPlan>) -> io::Result<()>;
+
+    /// The stored state of online splits.
+    fn split_history(&self) -> SplitHistory {
+        SplitHistory::default()
+    }
+
+    /// Stores the history durably, and the number of shards that results from it.
+    fn store_split_history(&self, _history: SplitHistory) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Fails if the volume has no room for checkpoints of this many new shards.
+    fn check_split_space(&self, _shard_count: usize) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// Peers' announced startups, not yet recorded. A peer's first message confirms that its directory
@@ -108,6 +124,7 @@ pub struct InMemoryPeers {
     announced: Arc<Announced>,
     founding: Arc<OnceLock<Founding>>,
     split: Arc<Mutex<Option<SplitPlan>>>,
+    split_history: Arc<Mutex<SplitHistory>>,
 }
 
 impl InMemoryPeers {
@@ -121,6 +138,7 @@ impl InMemoryPeers {
             announced: Arc::default(),
             founding: Arc::default(),
             split: Arc::default(),
+            split_history: Arc::default(),
         }
     }
 
@@ -136,7 +154,8 @@ impl InMemoryPeers {
     pub fn copied(&self) -> InMemoryPeers {
         let peers = Arc::new(Mutex::new(self.peers().clone()));
         let outdated = Arc::new(AtomicBool::new(self.is_outdated()));
-        InMemoryPeers { peers, outdated, ..self.clone() }
+        let split_history = Arc::new(Mutex::new(self.split_history()));
+        InMemoryPeers { peers, outdated, split_history, ..self.clone() }
     }
 
     /// Set once the standalone server of this directory has grown.
@@ -207,6 +226,15 @@ impl KnownPeers for InMemoryPeers {
 
     fn note_split(&self, plan: Option<SplitPlan>) -> io::Result<()> {
         *self.split.lock().unwrap_or_else(PoisonError::into_inner) = plan;
+        Ok(())
+    }
+
+    fn split_history(&self) -> SplitHistory {
+        self.split_history.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn store_split_history(&self, history: SplitHistory) -> io::Result<()> {
+        *self.split_history.lock().unwrap_or_else(PoisonError::into_inner) = history;
         Ok(())
     }
 }

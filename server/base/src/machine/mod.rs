@@ -5,6 +5,7 @@
 //! - [`exchange`]: MIGRATE's requests. [`founding`]: a standalone server becomes a cluster.
 //! - [`tls`]: TLS settings and statistics. [`large`]: work for a background thread.
 //! - [`keyring`]: token issuers. [`audit`]: the audit log's queue.
+//! - [`online_split`]: what a node stores about splits.
 
 pub mod audit;
 pub mod exchange;
@@ -16,6 +17,7 @@ pub mod known_peers;
 pub mod large;
 pub mod limits;
 pub mod line_rate;
+pub mod online_split;
 pub mod rdb_transfer;
 pub mod split;
 pub mod tls;

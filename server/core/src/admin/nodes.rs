@@ -149,7 +149,13 @@ pub(crate) fn handle_split_status(context: &Context, replication: &Replication) 
     if !context.is_coordinator() {
         return CoreResponse::Done;
     }
-    let state = match (replication.roster().layout.split, replication.membership.split_failure()) {
+    let online = replication.online_layout(context).split;
+    let split = if online == Split::None { replication.roster().layout.split } else { online };
+    let state = match (split, replication.membership.split_failure()) {
+        (Split::Asked(count), _) if split == online => {
+            format!("asked into={count} prepared={}%", replication.split.percent())
+        }
+        (Split::None, None) if context.splits.needs_parents => "none checkpoints=pending".into(),
         (Split::None, None) => "none".into(),
         (Split::None, Some(why)) => format!("given-up why={why}"),
         (Split::Asked(count), _) => format!("asked into={count}"),

@@ -200,6 +200,12 @@ impl Archiving {
         }
     }
 
+    /// Drops the poll of the old shards, and archives their last entries at once.
+    pub(super) fn on_split(&mut self) {
+        (self.poll, self.due_ns, self.next_step_ns, self.next_object_ns) = (None, 0, 0, 0);
+        self.force_cut();
+    }
+
     /// The next cut is made even if nothing has changed.
     pub fn force_cut(&mut self) {
         (self.changes_at_last_cut, self.is_up_to_date) = (None, false);
@@ -306,8 +312,10 @@ impl Archiving {
         }
         let last =
             self.last_step.take().filter(|last| last.settings.s3 == context.config.archive.s3);
+        let has_split =
+            last.as_ref().is_some_and(|it| it.situation.shard_count != context.shard_count());
         let (mut archiver, store) = last.map(|it| (it.archiver, it.store)).unwrap_or_default();
-        if std::mem::replace(&mut self.leader_epoch, leader_epoch) != leader_epoch {
+        if std::mem::replace(&mut self.leader_epoch, leader_epoch) != leader_epoch || has_split {
             archiver.reset();
             self.force_cut();
         }
@@ -342,15 +350,12 @@ impl Archiving {
                 }),
             unix_ms: context.now.unix_ms,
             nonce: context.rng.next_u64(),
+            split: context.splits.for_archiver(context.config.cores),
         };
         let steps = if leader_epoch.is_some() { 1 } else { ARCHIVE_WATCH_STEPS };
-        self.next_step_ns = context
-            .now
-            .mono_ns
-            .saturating_add((settings.every_ms * 1_000_000).saturating_mul(steps));
-        if share.is_some() {
-            self.next_step_ns = self.next_object_ns;
-        }
+        let pause_ns = (settings.every_ms * 1_000_000).saturating_mul(steps);
+        let after_pause_ns = context.now.mono_ns.saturating_add(pause_ns);
+        self.next_step_ns = if share.is_some() { self.next_object_ns } else { after_pause_ns };
         self.is_step_running = true;
         let step = ArchiveStep {
             archiver,
@@ -369,6 +374,10 @@ impl Archiving {
     pub fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
         (self.is_step_running, self.due_ns) = (false, 0);
         if std::mem::take(&mut self.is_step_obsolete) {
+            return Need::Nothing;
+        }
+        if step.situation.shard_count != context.shard_count() {
+            self.last_step = Some(step);
             return Need::Nothing;
         }
         let stored = step.archiver.stored.as_ref();

@@ -120,7 +120,7 @@ impl Checkpoints {
             data.end_export(&context.settings.encoding);
         }
         data.end_stalled_export(context.now.unix_ms, &context.settings.encoding);
-        if data.has_export() {
+        if data.has_export() || data.is_divided() {
             return false;
         }
         if !data.effects.is_empty() {
@@ -284,13 +284,19 @@ impl Checkpoints {
     }
 
     fn remove_old_checkpoint(&mut self, context: &mut Context, groups: GroupsView<'_>) {
-        if self.is_removing || groups.reads || groups.receives {
+        if self.is_removing || groups.reads || groups.receives || context.splits.needs_parents {
             return;
         }
         let mut cursor = 0;
         while let Some(shard) = self.needs_cleanup.next(&mut cursor) {
             let files = &mut self.files[usize::from(shard)];
-            if let Some(name) = files.take_outdated(ShardId(shard), self.space.is_low) {
+            // Every core lists the files that it has found at startup. Only the owner removes them.
+            let mut parent_files =
+                std::iter::from_fn(|| files.take_before(ShardId(shard), self.first_index));
+            let parent_file = parent_files.find(|_| context.owns_shard(shard.into()));
+            if let Some(name) =
+                parent_file.or_else(|| files.take_outdated(ShardId(shard), self.space.is_low))
+            {
                 self.is_removing = true;
                 let operation = FileOperation::Remove { name };
                 return context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
@@ -454,7 +460,7 @@ const CANCELLED: &str = "BGSAVE CANCEL";
 pub struct GroupsView<'a> {
     /// The group of [`Checkpoints::current_shard`].
     pub group: Option<&'a Group>,
-    /// A checkpoint is being received from another node.
+    /// A checkpoint is being received from another node, or the node pauses for a split.
     pub receives: bool,
     /// Checkpoints are being read, to send to another node or to reload a shard.
     pub reads: bool,

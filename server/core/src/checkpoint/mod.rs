@@ -3,7 +3,7 @@
 //!
 //! - [`active`]: one checkpoint. [`drive`]: the driver. [`pinned`]: shards that block truncation.
 //!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
-//!   `stagger`: turns among the cores.
+//!   `stagger`: turns among the cores. `split`: new shards.
 //!
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
@@ -15,6 +15,7 @@ pub mod pinned;
 pub mod presence;
 pub mod shutdowns;
 pub mod space;
+mod split;
 mod stagger;
 
 use std::collections::VecDeque;
@@ -46,6 +47,10 @@ pub struct Checkpoints {
     log_check: LogFileCheck,
     /// Shards with a requested checkpoint.
     requested: VecDeque<u16>,
+    /// The index at which an online split began the shards.
+    first_index: Index,
+    /// A split is being prepared, so only requested checkpoints begin.
+    pub(crate) defers_due: bool,
     /// Only BGSAVE has requested them.
     is_cancellable: bool,
     /// The running checkpoint was due, whether requested or not.
@@ -103,6 +108,8 @@ impl Checkpoints {
             needs_cleanup: ShardBits::full(files.len()),
             files,
             requested: VecDeque::new(),
+            first_index: Index(0),
+            defers_due: false,
             is_cancellable: false,
             was_due: false,
             has_request_failed: false,
@@ -163,7 +170,7 @@ impl Checkpoints {
 
     /// The shard whose checkpoint is next.
     fn next_shard(&self) -> Option<u16> {
-        self.requested.front().or(self.due.front()).copied()
+        self.requested.front().or(self.due.front().filter(|_| !self.defers_due)).copied()
     }
 
     /// The index up to which recovery does not need the shard's log, even if the newest checkpoint
@@ -173,7 +180,9 @@ impl Checkpoints {
             return Index(u64::MAX);
         }
         let is_space_low = self.space.is_low;
-        self.files.get(usize::from(shard.0)).map_or(Index(0), |files| files.covered(is_space_low))
+        self.files
+            .get(usize::from(shard.0))
+            .map_or(Index(0), |files| files.covered(is_space_low).max(self.first_index))
     }
 }
 
@@ -203,8 +212,10 @@ impl Checkpoints {
 
     /// Stops relying on a possibly corrupt checkpoint, and schedules a new one.
     pub fn distrust(&mut self, shard: ShardId, index: Index) {
-        self.files_mut(shard.0).distrust(index);
-        self.schedule(shard.0);
+        if index >= self.first_index {
+            self.files_mut(shard.0).distrust(index);
+            self.schedule(shard.0);
+        }
     }
 
     /// Records a checkpoint received from another node.

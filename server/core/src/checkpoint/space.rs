@@ -35,7 +35,7 @@ const REPORT_STEPS: u64 = 128;
 #[derive(Default)]
 pub struct DiskSpace {
     /// Free space is too low for the next checkpoints.
-    pub(super) is_low: bool,
+    pub(crate) is_low: bool,
     /// Caps the log volume that triggers a shard's checkpoint, and the log retained for other
     /// nodes. `None` before the first check.
     threshold_bytes_max: Option<u64>,

@@ -106,6 +106,13 @@ impl WaitingRoom {
         WaitingRoom { shard_queues: by_shard, ..WaitingRoom::default() }
     }
 
+    /// Follows a split, at which no work is queued.
+    pub(crate) fn set_shard_count(&mut self, shard_count: usize) {
+        assert!(self.shard_queues.iter().all(VecDeque::is_empty) && self.claims.is_empty());
+        self.shard_queues.resize_with(shard_count, VecDeque::new);
+        self.deferred_shards.clear();
+    }
+
     /// Suspends a client. `reason` determines the event that wakes it.
     pub fn enter(&mut self, connection: &mut Connection, reason: Waiting) {
         let conn = connection.id;

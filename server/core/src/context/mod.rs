@@ -50,6 +50,8 @@ pub struct Context {
     pub settings: Settings,
     /// The core that owns each shard.
     pub homes: Vec<u16>,
+    /// The online split that made these shards.
+    pub(crate) splits: base::machine::online_split::SplitHistory,
     pub now: Now,
     pub rng: Rng,
     pub host: Box<dyn Host>,
@@ -117,6 +119,7 @@ impl Context {
             homes: (0..shard_count)
                 .map(|shard| home_of(shard, shard_count, config.cores))
                 .collect(),
+            splits: host.acquaintances().split_history(),
             now: Now::default(),
             rng: Rng::new(seed),
             host,

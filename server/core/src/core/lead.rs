@@ -251,7 +251,7 @@ impl Core {
         if self.replication.handover.is_growing() {
             return super::growth::end_turn(self);
         }
-        let is_draining = self.replication.handover.holds_commands();
+        let is_draining = self.replication.handover.is_draining();
         // This turn's replies may depend on a lease that has ended.
         let is_drained = is_draining && self.clients.dirty.is_empty() && self.is_drained();
         self.replication.drive_handover(&mut self.context, is_drained);

@@ -3,13 +3,14 @@
 //! Each part (field of [`Core`]) owns its state and takes lower parts as arguments, never `Core`.
 //! This module has the logic that spans parts. Command processing is in `dispatch`.
 //!
-//! - [`turn`]: inputs, cross-core messages, and the stages that end a turn.
+//! - [`turn`]: inputs, cross-core messages, and the stages that end a turn. `wake`: the next one.
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, shutdown.
 //! - [`system`]: users and libraries. `settings`: CONFIG SET, and cluster settings.
 //! - [`archive`]: backups. `cuts`: consistent points with per-shard leaders. `final_cut`: archiving
 //!   the last writes at shutdown.
 //! - `spread`: a leader for each shard. `notices`: notifies clients that such a leader has moved.
 //! - `standby`: follows another database's archive. `role`: primary or standby.
+//! - `split`: more shards, while the node serves.
 //! - `growth`: a standalone server becomes a cluster node. [`view`]: inspection for simulators.
 
 pub mod archive;
@@ -20,12 +21,14 @@ pub mod lead;
 mod notices;
 pub(crate) mod role;
 pub(crate) mod settings;
+mod split;
 mod spread;
 pub(crate) mod standby;
 pub mod storage;
 pub mod system;
 pub mod turn;
 pub mod view;
+mod wake;
 
 use base::config::Config;
 use base::directory::catalogue::Files;

@@ -154,7 +154,7 @@ fn on_replica_readable(core: &mut Core, shard: u16, is_readable: bool) {
     }
 }
 
-fn broadcast_leader_state(core: &mut Core, shard: u16, state: LocalLeadState) {
+pub(super) fn broadcast_leader_state(core: &mut Core, shard: u16, state: LocalLeadState) {
     if core.replication.spread.here(shard) != state {
         for other_core in core.context.other_cores() {
             core.context.send_spread_update(other_core, SpreadMessage::Here(shard, state));

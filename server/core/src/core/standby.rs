@@ -54,6 +54,36 @@ pub(super) fn drive(core: &mut Core) {
     }
 }
 
+#[cold]
+pub(super) fn on_step_done(core: &mut Core, mut step: Box<base::directory::orders::StandbyStep>) {
+    let is_current = step.input.shard_count == core.context.shard_count();
+    if let Some(count) =
+        step.follower.wanted_shards.filter(|_| is_current && step.output.batches.is_empty())
+    {
+        let explain = |why| {
+            format!("the source has split into {count} shards, and the standby cannot: {why}")
+        };
+        step.output.error = split_like_source(core, count).err().map(explain);
+    }
+    core.standby.on_step_done(&core.context, step);
+}
+
+/// Asks for a split, unless one is under way. Also fails with the reason why the last one did.
+fn split_like_source(core: &mut Core, count: u16) -> Result<(), String> {
+    let replication = &core.replication;
+    if replication.replicas.is_grouped()
+        && replication.roster().version < replication::version::Version::ONLINE_SPLITS
+    {
+        return Err("run quoring-ctl raise-version there".into());
+    }
+    if !replication.serves(0) || replication.split.wake_ns.is_some() {
+        return Ok(());
+    }
+    let failure = replication.membership.split_failure().map(String::from);
+    core.order_members(crate::mesh::members::MembershipChange::Split(count))?;
+    failure.map_or(Ok(()), Err)
+}
+
 fn schedule_cycle(core: &mut Core) {
     let now_ns = core.context.now.mono_ns;
     if role::update_role_record(core) {

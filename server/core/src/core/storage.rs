@@ -95,6 +95,7 @@ impl Core {
         if shard_data.effects.is_empty() && transaction.is_none() && !needs_empty_entry {
             return;
         }
+        assert!(!replication.split.has_fixed_logs(), "the logs end at a proposed split");
         let (id, index) = (ShardId(shard), Index(shard_data.open_index()));
         if replication.replicas.is_grouped() {
             return replication.replicas.propose_entry(context, store, id, index, transaction);
@@ -148,14 +149,17 @@ impl Core {
             return;
         }
         let groups = match self.replication.replicas.is_grouped() {
-            false => GroupsView::default(),
+            false => GroupsView {
+                receives: self.replication.blocks_checkpoints(),
+                ..GroupsView::default()
+            },
             true => GroupsView {
                 group: self
                     .checkpoints
                     .current_shard()
                     .and_then(|shard| self.replication.replicas.get(shard))
                     .map(|replica| &replica.group),
-                receives: self.replication.catch_up.is_receiving(),
+                receives: self.replication.blocks_checkpoints(),
                 reads: self.replication.replicas.is_rebuilding()
                     || self.replication.replicas.is_sending(),
                 commits_no_more: self

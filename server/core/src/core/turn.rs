@@ -13,7 +13,7 @@ use replication::fault::{Fault, is_injected};
 use replication::link::channel::Channel;
 use replication::log::LogWriter;
 
-use super::{Core, archive, spread, standby, system};
+use super::{Core, archive, split, spread, standby, system};
 use crate::admin::client::continue_listing;
 use crate::admin::login::log_in_by_certificate;
 use crate::admin::migrate::on_exchange_done;
@@ -23,7 +23,6 @@ use crate::completion::LogDone;
 use crate::mesh::events::EventKind;
 use crate::mesh::message::{GroupMessages, Message};
 use crate::replica::members::hung_disk::has_pending_writes;
-use crate::routes::delegation::pool;
 use crate::routes::fan_out::messages::{CoreResponse, Requester};
 use crate::routes::forward::messages::Answers;
 use crate::routes::{client_move, follower_read};
@@ -146,6 +145,9 @@ impl Machine for Core {
             Input::Sent { conn, buffer } => self.on_sent(conn, buffer),
             Input::SentPart { conn } => self.clients.on_sent_part(&self.context, conn),
             Input::SendFailed { conn, .. } => self.on_send_failed(conn),
+            Input::Mesh { from, message } if self.replication.split.wake_ns.is_some() => {
+                split::on_message_during_switch(self, from, message)
+            }
             Input::Mesh { message, .. } => self.on_message(message),
             Input::Log(done) => self.on_background_done(done),
             Input::Shutdown => super::final_cut::on_shutdown_request(self, false),
@@ -160,6 +162,9 @@ impl Machine for Core {
         }
         self.run_stage();
         self.commit_stage();
+        if self.replication.split.wake_ns.is_some() {
+            split::drive(self);
+        }
         self.storage_stage();
         if !self.waiting.claims.is_empty() {
             self.grant_claims(None);
@@ -214,7 +219,7 @@ impl Core {
             LogDone::GrowthPrepared(done) => super::growth::on_prepared(self, *done),
             LogDone::RanLarge(work) => self.on_worker_done(work),
             LogDone::Archived(step) => archive::on_step_done(self, step),
-            LogDone::StandbyStepDone(step) => self.standby.on_step_done(&self.context, step),
+            LogDone::StandbyStepDone(step) => standby::on_step_done(self, step),
             LogDone::Rehearsed(result) => archive::on_rehearsal_done(self, result),
             LogDone::Probed(probe) => self.on_probe(*probe),
             LogDone::Keys { asker: (core, ticket), result } => {
@@ -239,6 +244,7 @@ impl Core {
         self.scripts.follow(&self.context);
         system::apply_records(&mut self, false);
         self.replication.init_membership(&mut self.context);
+        split::initialize(&mut self);
         self.refresh_serving();
         self.pubsub.configure(&self.context, &mut self.store.shards);
         self.checkpoints.schedule_after_recovery(&self.context, &self.store);
@@ -380,6 +386,7 @@ impl Core {
         } = self;
         match message {
             Message::Parcel(messages) => messages.into_iter().for_each(|it| self.on_message(it)),
+            Message::Split(message) => split::on_step(self, message.0),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => self.on_answers(answers),
             Message::Delegations(delegations) => self.on_delegations(delegations),
@@ -463,7 +470,11 @@ impl Core {
             self.replication.links.answer(conn, response.encode());
         }
         let Some(mut incoming) = incoming else { return self.accept_tunnel() };
-        while let Some((from, message)) = incoming.next_frame() {
+        let split_tag = incoming.split_tag;
+        while let Some((from, mut message)) = incoming.next_frame() {
+            if !split::untag(self, split_tag, from, &mut message) {
+                continue;
+            }
             self.replication.route_group_message(
                 &mut self.context,
                 &mut self.store,
@@ -473,118 +484,5 @@ impl Core {
             );
         }
         self.replication.links.on_read(incoming);
-    }
-
-    /// The next timer deadline, or now if work is left.
-    pub(crate) fn next_wake_ns(&self) -> Option<u64> {
-        if self.pending_work().is_some() {
-            return Some(self.context.now.mono_ns);
-        }
-        let sooner = |soonest: u64, at_ns: &Option<u64>| soonest.min(at_ns.unwrap_or(u64::MAX));
-        let archiving = &self.checkpoints.archiving;
-        let background_ns = archiving
-            .due_ns
-            .min(archiving.cutting.wake_ns())
-            .min(self.memory.defrag.wake_ns())
-            .min(self.standby.due_ns)
-            .min(self.read_points.exchange.wake_ns.unwrap_or(u64::MAX))
-            .min(self.searches.wake_ns())
-            .min(self.scatters.wake_ns())
-            .max(self.context.now.mono_ns);
-        Some(
-            self.wake_times_ns()
-                .iter()
-                .fold(background_ns.min(self.context.auth.tokens.next_expiry_ns), sooner),
-        )
-        .filter(|at_ns| *at_ns != u64::MAX)
-    }
-
-    /// Names work that arrived after its stage had run. If there is any, the next turn starts at
-    /// once.
-    pub(super) fn pending_work(&self) -> Option<&'static str> {
-        let Core {
-            context,
-            store,
-            checkpoints,
-            replication,
-            clients,
-            waiting,
-            pubsub,
-            tunnels,
-            trips,
-            ..
-        } = self;
-        Some(match () {
-            () if !clients.runnable.is_empty() && !replication.are_commands_paused() => "commands",
-            () if waiting.has_woken() || !context.budget.parked_left.is_empty() => "woken clients",
-            () if !clients.dirty.is_empty() && !replication.withholds_replies(context) => "replies",
-            () if store.custody.has_deposit(Holder::NextTurn) => "clients to serve",
-            () if store.touched.iter().any(|shard| !store.is_entry_pinned(*shard)) => "changes",
-            () if self.scatters.is_active
-                && (!waiting.unrouted.is_empty() || pool::needs_trip(&self.delegations, trips)) =>
-            {
-                "operations to route"
-            }
-            () if !waiting.forwards.has_run_all() => "commands of other cores",
-            () if context.has_local_updates() => "news of shards",
-            () if pubsub.has_rest() => "messages",
-            () if tunnels.has_rest() => "tunnels",
-            () if !waiting.for_trip.is_empty() && trips.can_start(context.now.mono_ns) => "trips",
-            () if checkpoints.space.are_clients_paused && !self.has_core_backpressure() => "space",
-            () if context.housekeeping.has_backlog() || !clients.ended_watches.is_empty() => {
-                "housekeeping"
-            }
-            () if !clients.listings.is_empty() => "CLIENT LIST",
-            () if replication.handover.wants_turn() => "hand-over",
-            () => return None,
-        })
-    }
-
-    pub(super) fn wake_times_ns(&self) -> [Option<u64>; 10] {
-        let Core { context, store, checkpoints, replication, waiting, .. } = self;
-        let next_deadline = waiting.next_deadline_ns();
-        let raft_tick = replication.replicas.next_wake_ns();
-        // If a Raft tick comes before the housekeeping, skip the scan of all shards.
-        let is_idle = raft_tick.is_none_or(|at_ns| at_ns > context.housekeeping.due_ns())
-            && store
-                .shards
-                .in_use()
-                .all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
-            && context.config.timeout_s == 0
-            && self.clients.connections.reserved.is_empty()
-            && !self.memory.pressed
-            && self.clients.migrations.socket_count() == 0
-            && !self.has_soft_output_limit()
-            && store.log.as_ref().is_none_or(|log| {
-                log.lack().is_none() && !log.is_gone() && !has_pending_writes(log)
-            })
-            && !replication.handover.is_growing()
-            && !context.lifecycle.is_draining();
-        let housekeeping = (!is_idle).then_some(context.housekeeping.due_ns());
-        let (pause, checkpoint) = (
-            context.pause.ends_ns(),
-            checkpoints.checkpoint_wake_ns(context, store, replication.catch_up.is_receiving()),
-        );
-        let links = replication.links.next_wake_ns();
-        let (tunnels, catch_up) =
-            (self.tunnels.next_wake_ns(), replication.catch_up.next_wake_ns());
-        let scripts = match self.scripts.is_active || self.jobs.is_active {
-            false => None,
-            true if self.jobs.is_idle() && self.scripts.has_garbage() => Some(context.now.mono_ns),
-            true => self.jobs.next_wake_ns(context),
-        };
-        let log = store.scheduler.wake_ns(context.now.mono_ns);
-        [
-            next_deadline,
-            log,
-            scripts,
-            housekeeping,
-            pause,
-            checkpoint,
-            links,
-            raft_tick,
-            tunnels,
-            catch_up,
-        ]
     }
 }

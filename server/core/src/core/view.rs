@@ -65,6 +65,15 @@ impl<'a> Inspection<'a> {
         self.0.replication.handover.is_growing()
     }
 
+    pub fn shard_count(&self) -> usize {
+        self.0.context.shard_count()
+    }
+
+    /// Whether commands are paused for an online split.
+    pub fn is_splitting(&self) -> bool {
+        self.0.replication.handover.is_splitting
+    }
+
     /// The nodes of the cluster, as this core knows them.
     pub fn roster(self) -> &'a Roster {
         self.0.replication.roster()

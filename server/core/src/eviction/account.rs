@@ -87,6 +87,19 @@ impl MemoryAccount {
         self.loans = vec![(u64::MAX, 0); if is_spread { self.shard_usage.len() } else { 0 }];
     }
 
+    /// Follows a split. Until all cores have reported again, the total is too low, not too high.
+    pub(crate) fn set_shard_count(&mut self, shard_count: usize) {
+        (self.shard_usage, self.shard_totals, self.last_report) =
+            (vec![(0, 0); shard_count], (0, 0), None);
+        (0..self.other_reports.len()).for_each(|core| {
+            self.note_other(
+                core as u16,
+                MemoryReport { bytes: 0, garbage_bytes: 0, ..self.other_reports[core] },
+            )
+        });
+        self.set_spread(!self.loans.is_empty());
+    }
+
     /// Sets each shard's loan limit.
     pub fn set_allowances(&mut self, bytes: &[u64]) {
         self.loans.iter_mut().zip(bytes).for_each(|(loan, bytes)| loan.0 = *bytes);

@@ -89,6 +89,11 @@ fn is_significant(bytes: u64, used: u64) -> bool {
 }
 
 impl Defragmenter {
+    /// Ends the current pass at its next step.
+    pub(super) fn end_pass(&mut self) {
+        self.pass.iter_mut().for_each(|pass| pass.shards.clear());
+    }
+
     /// Called in every turn.
     #[inline]
     pub fn is_due(&mut self, now_ns: u64) -> bool {

@@ -46,6 +46,12 @@ pub struct Memory {
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 impl Memory {
+    pub(crate) fn split(&mut self, shard_count: usize) {
+        self.account.set_shard_count(shard_count);
+        self.evictor.reset();
+        self.defrag.end_pass();
+    }
+
     pub fn new(account: MemoryAccount) -> Memory {
         Memory {
             account,

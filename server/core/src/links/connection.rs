@@ -67,6 +67,8 @@ pub struct EstablishedLink {
     /// `None` while lent out to read the received frames.
     pub reader: Option<FrameReader>,
     pub outbox: Outbox,
+    /// The number of shards in both hellos.
+    pub shard_count: u16,
     /// The directory and start ID of a peer that dialled in, until its first message.
     pub announced: Option<(DirectoryId, StartId)>,
     /// When data was last received.
@@ -283,6 +285,7 @@ impl ConnectionTable {
             link,
             reader,
             outbox,
+            shard_count: local_hello.shards,
             announced,
             last_received_ns,
             long_in_ns: None,

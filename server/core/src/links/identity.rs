@@ -26,3 +26,17 @@ pub struct LocalIdentity {
     /// Whether links use TLS. False for a binary before version 5.
     pub encrypts: bool,
 }
+
+/// The bits of a frame's shard number that hold [`LocalIdentity::split_tag`].
+pub(crate) const SPLIT_TAG_MASK: u16 = !(base::limits::SHARDS_MAX as u16 - 1);
+
+impl LocalIdentity {
+    /// Marks the frames of a link that began with fewer shards. Each online split at least doubles
+    /// their number, and so raises the tag.
+    #[inline]
+    pub(super) fn split_tag(&self, hello_shard_count: u16) -> u16 {
+        let doublings =
+            hello_shard_count.leading_zeros() - (self.shard_count as u16).leading_zeros();
+        (doublings as u16) << SPLIT_TAG_MASK.trailing_zeros()
+    }
+}

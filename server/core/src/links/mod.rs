@@ -110,6 +110,8 @@ pub struct Incoming {
     from: NodeId,
     reader: FrameReader,
     frames: u64,
+    /// The tag in the shard number of frames whose sender has the same shards as this core.
+    pub(crate) split_tag: u16,
 }
 
 /// A connection on the peer port by which a follower proxies one client.
@@ -188,6 +190,11 @@ impl Links {
             (Some(bootstrap.key.into()), bootstrap.version);
     }
 
+    /// Follows an online split. Established links go on.
+    pub(crate) fn set_shard_count(&mut self, shard_count: usize) {
+        self.identity.shard_count = shard_count;
+    }
+
     /// Sets the highest node ID ever assigned, by which removed nodes are recognized.
     pub fn set_last_node(&mut self, last_node: u64) {
         self.last_node = last_node;
@@ -241,7 +248,13 @@ impl Links {
             let mut reader = established.reader.take()?;
             established.last_received_ns = self.now_ns;
             reader.receive(bytes);
-            return Some(Incoming { conn, from: established.node, reader, frames: 0 });
+            return Some(Incoming {
+                conn,
+                from: established.node,
+                reader,
+                frames: 0,
+                split_tag: self.identity.split_tag(established.shard_count),
+            });
         }
         connection.received.extend_from_slice(bytes);
         // Look for a Redis client only before authentication: a proof could resemble a command.

@@ -17,19 +17,19 @@ impl Links {
     /// Queues a message for a peer's replica of a shard. A shard always uses the same link while
     /// the set of links is unchanged. Returns false if it is dropped: no link, or a full queue.
     pub fn send(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
-        self.enqueue(to, shard, |outbox| outbox.push(Frame { shard, payload }))
+        self.enqueue(to, shard, |outbox, shard| outbox.push(Frame { shard, payload }))
     }
 
     /// As [`Links::send`] for a message that may overtake others.
     pub fn send_unordered(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
-        self.enqueue(to, shard, |outbox| outbox.push_unordered(Frame { shard, payload }))
+        self.enqueue(to, shard, |outbox, shard| outbox.push_unordered(Frame { shard, payload }))
     }
 
     /// As [`Links::send`] for a long message, which is not copied as a whole.
     pub fn send_pieces(&mut self, to: NodeId, shard: ShardId, pieces: &[Bytes]) -> bool {
         // The simulators send short messages this way. Split those too, to exercise reassembly.
         let bytes: usize = pieces.iter().map(Bytes::len).sum();
-        self.enqueue(to, shard, |outbox| {
+        self.enqueue(to, shard, |outbox, shard| {
             outbox.part_bytes = if bytes < PART_BYTES { bytes / 2 + 1 } else { PART_BYTES };
             outbox.push_pieces(shard, pieces)
         })
@@ -39,7 +39,7 @@ impl Links {
         &mut self,
         to: NodeId,
         shard: ShardId,
-        push: impl FnOnce(&mut Outbox) -> bool,
+        push: impl FnOnce(&mut Outbox, ShardId) -> bool,
     ) -> bool {
         let Some(conn) = self.peers.get(&to).and_then(|peer| peer.choose(shard, &self.identity))
         else {
@@ -51,7 +51,8 @@ impl Links {
         else {
             unreachable!("an established route must have a connection");
         };
-        if !push(&mut established.outbox) {
+        let tagged = ShardId(shard.0 | self.identity.split_tag(established.shard_count));
+        if !push(&mut established.outbox, tagged) {
             self.stats.dropped_full += 1;
             return false;
         }

@@ -33,6 +33,7 @@
 //! | 30 | the sender's health | unheard peers: u64 each; `SyncState` u8; is locating a peer u8 |
 //! | 31 | the offset of the sender's replica ports, if any, sent before kind 9 | u16 |
 //! | 34 | query for a read point | a time u64; in the response also each shard's index u64 |
+//! | 35 | a step of an online split | JSON; see `super::split` |
 //!
 //! Kinds 32 and 33 carry a search request and its result.
 
@@ -70,6 +71,28 @@ pub(crate) const REPLICA_PORT: u8 = 31;
 pub(crate) const SEARCH_REQUEST: u8 = 32;
 pub(crate) const SEARCH_RESULT: u8 = 33;
 pub(crate) const READ_POINT: u8 = 34;
+pub(crate) const ONLINE_SPLIT: u8 = 35;
+
+/// Whether a message refers to shards by their numbers, which a split changes.
+pub(crate) fn names_shards(message: &[u8]) -> bool {
+    matches!(
+        message.last(),
+        Some(
+            &(OF_GROUP
+                | CHECKPOINT_CHUNK
+                | TRANSFER_PROGRESS
+                | SHARD_REPORTS
+                | TARGET_PLACEMENT
+                | FOLLOWER_READY
+                | CUT
+                | COMMIT_INDEX_QUERY
+                | STALL_WARNING
+                | SEARCH_REQUEST
+                | SEARCH_RESULT
+                | READ_POINT)
+        )
+    )
+}
 /// In place of an offset in kind 2: the receiver has stored the checkpoint, or does not need it.
 pub(crate) const TRANSFER_DONE: u64 = u64::MAX;
 /// In place of an offset in kind 2: the received file failed verification.

@@ -187,6 +187,7 @@ pub enum Message {
     Standby(Box<super::standby::StandbyMessage>),
     Spread(Box<SpreadMessage>),
     ReadPoint(Box<ReadPointMessage>),
+    Split(Box<super::split::SplitMessage>),
 }
 
 impl Message {
@@ -198,6 +199,12 @@ impl Message {
             Message::Gather(gather) => gather.collected.iter().map(|shard| shard.id()).collect(),
             Message::Home { shards, .. } => shards.iter().map(|shard| shard.id()).collect(),
             Message::Lend(loan) => vec![loan.shard.id()],
+            Message::Split(message) => match &message.0 {
+                super::split::Step::Children { shards, .. } => {
+                    shards.iter().map(|it| it.id()).collect()
+                }
+                _ => Vec::new(),
+            },
             _ => Vec::new(),
         }
     }

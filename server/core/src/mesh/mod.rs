@@ -19,6 +19,7 @@ pub mod message;
 pub mod notifications;
 pub mod outbox;
 pub mod scripts;
+pub(crate) mod split;
 pub mod spread;
 pub mod standby;
 pub mod system;

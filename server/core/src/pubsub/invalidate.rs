@@ -57,6 +57,13 @@ impl Pubsub {
         }
     }
 
+    /// At a split, on every core: the tables belong to the old shards.
+    pub(crate) fn forget_tracked_keys(&mut self, core: u16) {
+        self.tables.discarded.extend(std::mem::take(&mut self.tables.by_shard).into_values());
+        self.invalidate_everything(core);
+        self.has_notice_work = true;
+    }
+
     /// Sends a full invalidation to this core's tracking clients.
     pub(super) fn invalidate_everything(&mut self, core: u16) {
         for (client, tracking) in self.listeners.trackers().filter(|(it, _)| it.core == core) {

@@ -127,6 +127,10 @@ impl Pubsub {
         self.spans_nodes = spans_nodes;
     }
 
+    pub(crate) fn has_unreleased_events(&self) -> bool {
+        self.unreleased_events.queues.values().any(|queue| !queue.is_empty())
+    }
+
     pub fn has_monitors(&self) -> bool {
         !self.listeners.monitors.is_empty()
     }

@@ -38,6 +38,9 @@ impl Replication {
         from: NodeId,
         Received { shard: ShardId(shard), payload: message, block }: Received<'_>,
     ) {
+        if self.split.is_decided() && crate::mesh::kinds::names_shards(message) {
+            return;
+        }
         let Some((&OF_GROUP, bytes)) = message.split_last() else {
             return self.on_non_raft_message(
                 context,
@@ -291,6 +294,8 @@ impl Replication {
             self.request_floors(context);
         }
         self.spread.has_ticked = true;
+        store.shards.has_slot_cursors =
+            self.roster().version >= replication::version::Version::ONLINE_SPLITS;
         self.drive_per_shard_shutdown(context);
         self.drive_members(context, store, &checkpoints.archiving, is_check_due);
     }

@@ -73,6 +73,7 @@ pub struct Replication {
     pub growth: Growth,
     /// The state for running with a leader per shard.
     pub spread: Spread,
+    pub(crate) split: members::online_split::state::SplitState,
     stall_warnings: StallWarnings,
 }
 
@@ -94,6 +95,7 @@ impl Replication {
             events: events::EventRecorder::default(),
             floors: FloorQueries::default(),
             growth: Growth::default(),
+            split: Default::default(),
             stall_warnings: StallWarnings::default(),
             spread: Spread::new(shard_count),
         }
@@ -129,6 +131,11 @@ impl Replication {
             self.replicas.writing.set(shard, is_writing);
             self.replicas.by_shard[usize::from(shard)] = Some(replica);
         }
+    }
+
+    /// Whether this core must neither begin nor remove a checkpoint now.
+    pub(crate) fn blocks_checkpoints(&self) -> bool {
+        self.catch_up.is_receiving() || self.handover.is_splitting
     }
 
     /// Whether each shard has its own leader.

@@ -52,6 +52,7 @@ impl Replication {
             SHARD_REPORTS..=CUT | SEARCH_REQUEST | SEARCH_RESULT => {
                 self.on_spread_message(context, (from, shard), kind, body)
             }
+            crate::mesh::kinds::ONLINE_SPLIT => self.on_split_message(context, from, body),
             SPLIT_VOTE => self.membership.on_split_vote(from, body),
             TLS_PORT | REPLICA_PORT => self.membership.on_port(context, from, kind, body),
             CORE_PORTS => self.membership.on_core_ports(context, from, body),

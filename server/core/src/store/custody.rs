@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use base::placement::{ShardSet, add_shard};
 use engine::keyspace::{Shard, Shards};
+use replication::ids::{Index, ShardId};
 
 use super::Store;
 use super::lent::ShardSummary;
@@ -78,6 +79,7 @@ impl Loan {
 
     pub fn into_worker(self, store: &Store) -> Shards {
         let mut shards = Shards::new(store.shards.count(), store.shards.hasher());
+        shards.has_slot_cursors = store.shards.has_slot_cursors;
         self.0.into_iter().for_each(|shard| shards.put(shard));
         shards
     }
@@ -262,6 +264,30 @@ impl Store {
     /// Takes lent shards out of the store again, if they are still there.
     pub(crate) fn close_loan(&mut self, shards: impl IntoIterator<Item = u16>) -> Loan {
         Loan(shards.into_iter().filter_map(|shard| self.shards.take(shard.into())).collect())
+    }
+
+    /// Splits this core's shards, which are all here and at rest. `context` has the new ones. They
+    /// are on loan until their owners have them.
+    pub(crate) fn split_shards(
+        &mut self,
+        context: &Context,
+        split: &base::machine::online_split::OnlineSplit,
+    ) -> Loan {
+        assert!(
+            self.custody.is_idle() && !self.custody.is_lent.contains(&true) && self.gate.is_idle()
+        );
+        let (parents, (_, count), index) =
+            (Loan::from_worker(&mut self.shards), split.counts(), split.point.index);
+        self.shards.set_count(count);
+        self.transactions.set_shard_count(count);
+        (self.custody, self.away) = (Custody::new(count), Default::default());
+        (self.release, self.released) =
+            (replication::release::ReleaseTracker::new(count), vec![index; count]);
+        for shard in context.local_shards() {
+            self.custody.is_lent[usize::from(shard)] = true;
+            self.release.resume(ShardId(shard), Index(index));
+        }
+        Loan(parents.0.into_iter().flat_map(|parent| parent.split(split.counts(), index)).collect())
     }
 
     /// Adds a shard of this core that was recovered, reloaded or emptied.

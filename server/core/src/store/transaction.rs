@@ -36,6 +36,10 @@ impl Transactions {
         }
     }
 
+    pub(super) fn set_shard_count(&mut self, shard_count: usize) {
+        self.open.resize(shard_count, None);
+    }
+
     pub fn is_open(&self, shard: u16) -> bool {
         self.open[usize::from(shard)].is_some()
     }

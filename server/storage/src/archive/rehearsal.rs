@@ -37,6 +37,8 @@ pub const VARIABLE: &str = "QUORING_REHEARSAL";
 /// Passed to the child as JSON: the archive in use, which may differ from the flags.
 const LOCATION_VARIABLE: &str = "QUORING_REHEARSAL_ARCHIVE";
 
+const NO_BASE: &str = "the archive awaits a base";
+
 /// The seconds to wait for a checkpoint, and then for the archive to reach it.
 const WAIT_S_MAX: [u32; 2] = [3600, 900];
 
@@ -78,9 +80,14 @@ pub fn run(config: &Config, min_index: &str) -> Result<()> {
     // Without the node's data keys: the archive must have all that a restore needs.
     let store = open_for_node(&archive, &config.encryption, &config.dir, false)?;
     let mut files = Files::new(config.dir.clone());
-    let catalogue = Catalogue::fetch(&*store)?.filter(Catalogue::is_whole).unwrap_or_default();
-    let mut plan =
-        Plan::find(&*store, &catalogue, &Target::Latest)?.ok_or("the archive awaits a base")?;
+    let shard_count = min_index.split(' ').count();
+    // After a split, only a new base has the node's shards.
+    let plan = poll_until(WAIT_S_MAX[0], || {
+        let catalogue = Catalogue::fetch(&*store)?.filter(Catalogue::is_whole).unwrap_or_default();
+        let plan = Plan::find(&*store, &catalogue, &Target::Latest)?.ok_or(NO_BASE)?;
+        Ok(Some(plan).filter(|plan| plan.images.len() >= shard_count))
+    });
+    let mut plan = plan?.ok_or(NO_BASE)?;
     let _hold = Hold::take(&store, &plan.base)?;
     let (settings, mut min_index) =
         (Settings::default(), min_index.split(' ').flat_map(str::parse::<u64>));

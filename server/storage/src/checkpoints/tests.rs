@@ -34,32 +34,35 @@ impl CheckpointSource for File {
     }
 }
 
-const IDENTITY: Identity = Identity {
-    encrypted_keys: None,
-    grown: false,
-    keyring: replication::cipher::Keyring::NONE,
-    election_timeout_ms: 0,
-    split: None,
-    cluster: 7,
-    keys: None,
-    node: 1,
-    shards: 1,
-    founded: Version(1),
-    voters: Vec::new(),
-    directory: DirectoryId([1; 16]),
-    met: BTreeMap::new(),
-    addresses: BTreeMap::new(),
-    epoch: 0,
-    lost: Vec::new(),
-    origin: Origin {
-        start: StartId::UNSAID,
-        starts: StartHistory::NONE,
+fn node() -> Identity {
+    Identity {
+        encrypted_keys: None,
+        grown: false,
+        keyring: replication::cipher::Keyring::NONE,
+        election_timeout_ms: 0,
+        split: None,
+        online_splits: Default::default(),
+        cluster: 7,
+        keys: None,
+        node: 1,
+        shards: 1,
+        founded: Version(1),
+        voters: Vec::new(),
+        directory: DirectoryId([1; 16]),
         met: BTreeMap::new(),
-        born_ns: None,
-        outdated: false,
-        detached: false,
-    },
-};
+        addresses: BTreeMap::new(),
+        epoch: 0,
+        lost: Vec::new(),
+        origin: Origin {
+            start: StartId::UNSAID,
+            starts: StartHistory::NONE,
+            met: BTreeMap::new(),
+            born_ns: None,
+            outdated: false,
+            detached: false,
+        },
+    }
+}
 const NAME: &str = "0000-0000000000000009.ckpt";
 
 /// Loads a file whose checksums all hold.
@@ -79,7 +82,7 @@ fn load(contents: &[u8], blocks: &[&[u8]]) -> LoadedShard {
     let names = [(NAME.to_owned(), bytes.len() as u64)];
     let (settings, hasher) = (Settings::default(), Hasher64::new([1, 2, 3, 4]));
     let plan = LoadPlan {
-        identity: &IDENTITY,
+        identity: &node(),
         settings: &settings,
         hasher: &hasher,
         names: &names,

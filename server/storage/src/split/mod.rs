@@ -107,8 +107,13 @@ impl Split<'_> {
         // nodes and a continued archive know the data by its id, so it stays for them.
         let keeps_id = members.is_some() || archive.is_some();
         let cluster = if keeps_id { self.identity.cluster } else { random()? };
-        let identity =
-            Identity { cluster, shards: self.shard_count, split: None, ..self.identity.clone() };
+        let identity = Identity {
+            cluster,
+            shards: self.shard_count,
+            split: None,
+            online_splits: Default::default(),
+            ..self.identity.clone()
+        };
         // A leader completes the archive before it decides on a split.
         let complete = archive.filter(|_| members.is_some());
         let parent = draft::parent(self.identity, &old.shards, complete) + "\n";
@@ -133,18 +138,24 @@ impl Split<'_> {
 
 /// Whether a running node's directory could be split, as far as can be told without its data.
 pub fn check_ahead(directory: &Path, shard_count: usize, memory_bytes: u64) -> Result<(), String> {
-    let check = || {
-        check_folders(directory)?;
-        let mut stored_bytes = 0;
-        for folder in core_directories(directory)?.into_iter().chain([directory.join(DIRECTORY)]) {
-            // Ignore errors: files are created and deleted concurrently.
-            let files = fs::read_dir(folder).into_iter().flatten().flatten();
-            stored_bytes += files.flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
-        }
-        let data_bytes = stored_bytes.min(memory_bytes);
-        check_free_space(directory, data_bytes + draft::bytes_beside_data(shard_count))
-    };
-    check().map_err(|error: StartError| error.to_string())
+    let checked =
+        check_folders(directory).and_then(|()| check_space(directory, shard_count, memory_bytes));
+    checked.map_err(|error| error.to_string())
+}
+
+pub(crate) fn check_space(
+    directory: &Path,
+    shard_count: usize,
+    memory_bytes: u64,
+) -> Result<(), StartError> {
+    let mut stored_bytes = 0;
+    for folder in core_directories(directory)?.into_iter().chain([directory.join(DIRECTORY)]) {
+        // Ignore errors: files are created and deleted concurrently.
+        let files = fs::read_dir(folder).into_iter().flatten().flatten();
+        stored_bytes += files.flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
+    }
+    let data_bytes = stored_bytes.min(memory_bytes);
+    check_free_space(directory, data_bytes + draft::bytes_beside_data(shard_count))
 }
 
 fn check_free_space(directory: &Path, needed_bytes: u64) -> Result<(), StartError> {

@@ -91,7 +91,7 @@ impl World {
         let store = &self.hosts.store().inner;
         let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
         let Some(plan) = Plan::find(store, &catalogue, &Target::Latest)? else { return Ok(false) };
-        if plan.images.len() != usize::from(self.plan.shards) {
+        if plan.cut.indexes.len() != usize::from(self.plan.shards) {
             return Ok(false);
         }
         Ok(self.restore_cut(&plan)?.held().all(|shard| {
@@ -102,12 +102,16 @@ impl World {
 
     pub fn restore_cut(&self, plan: &Plan) -> Result<Shards, String> {
         let (settings, hasher) = (Settings::default(), Hasher64::new([1, 2, 3, 4]));
-        let mut shards = Shards::new(plan.images.len(), hasher.clone());
-        let is_current = plan.images.len() == usize::from(self.plan.shards);
+        let mut shards = Shards::new(plan.cut.indexes.len(), hasher.clone());
+        let is_current = plan.cut.indexes.len() == usize::from(self.plan.shards);
         let digests = if is_current { &self.digests } else { &self.digests_before_split };
-        for (id, index) in self.shards().zip(&plan.cut.indexes) {
-            let shard =
-                Replay::new(plan, id, &settings, hasher.clone()).run(&self.hosts.store().inner)?;
+        let restore = |id| {
+            Replay::new(plan, id, &settings, hasher.clone()).run_split(&self.hosts.store().inner)
+        };
+        let restored: Vec<_> =
+            (0..plan.images.len() as u16).map(restore).collect::<Result<_, _>>()?;
+        for (shard, index) in restored.into_iter().flatten().zip(&plan.cut.indexes) {
+            let id = shard.id();
             if digests
                 .get(&(id, *index))
                 .is_some_and(|expected| *expected != digest_of_database(&shard, 0))

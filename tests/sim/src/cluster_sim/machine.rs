@@ -338,6 +338,8 @@ impl Machine {
             self.metadata.note_split(None).map_err(|error| error.to_string())?;
             self.set_shards(shards);
         }
+        disk.splits = self.metadata.split_history();
+        disk.splits.last.iter().for_each(|it| self.set_shards(it.point.shards as u16));
         disk.journal = self.journal.clone();
         self.metadata = Arc::new(self.metadata.begin(self.start));
         let encrypts = self.encrypts && self.config.applied.most >= Version::CLOSED;

@@ -182,6 +182,7 @@ impl World {
         {
             self.deafen(machine);
         }
+        self.note_online_split(machine);
         self.check_invariants(machine)?;
         self.look_at_growth(machine)?;
         self.look_at_split(machine);
@@ -295,7 +296,9 @@ impl World {
         if let Some(message) = self.unexplained.take() {
             return Err(format!("node {} stopped: {message}", machine + 1));
         }
-        if self.machines[machine].shards() != self.plan.shards {
+        if self.machines[machine].node().and_then(Node::shard_count)
+            != Some(self.plan.shards.into())
+        {
             return Ok(());
         }
         // With many shards, each turn checks a sample.

@@ -71,7 +71,7 @@ pub struct Plan {
     pub grows: bool,
     /// An operator spreads the leaders, moves shards, and brings the leaders together again.
     pub spreads: bool,
-    /// An operator splits the shards, before anything is spread.
+    /// An operator splits the shards: online for two seeds in three, or else with a restart.
     pub splits: bool,
     /// Nodes have names, gossip their health, and replace dead nodes.
     pub heals: bool,

@@ -9,6 +9,7 @@ use replication::group::roster::Split;
 use replication::log::BlockBuffer;
 use replication::version::Version;
 use server::config::Config;
+use server::machine::known_peers::KnownPeers;
 use server::machine::split::SplitPlan;
 use server::mesh::members::MembershipChange;
 use server::storage::identity::Identity;
@@ -24,7 +25,33 @@ use crate::sim::recovery::{identity_of, recover_disk_of};
 const STEP_NS_MAX: u64 = 600_000_000;
 const STEP_OPERATIONS: usize = 15;
 
+/// A multiple for most seeds, which splits online.
+pub(super) fn new_count(plan: &super::plan::Plan) -> u16 {
+    match plan.seed % 3 {
+        1 => plan.shards + 1 + (plan.seed % 4) as u16,
+        _ => plan.shards * (2 + (plan.seed / 3 % 2) as u16),
+    }
+}
+
 impl World {
+    pub(super) fn splits_online(&self) -> bool {
+        self.splits_into
+            .is_some_and(|count| count > self.plan.shards && count.is_multiple_of(self.plan.shards))
+    }
+
+    /// Runs after each turn, and adopts what the node has stored and switched to.
+    pub(super) fn note_online_split(&mut self, machine: usize) {
+        let host = &mut self.machines[machine];
+        let history = host.metadata.split_history();
+        let Some(node) = host.node_mut() else { return };
+        node.disk.splits = history;
+        if let Some(count) = node.shard_count().filter(|count| *count != usize::from(host.shards()))
+        {
+            host.set_shards(count as u16);
+            self.note_split(machine);
+        }
+    }
+
     /// The operator repeats the command until all nodes have the new shards.
     pub fn split(&mut self) {
         let Some(count) = self.splits_into else { return };
@@ -35,9 +62,18 @@ impl World {
             return self.allow_operations(self.plan.operations / 2);
         }
         self.allow_operations(STEP_OPERATIONS);
-        let version = if self.plan.archives { Version::ARCHIVED_SPLITS } else { Version::WIDE };
-        self.order(MembershipChange::Raise(Some(version)));
-        self.order(MembershipChange::Split(count));
+        let is_new = self.plan.archives || self.splits_online();
+        self.order(MembershipChange::Raise(Some(if is_new {
+            Version::ONLINE_SPLITS
+        } else {
+            Version::WIDE
+        })));
+        let is_spread = self.roster().is_some_and(|roster| roster.layout.is_spread());
+        if self.machines[0].config.cluster.is_none() {
+            self.add(0, 0, crate::sim::node::QueuedInput::Members(MembershipChange::Split(count)));
+        } else if is_spread || !self.plan.spreads || !self.splits_online() || self.calm {
+            self.order(MembershipChange::Split(count));
+        }
         let delay_ns = self.rng.below(STEP_NS_MAX);
         self.after(delay_ns, Event::Split);
     }
@@ -56,8 +92,12 @@ impl World {
             self.history.note(self.now_ns, || format!("there are {count} shards"));
             self.plan.shards = count;
             self.outcome.splits += 1;
-            self.digests_before_split = std::mem::take(&mut self.digests);
-            self.leaders.clear();
+            self.digests_before_split = self.digests.clone();
+            // Indexes and terms begin anew after a restart, and go on after an online split.
+            if self.machines[machine].metadata.split_history().last.is_none() {
+                self.digests.clear();
+                self.leaders.clear();
+            }
         }
     }
 
@@ -67,6 +107,10 @@ impl World {
         let first = host.node().and_then(|node| node.core(0).see().members(0));
         let one_in = match first.map(|members| members.roster.layout.split) {
             _ if self.calm || self.splits_into.is_none() => return,
+            _ if self.plan.kinds == 0 => return,
+            _ if host.node().is_some_and(|node| node.disk.splits.needs_parents) => 400,
+            _ if host.node().is_some_and(|node| node.core(0).see().is_splitting()) => 300,
+            Some(Split::Asked(_)) if self.splits_online() => 2000,
             Some(Split::Asked(_)) => 300,
             Some(Split::Decided(_)) => 40,
             _ => return,
@@ -136,3 +180,6 @@ impl disk::Disk for NewDisk {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

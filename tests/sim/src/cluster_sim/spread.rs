@@ -31,7 +31,7 @@ impl Operator {
 impl World {
     /// Takes one step of the operator, and schedules the next.
     pub fn operate(&mut self) {
-        if self.splits_into.is_some() {
+        if self.splits_into.is_some() && !self.splits_online() {
             return self.after(PERIOD_NS, Event::Operate);
         }
         let (shards, machines) = (u64::from(self.plan.shards), self.machines.len() as u64);

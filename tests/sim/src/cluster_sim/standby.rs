@@ -17,6 +17,7 @@ use engine::keyspace::digest::{Digest, digest_of_database};
 use engine::rng::Rng;
 use replication::buggify;
 use server::config::Config;
+use server::machine::known_peers::KnownPeers;
 
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
@@ -55,6 +56,7 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     let plan = Plan { archives: true, kinds: plan.kinds.min(Trouble::IN_ONE_ROW), ..plan };
     let plan = Plan { waits: false, tells: false, caches: false, rights: false, ..plan };
     let plan = Plan { probes: false, searches: false, upgrades: false, grows: false, ..plan };
+    let splits = plan.splits;
     let plan = Plan { splits: false, loses_node: false, operations: 0, ..plan };
     buggify::end();
     if plan.buggify {
@@ -71,6 +73,9 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
         rng: Rng::new(!plan.seed),
         is_primary_down: false,
     };
+    if splits {
+        pair.split()?;
+    }
     for _ in 0..SWITCHES {
         pair.switch()?;
     }
@@ -82,6 +87,31 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
 }
 
 impl Pair {
+    /// Splits the primary online, and waits until the standby has followed by itself.
+    fn split(&mut self) -> Result<(), String> {
+        (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
+        self.make_room()?;
+        let count = 2 * self.primary.plan.shards;
+        self.primary.splits_into = Some(count);
+        self.primary.after(0, Event::Split);
+        // This only excludes the faults that no split bears, since the standby gets no command.
+        self.standby.splits_into = Some(count);
+        for tick in 0..FAULT_FREE_TICKS {
+            let has_split = |at: &usize| self.standby.machines[*at].shards() == count;
+            if self.standby.newest_leader().is_some()
+                && self.standby.members().iter().all(has_split)
+            {
+                self.standby.splits_into = None;
+                return Ok(());
+            }
+            if tick == 3 * FAULTY_TICKS {
+                self.end_faults()?;
+            }
+            self.tick()?;
+        }
+        Err(format!("the standby has not split: {:?}", [&self.standby, &self.primary].map(status)))
+    }
+
     fn switch(&mut self) -> Result<(), String> {
         (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
         self.make_room()?;
@@ -305,8 +335,14 @@ impl Pair {
         let follows = core
             .standby_progress(0)
             .filter(|it| it.stage == Stage::Follow && it.epoch >= role.since);
+        // A parent that awaits its split has its last data, and the position of its children.
+        let split = self.primary.machines.iter().find_map(|it| it.metadata.split_history().last);
+        let source_index = |index| match split.filter(|it| core.shard_count() < it.point.shards) {
+            Some(split) if index == split.point.index => split.point.parents[0].0,
+            _ => index,
+        };
         if let Some((progress, (_, digest))) = follows.zip(core.memory(0))
-            && let Some(expected) = self.primary.digests.get(&(0, progress.index))
+            && let Some(expected) = self.primary.digests.get(&(0, source_index(progress.index)))
             && *expected != digest
         {
             return Err(format!("the standby differs from the primary at {progress:?}"));

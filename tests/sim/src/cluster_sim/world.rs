@@ -236,7 +236,7 @@ impl World {
             transactions: Transactions::new(plan.seed, plan.transactions_percent),
             joining: None,
             is_growing: plan.grows,
-            splits_into: plan.splits.then(|| plan.shards + 1 + (plan.seed % 4) as u16),
+            splits_into: plan.splits.then(|| super::split::new_count(&plan)),
             to_replace: 0,
             incident: None,
             is_healing: plan.loses_node,

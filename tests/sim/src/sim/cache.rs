@@ -225,6 +225,10 @@ impl Cache {
                 self.session.values.remove(key);
                 self.session.stale.remove(key);
             }),
+            [_, Reply::Null] => {
+                self.session.values.clear();
+                self.session.stale.clear();
+            }
             [_, _, key] => {
                 let key = text(key);
                 let mark = key.split_once("}:").filter(|_| key.starts_with("mark"));

@@ -99,6 +99,8 @@ pub enum InFlight {
 #[derive(Default)]
 pub struct Disk {
     pub available: Available,
+    /// As `node.toml` has them.
+    pub(crate) splits: server::machine::online_split::SplitHistory,
     /// Encryption labels that the logs have used.
     pub labels: std::collections::HashSet<replication::cipher::Label>,
     /// By core.
@@ -196,7 +198,7 @@ impl Disk {
 
     /// The disk after a power cut that loses all operations in flight.
     pub fn durable(&self) -> Disk {
-        let mut disk = self.snapshot();
+        let mut disk = Disk { splits: self.splits.clone(), ..self.snapshot() };
         disk.files.cut_power(&mut Rng::new(1));
         disk
     }

@@ -240,6 +240,12 @@ impl Node {
         Node::start_with(config, disk, rng, (clock, peers, credential), true)
     }
 
+    /// `None` while some cores have switched to the shards of a split, and others have not.
+    pub(crate) fn shard_count(&self) -> Option<usize> {
+        let mut counts = self.cores.iter().map(|it| it.core.see().shard_count());
+        counts.next().filter(|first| counts.all(|count| count == *first))
+    }
+
     fn start_with(
         config: &Config,
         mut disk: Disk,
@@ -384,7 +390,7 @@ impl Node {
         self.holders.count_core(&sim_core.core, 1);
         let mut effects: Vec<Effect> =
             outputs.into_iter().filter_map(|output| self.execute_output(core, output)).collect();
-        if is_running {
+        if is_running && self.shard_count().is_some() {
             self.holders.check();
         }
         effects.extend(self.moved.take_wakeups(core).map(Effect::Mesh));

@@ -1,7 +1,7 @@
 //! Loads shards from a simulated disk, as the server does at startup or in a rebuild.
 
 use engine::hash::Hasher64;
-use engine::keyspace::{Shard, Shards};
+use engine::keyspace::Shards;
 use replication::ids::{Incarnation, ShardId};
 use replication::log::recovery::read_chain;
 use replication::log::{LogIdentity, Tail, recover};
@@ -13,7 +13,9 @@ use server::storage::checkpoints::LoadPlan;
 use server::storage::identity::Identity;
 use server::storage::newest::Newest;
 use server::storage::orders::{RebuildOrder, Rebuilt};
-use server::storage::rebuild::{apply_logs, load_checkpoint};
+use server::storage::parents::{identity_before_split, initial_shard, recover_children};
+use server::storage::rebuild::apply_logs;
+use server::storage::rebuild::load_or_inherit;
 use server::storage::recovery::{Recovered, check_released};
 use server::storage::replay::{Bases, EntryStream, apply_in_order, place};
 
@@ -73,6 +75,8 @@ pub fn recover_disk_of(
     disk: &mut Disk,
     hasher: Hasher64,
 ) -> Result<Recovered, String> {
+    let shards = disk.splits.last.as_ref().map_or(identity.shards, |split| split.point.shards);
+    let identity = &Identity { shards, online_splits: disk.splits.clone(), ..identity.clone() };
     let (shards, files, bases) = load_checkpoints(config, identity, disk, hasher)?;
     let (mut logs, mut tails) = (Vec::new(), Vec::<Tail>::new());
     for core in 0..disk.log_count() {
@@ -110,7 +114,13 @@ fn read_log(
             Ok(())
         });
     let tail = tail.map_err(|error| format!("log of core {core}: {error}"))?;
+    entries.retain(|it| identity.online_splits.indexes_of(identity.shards).contains(&it.index.0));
     Ok((Entries(entries.into_iter().peekable()), tail))
+}
+
+fn read_parent_logs(disk: &mut Disk, identity: &Identity) -> Result<Vec<Entries>, String> {
+    let Some(identity) = identity_before_split(identity) else { return Ok(Vec::new()) };
+    (0..disk.log_count()).map(|core| Ok(read_log(disk, &identity, core, true)?.0)).collect()
 }
 
 fn load_checkpoints(
@@ -124,10 +134,20 @@ fn load_checkpoints(
     let plan = LoadPlan { identity, settings: &settings, hasher: &hasher, names: &names, applied };
     let mut shards = Shards::new(identity.shards, hasher.clone());
     let (mut files, mut bases) = (Vec::new(), Vec::new());
+    let mut inherited = match (identity_before_split(identity), read_parent_logs(disk, identity)?) {
+        (Some(identity), mut logs) => recover_children(
+            &LoadPlan { identity: &identity, ..plan },
+            &disk.files,
+            &mut logs,
+            0..identity.shards,
+        )
+        .map_err(|error| error.to_string())?,
+        (None, _) => Shards::new(identity.shards, hasher.clone()),
+    };
     for id in 0..identity.shards as u16 {
         let loaded = plan.load(&disk.files, ShardId(id)).map_err(|error| error.to_string())?;
-        let empty = || Box::new(Shard::new(id, hasher.clone()));
-        shards.put(loaded.shard.unwrap_or_else(empty));
+        let shard = initial_shard(&plan, id, loaded.shard.or(inherited.take(id.into())));
+        shards.put(shard.map_err(|error| error.to_string())?);
         files.push(loaded.files);
         bases.push(loaded.base);
         disk.damaged.extend(loaded.decision.damaged.into_iter().map(|(name, _)| name));
@@ -139,8 +159,18 @@ fn load_checkpoints(
 /// Rebuilds a shard from a running node's disk, as the server does.
 pub fn rebuild(disk: &mut Disk, request: &RebuildOrder) -> Result<Rebuilt, String> {
     let names = disk.files.list();
-    let loaded =
-        load_checkpoint(request, &disk.files, &names).map_err(|error| error.to_string())?;
+    let mut parent_logs = read_parent_logs(disk, &request.identity)?;
+    let loaded = load_or_inherit(request, &disk.files, &names, |plan, parent| {
+        let Some(identity) = &identity_before_split(plan.identity) else { return Ok(None) };
+        recover_children(
+            &LoadPlan { identity, ..*plan },
+            &disk.files,
+            &mut parent_logs,
+            parent..parent + 1,
+        )
+        .map(Some)
+    });
+    let loaded = loaded.map_err(|error| error.to_string())?;
     let mut logs = Vec::new();
     for core in 0..disk.log_count() {
         logs.push(read_log(disk, &request.identity, core, true)?.0);

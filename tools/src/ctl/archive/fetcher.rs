@@ -48,7 +48,8 @@ impl Fetcher {
                 |replay: &mut Replay<'_>| bodies.iter().try_for_each(|body| replay.take(body));
             parallel::map(replays.iter_mut(), parallel::processors(), apply).collect()
         })?;
-        replays.into_iter().map(|replay| replay.finish().map_err(Error::msg)).collect()
+        let shards: Result<Vec<_>, _> = replays.into_iter().map(Replay::finish_split).collect();
+        Ok(shards.map_err(Error::msg)?.into_iter().flatten().collect())
     }
 
     /// Passes the verified bodies to `on_batch` in order, in batches.

@@ -179,6 +179,11 @@ impl Tail {
             other => return other,
         };
         let (catalogue, last) = (self.source.catalogue()?, self.point.number);
+        if let Some(split) = catalogue.split_after(last) {
+            let indexes = vec![split.index; split.shards.into()];
+            self.reader = Reader::new(&self.source.data_id, split.cursor(), indexes);
+            return self.peek();
+        }
         if catalogue.last_cut.as_ref().is_some_and(|cut| cut.point.number == last) {
             // This is not the end of the writes: later ones wait behind the base backup.
             let pending = || anyhow!("{WERE_SPLIT}, and the archive still lacks the writes since");

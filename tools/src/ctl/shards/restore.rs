@@ -8,6 +8,7 @@ use anyhow::{Context, Error, Result, bail, ensure};
 use archive::catalogue::{Catalogue, End};
 use archive::plan::{Plan, Target};
 use archive::replay::Replay;
+use archive::store::ObjectStore;
 use base::directory::public_id;
 use base::limits::TRANSFER_PIECE_BYTES;
 use engine::checkpoint::packer::Packer;
@@ -58,12 +59,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     }
     let (store, catalogue, _) = options.location.open_with_keys()?;
     let cluster = check_owner(server, &catalogue)?;
-    let plan = Plan::find(&*store, &catalogue, &Target::Latest).map_err(Error::msg)?;
-    let mut plan = plan.context("the archive has no restore point")?;
-    ensure!(
-        plan.images.len() == catalogue.shards.len(),
-        "the archive has no restore point since the shards were split. Restore the whole cluster"
-    );
+    let mut plan = latest_plan(&*store, &catalogue)?;
     writeln!(out, "lost shards {}", list(&lost))?;
     writeln!(out, "archived to {}; later writes may be lost", time::both(plan.cut.point.time_ms))?;
     let nodes = remaining_nodes(options, server)?;
@@ -84,10 +80,12 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let (mut change, settings) = (Change::new(server, options.patience, out), Settings::default());
     for &shard in &lost {
         let archived = catalogue.shards[usize::from(shard)].index;
-        let mut replay = Replay::new(&plan, shard, &settings, random_hasher());
-        replay.through = if has_no_gap { archived } else { replay.through };
+        let children = (plan.cut.indexes.len() / plan.images.len()) as u16;
+        let mut replay = Replay::new(&plan, shard / children, &settings, random_hasher());
+        replay.through = if has_no_gap { u64::MAX } else { replay.through };
         // No node is removed before the archive has proved readable.
-        let data = replay.run(&*store).map_err(Error::msg)?;
+        let data =
+            replay.run_split(&*store).map_err(Error::msg)?.swap_remove((shard % children).into());
         for node in &options.lost_nodes {
             ensure!(change.send_command(&format!("FORGET {node}"))?, "node {node} was not removed");
         }
@@ -112,9 +110,20 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
             term,
             stamp: index.0,
         };
-        upload(target, identity, &encode(identity, data, plan.images.len()))?;
+        upload(target, identity, &encode(identity, data, catalogue.shards.len()))?;
     }
     await_replicas(change)
+}
+
+fn latest_plan(store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<Plan> {
+    let plan = Plan::find(store, catalogue, &Target::Latest).map_err(Error::msg)?;
+    let plan = plan.context("the archive has no restore point")?;
+    ensure!(
+        plan.cut.indexes.len() == catalogue.shards.len()
+            && catalogue.split_after(plan.cut.point.number).is_none(),
+        "the archive has no restore point since the shards were split. Restore the whole cluster"
+    );
+    Ok(plan)
 }
 
 fn await_replicas(mut change: Change<'_, impl Write>) -> Result<bool> {

@@ -18,9 +18,10 @@ use crate::machine::split::SplitPlan;
 use crate::machine::toml_fault::toml_fault;
 
 /// Format 2 added directory ids, 3 addresses, 4 the election timeout, 5 the cluster version, 6 the
-/// key, 7 growth from a standalone server, 8 encrypted keys, and 9 a pending split. The lowest
-/// sufficient format from 4 up is written, so that a downgrade stays possible.
-const FORMAT: u32 = 9;
+/// key, 7 growth from a standalone server, 8 encrypted keys, 9 a pending split, and 10 online
+/// splits. The lowest sufficient format from 4 up is written, so that a downgrade stays possible.
+const FORMAT: u32 = 10;
+const FORMAT_WITHOUT_ONLINE_SPLITS: u32 = 9;
 const FORMAT_WITHOUT_SPLIT: u32 = 8;
 const FORMAT_WITHOUT_ENCRYPTION: u32 = 7;
 const FORMAT_WITHOUT_GROWTH: u32 = 6;
@@ -65,6 +66,9 @@ struct File {
     /// Base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     split: Option<String>,
+    /// JSON.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    online_splits: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     met: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -101,6 +105,7 @@ impl File {
         }
         version.iter().for_each(|version| text += &format!(" version {version}"));
         self.split.iter().for_each(|split| text += &format!(" split {split}"));
+        self.online_splits.iter().for_each(|splits| text += &format!(" online {splits}"));
         format!("{:08x}", crc32c::crc32c(text.as_bytes()))
     }
 }
@@ -120,6 +125,7 @@ impl Identity {
         let decode_plan = |text| SplitPlan::decode(&STANDARD.decode(text).ok()?);
         let split =
             file.split.map(|text| decode_plan(text).ok_or("invalid split plan")).transpose()?;
+        let online_splits = file.online_splits.map(|text| serde_json::from_str(&text)).transpose();
         let File { node, shards, voters, directory, met, addresses, epoch, lost, .. } = file;
         let election_timeout_ms = file.election_timeout_ms;
         let origin = file.origin.map(|origin| origin.read(&file.cluster)).transpose()?;
@@ -156,6 +162,7 @@ impl Identity {
             lost,
             election_timeout_ms,
             split,
+            online_splits: online_splits.map_err(|_| "invalid online_splits")?.unwrap_or_default(),
             origin: origin.unwrap_or_default(),
             keyring: Keyring::default(),
         })
@@ -166,8 +173,10 @@ impl Identity {
         let version = Some(self.founded.0).filter(|version| *version > 1);
         let encrypted_keys = self.encrypt_keys().or_else(|| self.encrypted_keys.clone());
         let plain = self.keys.filter(|_| encrypted_keys.is_none());
+        let online_splits = Some(&self.online_splits).filter(|it| !is_zero(*it));
         let format = match (plain, version) {
-            _ if self.split.is_some() => FORMAT,
+            _ if online_splits.is_some() => FORMAT,
+            _ if self.split.is_some() => FORMAT_WITHOUT_ONLINE_SPLITS,
             _ if encrypted_keys.is_some() => FORMAT_WITHOUT_SPLIT,
             _ if self.grown => FORMAT_WITHOUT_ENCRYPTION,
             (Some(_), _) => FORMAT_WITHOUT_GROWTH,
@@ -191,6 +200,7 @@ impl Identity {
             election_timeout_ms: self.election_timeout_ms,
             version,
             split: self.split.as_ref().map(|plan| STANDARD.encode(plan.encode())),
+            online_splits: online_splits.map(serde_json::to_string).transpose()?,
             met: self.met.iter().map(|(node, id)| (node.to_string(), hex(*id))).collect(),
             addresses: self.addresses.iter().map(|(node, at)| (node.to_string(), *at)).collect(),
             origin: None,

@@ -34,7 +34,10 @@ impl Replication {
         store: &mut Store,
         checkpoints: &Checkpoints,
     ) {
-        if self.replicas.is_rebuilding() || !checkpoints.all_started() {
+        if self.replicas.is_rebuilding()
+            || !checkpoints.all_started()
+            || context.splits.needs_parents
+        {
             return;
         }
         let replicas = &self.replicas;

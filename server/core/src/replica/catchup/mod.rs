@@ -89,6 +89,11 @@ impl CatchUp {
         (!self.is_idle()).then(|| self.rate_limiter.free_ns())
     }
 
+    pub(crate) fn forget_readers(&mut self) {
+        self.log_cursors.clear();
+        self.chunk_reads.clear();
+    }
+
     pub(crate) fn is_receiving(&self) -> bool {
         self.receiving.is_some()
     }

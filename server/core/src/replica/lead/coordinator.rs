@@ -63,7 +63,8 @@ impl Replication {
         if reports.clone().any(|ready| !ready.is_caught_up) {
             return false;
         }
-        if layout.is_some_and(|layout| layout.split != Split::None) {
+        let is_preparing = matches!(self.online_layout(context).split, Split::Asked(_));
+        if layout.is_some_and(|layout| layout.split != Split::None) && !is_preparing {
             let is_fully_replicated = reports.clone().all(|ready| ready.is_everywhere);
             return self.conclude_split(context, is_fully_replicated);
         }
@@ -133,6 +134,12 @@ impl Replication {
 }
 
 impl Leadership {
+    /// Drops the reports about logs, after a split has replaced those.
+    pub(crate) fn forget_ready_reports(&mut self) {
+        self.coordinator.statuses.iter_mut().flatten().for_each(|status| status.ready = None);
+        self.last_report.is_sent = false;
+    }
+
     pub(crate) fn on_core_status(&mut self, status: CoreStatus) {
         let core = usize::from(status.from);
         self.coordinator.statuses[core] = Some(status);

@@ -84,6 +84,11 @@ impl Growth {
         if !context.is_coordinator() {
             return CoreResponse::Done;
         }
+        if self.is_splitting {
+            return CoreResponse::Members(Err(
+                "the shards are being split; ask again in a moment".into()
+            ));
+        }
         if self.requester.is_some() {
             return CoreResponse::Members(Err(
                 "the server is growing; ask again in a moment".into()

@@ -120,6 +120,8 @@ pub struct Handover {
     target: Option<NodeId>,
     /// No transfer: the epoch ends in order to switch to per-shard leaders or to split shards.
     is_layout_change: bool,
+    /// Commands are paused for an online split.
+    pub(crate) is_splitting: bool,
     /// The node shuts down afterwards, whatever the outcome.
     is_shutdown: bool,
     /// When commands were paused.
@@ -149,6 +151,12 @@ impl Handover {
     /// Whether commands are paused for draining, as opposed to a missing lease.
     #[inline]
     pub fn holds_commands(&self) -> bool {
+        self.is_splitting || self.is_draining()
+    }
+
+    /// Whether a hand-over or the conversion into a cluster has paused commands.
+    #[inline]
+    pub(crate) fn is_draining(&self) -> bool {
         matches!(self.stage, Stage::Draining { .. } | Stage::Growing)
     }
 
@@ -159,7 +167,7 @@ impl Handover {
 
     /// Whether every command executed on this core has a known outcome.
     pub fn has_drained(&self) -> bool {
-        self.awaits_leader() || self.holds_commands() && self.reported_caught_up.is_some()
+        self.awaits_leader() || self.is_draining() && self.reported_caught_up.is_some()
     }
 
     /// Whether a planned election is running, so an unknown leader is no reason to refuse clients.
@@ -242,6 +250,8 @@ pub struct Growth {
     pub(super) requester: Option<Requester>,
     /// On the coordinator: the new cluster's configuration, to be written to `node.toml`.
     bootstrap: Option<Founding>,
+    /// On the coordinator: an online split excludes a conversion.
+    pub(crate) is_splitting: bool,
     /// Contents of this core's next idle report.
     attempt: u32,
     poll: u32,

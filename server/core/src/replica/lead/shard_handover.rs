@@ -24,6 +24,10 @@ impl Handover {
         self.shards.get(&shard).is_some_and(|it| it.stage != Stage::Idle)
     }
 
+    pub(crate) fn forget_shards(&mut self) {
+        self.shards.clear();
+    }
+
     pub(crate) fn remove_shard(&mut self, shard: u16) {
         self.shards.remove(&shard);
     }

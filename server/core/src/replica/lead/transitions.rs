@@ -314,6 +314,7 @@ pub(crate) fn rebuild_request(
         node: context.node.node,
         shards: store.shards.count(),
         voters: vec![context.node.node],
+        online_splits: context.splits.clone(),
         keyring: context.config.encryption.keyring.clone(),
         ..Identity::default()
     };

@@ -5,7 +5,8 @@
 //! - [`fitness`]: whether a node should lead. `slow_disk`, [`hung_disk`]: disk health.
 //! - `health`: whether a node has caught up. `healing`: replacing dead nodes.
 //! - `archive_wait`: a new node votes once the archive has what its log lacks.
-//! - [`topology`]: the view of cluster and Sentinel clients. [`split`]: increasing the shard count.
+//! - [`topology`]: the view of cluster and Sentinel clients.
+//! - `online_split`: more shards while the nodes serve. [`split`]: the same with a restart.
 //!
 //! The coordinator (core 0) gossips with other nodes and broadcasts its view to the other cores.
 //! Founders are the nodes that bootstrapped the cluster.
@@ -19,6 +20,7 @@ mod health;
 pub mod hung_disk;
 mod limits;
 pub mod names;
+pub(crate) mod online_split;
 pub mod orders;
 pub mod peers;
 pub mod plan;

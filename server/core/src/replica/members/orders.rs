@@ -37,8 +37,8 @@ impl Replication {
         store: &mut Store,
         change: MembershipChange,
     ) -> Result<NodeId, String> {
-        if matches!(change, MembershipChange::Split(_)) && !self.replicas.is_grouped() {
-            return Err("a standalone server splits at a start with a larger --shards".into());
+        if let (MembershipChange::Split(count), false) = (change, self.replicas.is_grouped()) {
+            return self.split_standalone(context, count).map(|()| NodeId(context.node.node));
         }
         self.check_is_leader()?;
         let members = members_for_change(&self.links, &self.replicas, context)

@@ -80,7 +80,7 @@ impl Replication {
     ) {
         let is_active_leader = self.leadership.serving() == Serving::Everything
             && !is_raft_stopped(&self.membership, &self.handover, context);
-        if !is_active_leader || !self.handover.is_idle() {
+        if !is_active_leader || !self.handover.is_idle() || self.split.goal.is_some() {
             return;
         }
         if self.leadership.mode() == Mode::PerShard {
@@ -247,6 +247,9 @@ impl Replication {
         let Layout { leaders, split, .. } = members.roster.layout;
         if leaders != Leaders::Spreading && split == Split::None {
             return Some(members);
+        }
+        if self.online_layout(context).split != Split::None {
+            return None;
         }
         let is_due = split == Split::None
             || self.membership.poll_split_votes(&self.links, &mut self.replicas, context, store);

@@ -22,12 +22,14 @@ use replication::version::Version;
 
 use super::Membership;
 use super::limits::{SPLIT_ASKED_NS_MAX, SPLIT_HELD_NS_MAX};
+use super::online_split::state::is_online;
 use super::plan::FIRST_SHARD;
 use super::{SplitCut, SplitState};
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::SPLIT_VOTE;
 use crate::mesh::lead::CoordinatorMessage;
+use crate::mesh::split::Step;
 use crate::replica::Replication;
 use crate::replica::members::plan::members_for_change;
 use crate::replica::replicas::Replicas;
@@ -41,6 +43,9 @@ impl Replication {
     /// already split, which proves that the split was decided.
     pub(super) fn drive_split(&mut self, context: &mut Context) {
         if let Some(count) = self.links.heard_shards.take() {
+            if context.host.acquaintances().split_history().promised.is_some() {
+                context.outbox.send(crate::context::COORDINATOR, Step::Decided(count).into());
+            }
             match context.is_coordinator() {
                 true => self.membership.on_split_decided(context, count),
                 false => context.notify_other_cores(&CoordinatorMessage::HeardShards(count)),
@@ -70,6 +75,7 @@ impl Replication {
         }
         match layout.split {
             Split::None => {}
+            _ if self.online_layout(context) == layout => self.split.wake(),
             Split::Asked(count) => {
                 self.membership.vote_on_split(&mut self.links, &self.replicas, context, count)
             }
@@ -225,7 +231,7 @@ impl Membership {
         self.split.final_cut.as_mut()
     }
 
-    fn record_split_failure(&mut self, reason: String) {
+    pub(super) fn record_split_failure(&mut self, reason: String) {
         tracing::warn!("shard split aborted: {reason}. The shard count is unchanged");
         self.split.failure = Some(reason);
     }
@@ -257,6 +263,9 @@ pub(super) fn check_split(
     count: u16,
 ) -> Result<Layout, String> {
     let (roster, current_count) = (&members.roster, context.shard_count());
+    let layout = Layout { split: Split::Asked(count), ..roster.layout };
+    let is_online =
+        is_online(&replication::group::roster::Roster { layout, ..roster.clone() }, current_count);
     let is_down = |node: &NodeId| node.0 != context.node.node && !links.is_heard(*node);
     Err(match roster.nodes.iter().map(|member| member.node).find(is_down) {
         _ if usize::from(count) <= current_count || i64::from(count) > SHARDS_MAX => {
@@ -268,9 +277,13 @@ pub(super) fn check_split(
         _ if roster.version < Version::WIDE => "this needs version 7 of the cluster. Upgrade \
                                                     all nodes, then run quoring-ctl raise-version"
             .into(),
-        _ if roster.layout.leaders != Leaders::Together => {
-            "every node has to hold every shard. Run quoring-ctl leaders together first".into()
+        _ if roster.layout.leaders == Leaders::Spreading => {
+            "leaders are being spread; ask again in a moment".into()
         }
+        _ if roster.layout.is_spread() && !is_online => format!(
+            "spread leaders split into a multiple of their {current_count} shards, from cluster \
+             version 9 on. Otherwise run quoring-ctl leaders together first"
+        ),
         _ if context.config.archive.is_on() && roster.version < Version::ARCHIVED_SPLITS => {
             ARCHIVE_VERSION_ERROR.into()
         }
@@ -279,7 +292,7 @@ pub(super) fn check_split(
             "a node is being removed; ask again in a moment".into()
         }
         Some(node) => format!("node {} is down, and a split needs every node", node.0),
-        None => return Ok(Layout { split: Split::Asked(count), ..roster.layout }),
+        None => return Ok(layout),
     })
 }
 

@@ -37,7 +37,8 @@ impl Replication {
         moves.retain(|_, it| self.is_move_pending(context, it, balancer.replicas()));
         moves.values().for_each(|it| balancer.assume(&it.goal));
         while moves.len() < MOVES_MAX
-            && let Some(goal) = balancer.next(layout.is_balanced, layout.revision)
+            && let Some(goal) =
+                balancer.next(layout.is_balanced && self.split.target.is_none(), layout.revision)
         {
             let (voters, leader) = (list(&goal.voters), goal.leader.map(|node| node.0));
             tracing::info!(shard = goal.shard, voters, leader, "moving a shard");

@@ -5,7 +5,7 @@
 //! - [`reports`]: leaders broadcast shard status. [`admission`]: run, delay or redirect a command.
 //! - [`balancer`]: chooses moves. [`balancing`]: runs the balancer and manual moves.
 //! - [`switch`]: entering and leaving this mode. `loans`: a large shard borrows memory.
-//! - `copies`: reads at followers.
+//! - `copies`: reads at followers. `split`: new shards.
 
 pub mod admission;
 pub mod balancer;
@@ -16,6 +16,7 @@ mod loans;
 pub mod moves;
 pub mod reports;
 pub mod shard_leader;
+mod split;
 pub mod switch;
 
 use std::collections::{BTreeMap, BTreeSet};

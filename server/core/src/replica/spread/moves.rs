@@ -58,7 +58,8 @@ impl Replication {
                 self.spread.here(shard) == LocalLeadState::Serves && self.spread.is_configured;
             let state = &mut self.spread.local_shards[usize::from(shard)];
             state.goal.take_if(|(_, until_ns)| context.now.mono_ns >= *until_ns);
-            let can_move = is_serving && !self.handover.is_shard_paused(shard);
+            let can_move =
+                is_serving && self.split.goal.is_none() && !self.handover.is_shard_paused(shard);
             let Some(replica) = self.replicas.get(shard).filter(|_| can_move) else { continue };
             if must_shed_leadership {
                 let successors = self.handover_targets(context, replica);

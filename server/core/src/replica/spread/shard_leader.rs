@@ -81,7 +81,7 @@ impl Replication {
             return (if will_serve { LocalLeadState::Holds } else { LocalLeadState::No }, 0);
         }
         let until_ns = replica.group.leased_until_ns();
-        let is_paused = self.handover.is_shard_paused(shard);
+        let is_paused = self.handover.is_shard_paused(shard) || self.split.is_bound;
         (
             if is_paused || self.spread.lease_check_ns >= until_ns {
                 LocalLeadState::Holds

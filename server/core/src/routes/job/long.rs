@@ -254,7 +254,7 @@ impl Core {
         }
         let busy = self.jobs.busy_shards(&self.context);
         let Core { context, replication, .. } = &*self;
-        let is_ending = context.lifecycle.is_draining() || replication.handover.holds_commands();
+        let is_ending = context.lifecycle.is_draining() || replication.handover.is_draining();
         for _ in 0..self.jobs.jobs.len() {
             let Some(long_job) = self.jobs.jobs.pop_front() else { break };
             if long_job.is_on_thread {

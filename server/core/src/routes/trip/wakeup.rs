@@ -78,6 +78,7 @@ impl Core {
     fn serve_key(&mut self, shard: u16, db: u16, key: &[u8], depth: usize) -> bool {
         if self.replication.leadership.has_lost_leadership()
             || self.replication.growth.is_quiesced()
+            || self.replication.split.is_quiesced()
             || self.store.is_frozen(shard)
                 && !self.replication.has_readable_copy(&self.context, shard)
         {
@@ -244,7 +245,7 @@ impl Core {
             && !self.trips.is_running()
             // Converting to a cluster waits for trips, which wait for these clients, so keep
             // lending.
-            && (!handover.holds_commands() || handover.is_growing())
+            && (!handover.is_draining() || handover.is_growing())
     }
 
     pub(super) fn lend_to_waiter(&mut self, id: u16, db: u16, key: &[u8], waiter: Waiter) {

@@ -1,0 +1,122 @@
+//! When a core needs its next turn.
+
+use super::Core;
+use crate::replica::members::hung_disk::has_pending_writes;
+use crate::routes::delegation::pool;
+use crate::store::custody::Holder;
+
+impl Core {
+    /// The next timer deadline, or now if work is left.
+    pub(crate) fn next_wake_ns(&self) -> Option<u64> {
+        if self.pending_work().is_some() {
+            return Some(self.context.now.mono_ns);
+        }
+        let sooner = |soonest: u64, at_ns: &Option<u64>| soonest.min(at_ns.unwrap_or(u64::MAX));
+        let archiving = &self.checkpoints.archiving;
+        let background_ns = archiving
+            .due_ns
+            .min(archiving.cutting.wake_ns())
+            .min(self.memory.defrag.wake_ns())
+            .min(self.standby.due_ns)
+            .min(self.replication.split.wake_ns.unwrap_or(u64::MAX))
+            .min(self.read_points.exchange.wake_ns.unwrap_or(u64::MAX))
+            .min(self.searches.wake_ns())
+            .min(self.scatters.wake_ns())
+            .max(self.context.now.mono_ns);
+        Some(
+            self.wake_times_ns()
+                .iter()
+                .fold(background_ns.min(self.context.auth.tokens.next_expiry_ns), sooner),
+        )
+        .filter(|at_ns| *at_ns != u64::MAX)
+    }
+
+    /// Names work that arrived after its stage had run. If there is any, the next turn starts at
+    /// once.
+    pub(super) fn pending_work(&self) -> Option<&'static str> {
+        let Core {
+            context,
+            store,
+            checkpoints,
+            replication,
+            clients,
+            waiting,
+            pubsub,
+            tunnels,
+            trips,
+            ..
+        } = self;
+        Some(match () {
+            () if !clients.runnable.is_empty() && !replication.are_commands_paused() => "commands",
+            () if waiting.has_woken() || !context.budget.parked_left.is_empty() => "woken clients",
+            () if !clients.dirty.is_empty() && !replication.withholds_replies(context) => "replies",
+            () if store.custody.has_deposit(Holder::NextTurn) => "clients to serve",
+            () if store.touched.iter().any(|shard| !store.is_entry_pinned(*shard)) => "changes",
+            () if self.scatters.is_active
+                && (!waiting.unrouted.is_empty() || pool::needs_trip(&self.delegations, trips)) =>
+            {
+                "operations to route"
+            }
+            () if !waiting.forwards.has_run_all() => "commands of other cores",
+            () if context.has_local_updates() => "news of shards",
+            () if pubsub.has_rest() => "messages",
+            () if tunnels.has_rest() => "tunnels",
+            () if !waiting.for_trip.is_empty() && trips.can_start(context.now.mono_ns) => "trips",
+            () if checkpoints.space.are_clients_paused && !self.has_core_backpressure() => "space",
+            () if context.housekeeping.has_backlog() || !clients.ended_watches.is_empty() => {
+                "housekeeping"
+            }
+            () if !clients.listings.is_empty() => "CLIENT LIST",
+            () if replication.handover.wants_turn() => "hand-over",
+            () => return None,
+        })
+    }
+
+    pub(super) fn wake_times_ns(&self) -> [Option<u64>; 10] {
+        let Core { context, store, checkpoints, replication, waiting, .. } = self;
+        let next_deadline = waiting.next_deadline_ns();
+        let raft_tick = replication.replicas.next_wake_ns();
+        // If a Raft tick comes before the housekeeping, skip the scan of all shards.
+        let is_idle = raft_tick.is_none_or(|at_ns| at_ns > context.housekeeping.due_ns())
+            && store
+                .shards
+                .in_use()
+                .all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
+            && context.config.timeout_s == 0
+            && self.clients.connections.reserved.is_empty()
+            && !self.memory.pressed
+            && self.clients.migrations.socket_count() == 0
+            && !self.has_soft_output_limit()
+            && store.log.as_ref().is_none_or(|log| {
+                log.lack().is_none() && !log.is_gone() && !has_pending_writes(log)
+            })
+            && !replication.handover.is_growing()
+            && !context.lifecycle.is_draining();
+        let housekeeping = (!is_idle).then_some(context.housekeeping.due_ns());
+        let (pause, checkpoint) = (
+            context.pause.ends_ns(),
+            checkpoints.checkpoint_wake_ns(context, store, replication.blocks_checkpoints()),
+        );
+        let links = replication.links.next_wake_ns();
+        let (tunnels, catch_up) =
+            (self.tunnels.next_wake_ns(), replication.catch_up.next_wake_ns());
+        let scripts = match self.scripts.is_active || self.jobs.is_active {
+            false => None,
+            true if self.jobs.is_idle() && self.scripts.has_garbage() => Some(context.now.mono_ns),
+            true => self.jobs.next_wake_ns(context),
+        };
+        let log = store.scheduler.wake_ns(context.now.mono_ns);
+        [
+            next_deadline,
+            log,
+            scripts,
+            housekeeping,
+            pause,
+            checkpoint,
+            links,
+            raft_tick,
+            tunnels,
+            catch_up,
+        ]
+    }
+}

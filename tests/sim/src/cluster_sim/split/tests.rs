@@ -1,0 +1,69 @@
+//! Online splits without faults, and their planted bugs.
+
+use archive::catalogue::Catalogue;
+use replication::fault::Fault;
+use server::mesh::members::MembershipChange;
+
+use crate::cluster_sim::plan::Plan;
+use crate::cluster_sim::planted::WRONG_DATA;
+use crate::cluster_sim::world::{World, run};
+use crate::cluster_sim::{archives, tests};
+use crate::planted::try_plan_expecting;
+
+const MS: u64 = 1_000_000;
+
+/// Splits 2 shards into 32 under load.
+fn split_under_load(seed: u64) -> Result<(), String> {
+    let plan = |seed| Plan {
+        nodes: 3,
+        kinds: 0,
+        shards: 2,
+        cores: 4,
+        archives: true,
+        operations: 1_000_000,
+        ..tests::plan(seed)
+    };
+    let keeps_log = |plan: &Plan| archives::settings(plan).log_bytes > 0;
+    let mut world = World::new((seed * 100..).map(plan).find(keeps_log).ok_or("no plan")?)?;
+    world.hosts.store().end_faults();
+    world.run_until(20_000 * MS, "a base", |world| {
+        Catalogue::fetch(&world.hosts.store().inner)
+            .is_ok_and(|it| it.is_some_and(|it| it.is_whole()))
+    })?;
+    world.order(MembershipChange::Raise(None));
+    world.run_for(500 * MS)?;
+    let since_ns = world.now_ns;
+    world.patient = true;
+    world.order(MembershipChange::Split(32));
+    world.run_until(20_000 * MS, "the split", |world| {
+        world.machines.iter().all(|it| it.shards() == 32)
+    })?;
+    world.run_for(300 * MS)?;
+    world.left = 0;
+    world.run_for(500 * MS)?;
+    world.history.check_answers(&world.members(), since_ns, 100 * MS)?;
+    world.audit_archive()?;
+    assert_eq!((world.outcome.stops, world.outcome.gaps), (0, 0), "seed {seed}");
+    world.history.check()
+}
+
+#[test]
+fn online_split_delays_no_command_over_100_ms_and_leaves_no_gap() {
+    (0..4).for_each(|seed| assert_eq!(split_under_load(seed), Ok(()), "seed {seed}"));
+}
+
+#[test]
+fn planted_faults_of_online_splits_are_found() {
+    for (fault, first, expected) in [
+        (Fault::SplitTailUnarchived, 0, "and the leader had|restored with other data"),
+        (Fault::SplitLogUnchecked, 0, &*format!("was split at entry|{WRONG_DATA}")),
+        (Fault::SplitSettledEarly, 0, "has no valid checkpoint"),
+    ] {
+        let archives = fault == Fault::SplitTailUnarchived;
+        let plan = |seed| Plan { nodes: 3, archives, ..tests::plan(seed) }.split();
+        let found = (first..first + 60)
+            .find_map(|seed| try_plan_expecting((fault, expected), seed, plan(seed), run));
+        println!("{fault:?}: {found:?}");
+        assert!(found.is_some(), "{fault:?} is not found");
+    }
+}
