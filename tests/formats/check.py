@@ -78,6 +78,11 @@ def check(client: redis.Redis, archive: Path) -> None:
     run("SWAPDB 0 3", *commands, "CONFIG SET archive-base-every 100ms")
     await_bases(4)
     compare("increments")
+    run("CONFIG SET archive-base-every 1h", "NODES SPLIT 6")
+    wait(lambda: b"shards=6" in client.execute_command("NODES", "SPLIT"))
+    run("SWAPDB 0 4", "FLUSHDB", *commands)
+    compare("split")
+    assert reader.restore(archive, "split", which_base=0) == reader.restore(archive, "split")
     # An entry that has only a cut is not archived.
     known = {"effect": {*reader.EFFECTS} - {58}, "edit": reader.EDITS, "record": reader.RECORDS}
     for name, kinds in (known | {"type in pieces": reader.IMAGES}).items():

@@ -4,6 +4,7 @@
 It follows the FORMAT.md files and shares no code with the server. It needs crc32c, lz4 and xxhash.
 """
 
+import binascii
 import io
 import json
 import struct
@@ -311,17 +312,31 @@ def log_name(number: int) -> str:
     return f"log/{2**64 - 1 - number:016x}"
 
 
-def restore(archive: Path, mark: str | None = None) -> str:
+def divide(parents: list[Shard], count: int) -> list[Shard]:
+    children = [Shard() for _ in range(count)]
+    for db, keys in (item for parent in parents for item in parent.databases.items()):
+        for key, value in keys.items():
+            tag, brace, _ = key.partition(b"{")[2].partition(b"}")
+            slot = binascii.crc_hqx(tag if tag and brace else key, 0) % 16384
+            children[slot * count // 16384].databases[db][key] = value
+    return children
+
+
+def restore(archive: Path, mark: str | None = None, which_base: int = -1) -> str:
     newest = min(path.name for path in archive.glob("log/" + "[0-9a-f]" * 16))
     catalogue = read_object(archive, f"log/{newest}")[0]["catalogue"]
     point = dict(catalogue["marks"])[mark] if mark else catalogue["ranges"][-1]["last"]
     cuts = read_object(archive, log_name(point["object"]))[0]["cuts"]
     indexes = next(cut["indexes"] for cut in cuts if cut["point"] == point)
-    base = [base for base in catalogue["bases"] if base["from"]["number"] <= point["number"]][-1]
+    bases = [base for base in catalogue["bases"] if base["from"]["number"] <= point["number"]]
+    base = bases[which_base]
+    splits = {log_name(it["object"] + 1): it["shards"] for it in catalogue.get("splits", [])}
     manifest = read_object(archive, base["name"] + "/manifest")[0]
     names = [part for shard in manifest for part in shard["parts"]]
     shards = [Shard() for _ in manifest]
     for name in [*names, *map(log_name, range(base["first_object"], point["object"] + 1))]:
+        if splits.get(name, 0) > len(shards):
+            shards = divide(shards, splits[name])
         body = read_object(archive, name)[1]
         for kind, number, index, length in body.rows("BHqq"):
             shard, data = shards[number], Input(body.read(length))
@@ -340,4 +355,4 @@ def restore(archive: Path, mark: str | None = None) -> str:
 
 
 if __name__ == "__main__":
-    print(restore(Path(sys.argv[1]), *sys.argv[2:]) if sys.argv[1:] else __doc__)
+    print(restore(Path(sys.argv[1]), "".join(sys.argv[2:])) if sys.argv[1:] else __doc__)

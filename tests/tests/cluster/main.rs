@@ -22,6 +22,7 @@ mod members;
 mod metrics;
 mod moves;
 mod network;
+mod online_splits;
 mod order;
 mod scripts;
 mod search;

@@ -196,11 +196,13 @@ fn split_continues_the_archive_and_spread_leaders_share_it() {
         });
     };
     mark("before");
-    nodes.ctl_until("split --shards 8 --wait 60", |is_done, _| is_done);
+    nodes.ctl_until("split --shards 6 --wait 60", |is_done, _| is_done);
     mark("after");
     nodes.ctl_until("leaders spread --replicas 2", |is_done, _| is_done);
     mark("spread");
-    for name in ["before", "after", "spread"] {
+    nodes.order("split --shards 12 --wait 60");
+    mark("online");
+    for name in ["before", "after", "spread", "online"] {
         site.ctl(&format!("restore @a --to-mark {name} --dir @{name}"), true);
         let restored = site.start(name, "").unwrap();
         assert_eq!(restored.client().unwrap().run("GET k").unwrap().flat(), name);

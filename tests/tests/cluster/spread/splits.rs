@@ -25,6 +25,7 @@ fn a_cluster_splits_under_a_writer_and_then_spreads() {
     assert_eq!(nodes.ask(2, "CONFIG SET local-settings maxmemory"), "OK");
     assert_eq!(nodes.ask(2, "CONFIG SET maxclients 77 maxmemory 100mb"), "OK");
     nodes.refuses("split --shards 1024", "node 2: A shard takes 25 KB");
+    nodes.refuses("split --shards 1023", "node 2: A shard takes 25 KB");
     assert!(nodes.order("split --shards 6").ends_with("the cluster has 6 shards\n"));
     assert_eq!(nodes.router().repeat("DEBUG DIGEST"), digest);
     let mut writer = Writer::start(nodes.router());
@@ -38,7 +39,10 @@ fn a_cluster_splits_under_a_writer_and_then_spreads() {
     nodes.ctl_until("leaders spread --replicas 2", |is_done, _| is_done);
     assert_eq!(nodes.shards().len(), 9);
     assert_eq!(nodes.ask(3, "AUTH app secret"), "OK");
-    nodes.refuses("split --shards 12", "leaders together first");
+    nodes.refuses("split --shards 12", "multiple");
+    nodes.order("split --shards 18");
+    assert_eq!(nodes.shards().len(), 18);
+    writer.await_round();
     writer.finish();
 }
 
@@ -51,7 +55,7 @@ fn a_node_that_cannot_split_ends_the_attempt_and_all_go_on() {
     let link = folder.join("checkpoints");
     std::fs::remove_dir_all(&link).unwrap();
     std::os::unix::fs::symlink(elsewhere.path(), &link).unwrap();
-    nodes.refuses("split --shards 8", "checkpoints is a link or a mount point");
+    nodes.refuses("split --shards 6", "checkpoints is a link or a mount point");
     writer.await_round();
     let has_plan = |place| {
         let text = std::fs::read_to_string(nodes.cluster.directory(place).join("node.toml"));
@@ -67,6 +71,6 @@ fn nodes_that_could_not_start_again_do_not_stop() {
     let nodes = Nodes::start_with(3, STEADY_MS, &format!(" --config {}", file.path().display()));
     let writer = Writer::start_strict(nodes.router());
     std::fs::write(file.path(), "maxmemroy = \"1gb\"\n").unwrap();
-    nodes.refuses("split --shards 8", "maxmemroy");
+    nodes.refuses("split --shards 6", "maxmemroy");
     writer.finish();
 }
