@@ -57,7 +57,8 @@ fn commands_and_expiry_are_unaffected_by_dividing_merging_and_splitting() {
             assert_eq!(pair[0].run(&line), pair[1].run(&line), "seed {seed}: {line}");
             if step % 20 == 0 {
                 pair.iter_mut().for_each(|it| it.advance_ms(20));
-                pair.iter_mut().for_each(Fixture::expire);
+                // A call stops after a few segments without due keys.
+(0..12).for_each(|_| pair.iter_mut().for_each(Fixture::expire));
                 assert!(contents(pair[0].shards()) == contents(pair[1].shards()), "seed {seed}");
             }
         }

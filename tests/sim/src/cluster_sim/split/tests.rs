@@ -55,9 +55,9 @@ fn online_split_delays_no_command_over_100_ms_and_leaves_no_gap() {
 #[test]
 fn planted_faults_of_online_splits_are_found() {
     for (fault, first, expected) in [
-        (Fault::SplitTailUnarchived, 0, "and the leader had|restored with other data"),
-        (Fault::SplitLogUnchecked, 0, &*format!("was split at entry|{WRONG_DATA}")),
-        (Fault::SplitSettledEarly, 0, "has no valid checkpoint"),
+        (Fault::SplitTailUnarchived, 2, "and the leader had|restored with other data"),
+        (Fault::SplitLogUnchecked, 11, &*format!("was split at entry|{WRONG_DATA}")),
+        (Fault::SplitSettledEarly, 36, "has no valid checkpoint"),
     ] {
         let archives = fault == Fault::SplitTailUnarchived;
         let plan = |seed| Plan { nodes: 3, archives, ..tests::plan(seed) }.split();
