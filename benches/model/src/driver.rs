@@ -289,7 +289,9 @@ impl Driver {
                 world.sockets[socket].is_paused = matches!(output, Output::PauseReceive { .. });
                 self.on_readable(world, conn);
             }
-            Output::Keepalive { .. } | Output::ListenToNodes { .. } => {}
+            Output::AllowBackpressure { .. }
+            | Output::Keepalive { .. }
+            | Output::ListenToNodes { .. } => {}
             Output::Stop => bail!("core {local_core} has stopped"),
             Output::Fail(message) => bail!("core {local_core} has failed: {message}"),
             Output::Mesh { .. } | Output::Log(_) => unreachable!("submitted before the sends"),

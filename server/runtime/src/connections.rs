@@ -269,6 +269,14 @@ impl Connections {
         }
     }
 
+    /// `TCP_USER_TIMEOUT` would also end a connection whose receive window stays closed.
+    pub(crate) fn clear_user_timeout(&mut self, conn: ConnId) {
+        if let Some(fd) = self.get(conn).and_then(|slot| slot.fd.as_ref()) {
+            // A broken socket is reported by its receive.
+            let _ = rustix::net::sockopt::set_tcp_user_timeout(fd, 0);
+        }
+    }
+
     /// Starts closing a connection. `true` if a client's slot is free already.
     pub fn close(&mut self, ring: &mut Ring, conn: ConnId) -> Result<bool, RuntimeError> {
         let Some(slot) = self.get(conn) else { return Ok(false) };

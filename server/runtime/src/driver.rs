@@ -377,6 +377,7 @@ impl<M: Drives> Driver<M> {
                     }
                 }
                 Output::EndSend { conn } => self.connections.end_send(conn),
+                Output::AllowBackpressure { conn } => self.connections.clear_user_timeout(conn),
                 Output::Keepalive { seconds } => self.listeners.set_keepalive(seconds),
                 Output::ListenToNodes { addresses } => {
                     self.listeners.listen_to_nodes(&addresses);

@@ -119,6 +119,10 @@ pub enum Output<M, L> {
     ResumeReceive {
         conn: ConnId,
     },
+    /// This connection between nodes carries a client, so either side may stop reading for long.
+    AllowBackpressure {
+        conn: ConnId,
+    },
     /// Set the TCP keepalive idle time for this core's future clients; 0 disables it.
     Keepalive {
         seconds: u32,

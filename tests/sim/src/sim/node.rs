@@ -445,7 +445,7 @@ impl Node {
                 Some(Effect::Disk(self.disk.start(core, operation)))
             }
             // Simulated clients are never idle that long.
-            Output::Keepalive { .. } => None,
+            Output::AllowBackpressure { .. } | Output::Keepalive { .. } => None,
             // Nobody connects to a node before it has welcomed them.
             Output::ListenToNodes { .. } => None,
             Output::Fail(message) => Some(Effect::Fail(message)),

@@ -384,3 +384,24 @@ fn readonly_reads_here_and_writes_there() {
     assert_eq!(here.run("READWRITE").unwrap(), Value::ok());
     assert_eq!(here.run("GET a").unwrap(), Value::bulk("3"));
 }
+
+#[test]
+fn select_undoes_the_select_of_a_transaction() {
+    let (cluster, _, follower) = start();
+    let mut client = client(&cluster, follower);
+    for command in ["SELECT 1", "SET a 1", "MULTI", "SELECT 0", "SET a 0", "EXEC", "SELECT 1"] {
+        client.run(command).unwrap();
+    }
+    assert_eq!(client.run("GET a").unwrap().flat(), "1");
+}
+
+#[test]
+fn client_may_stop_reading_for_longer_than_a_peer() {
+    let (cluster, _, follower) = start();
+    let mut client = client(&cluster, follower);
+    client.run("SETRANGE long 1999999 x").unwrap();
+    (0..30).for_each(|_| client.send(&["GET", "long"]).unwrap());
+    // Links between nodes time out after 5 s.
+    std::thread::sleep(Duration::from_secs(8));
+    (0..30).for_each(|_| assert_eq!(client.read().unwrap().flat().len(), 2_000_000));
+}

@@ -299,7 +299,11 @@ impl Core {
     pub(crate) fn apply_session_changes(&mut self, connection: &mut Connection) {
         let Some(tunnel) = &mut connection.tunnel else { return };
         let commands = std::mem::take(&mut tunnel.session_changes);
-        tunnel.session_stale |= !commands.is_empty();
+        if !commands.is_empty() {
+            // The leader no longer has the state that was last sent to it.
+            tunnel.session.clear();
+            tunnel.session_stale = true;
+        }
         for command in commands {
             let args = command.as_args();
             let Ok(spec) = find_command(args) else { continue };
@@ -443,6 +447,7 @@ impl Core {
         if is_follower || context.lifecycle.is_draining() || !replication.replicas.is_grouped() {
             return context.outputs.push(Output::Close { conn });
         }
+        context.outputs.push(Output::AllowBackpressure { conn });
         context.stats.connections_received += 1;
         let (id, address) = (clients.next_client_id(context), arrival.address);
         let login = Login::new(context.auth.users.default_user(), true);

@@ -242,6 +242,7 @@ impl Tunnels {
                 }
             }
             tunnel.upstream = Upstream::Open { conn, node };
+            context.outputs.push(Output::AllowBackpressure { conn });
             handshake = std::mem::take(&mut tunnel.handshake_input);
             bytes = &handshake[HELLO_BYTES..];
             let mut preface = std::mem::take(&mut tunnel.preface);
