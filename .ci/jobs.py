@@ -35,6 +35,8 @@ SIMULATIONS = {
     "a standby": "--seed 1 --seeds 12 --nodes 3 --standby",
     "a standby with spread leaders": "--seed 1 --seeds 5 --nodes 4 --standby --spreads",
     "splits": "--seed 1 --seeds 20 --nodes 3 --splits",
+    "splits with spread leaders": "--seed 1 --seeds 5 --nodes 4 --splits --spreads",
+    "splits with a standby": "--seed 1 --seeds 4 --nodes 3 --splits --standby",
     "healing": "--seed 1 --seeds 6 --nodes 3 --loses-node",
     "healing with spread leaders": "--seed 1 --seeds 6 --nodes 4 --loses-node --spreads",
     # These seeds have found bugs. A change of timing may lead them elsewhere.

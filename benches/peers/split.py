@@ -8,6 +8,7 @@ if the cluster, the standby or a restore has wrong data.
 """
 
 import itertools
+import operator
 import random
 import shutil
 import subprocess
@@ -128,7 +129,7 @@ class Trial:
         wait(STANDBY, "NODES SPLIT", lambda it: it.strip() == b"shards=32 split=none")
         self.enter("after")
         time.sleep(5)
-        for server, kb in zip(servers, before_kb):
+        for server, kb in zip(servers, before_kb, strict=True):
             print(f"memory: {kb // 1024} MiB, peak {memory_kb(server, 'VmHWM') / kb - 1:+.1%}")
 
     def run(self) -> None:
@@ -170,7 +171,7 @@ class Trial:
             self.ctl(f"restore archive --to-mark {mark} --dir {RESTORED}")
             server = self.start(RESTORED, "")
             wait(RESTORED, "DBSIZE", bool)
-            assert all(found >= least for found, least in zip(audit(RESTORED), counts)), mark
+            assert all(map(operator.ge, audit(RESTORED), counts)), mark
             ask(connect(RESTORED), "DEL", *ACCOUNTS, *COUNTERS)
             assert ask(connect(RESTORED), "DEBUG", "DIGEST") == digest, mark
             server.kill()

@@ -168,7 +168,8 @@ impl std::fmt::Display for Contradiction {
             Contradiction::OutOfOrder { shard, index, expected } => write!(
                 f,
                 "there is entry {} of shard {}, but entry {} is in no log and in no valid \
-                 checkpoint; a file is missing, corrupt or from another time",
+                 checkpoint; a file is missing, corrupt or from another time, such as a node.toml \
+                 from before a split",
                 index.0, shard.0, expected.0
             ),
             Contradiction::OfGroup { shard } => write!(

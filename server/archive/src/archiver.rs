@@ -14,6 +14,7 @@ use crate::draft::Draft;
 pub use crate::draft::OTHER_HISTORY;
 use crate::inspection::Inspection;
 use crate::node::{NodeFiles, StepInput};
+use crate::online_split::SplitPositions;
 use crate::spread::{Spread, WaitingCuts};
 use crate::store::ObjectStore;
 use crate::{Result, expiry, object};
@@ -51,6 +52,7 @@ pub struct Archiver {
     pub(crate) is_swept: bool,
     /// The last log object whose name was found taken.
     last_conflict: Option<u64>,
+    pub(crate) split_positions: SplitPositions,
 }
 
 /// Totals over the log objects that this process wrote.
@@ -80,6 +82,7 @@ impl Archiver {
             incarnation: self.incarnation,
             wants_base: self.wants_base,
             cuts: std::mem::take(&mut self.cuts),
+            split_positions: std::mem::take(&mut self.split_positions),
             ..Archiver::default()
         };
     }
@@ -117,7 +120,9 @@ impl Archiver {
             }
             return Ok((Need::Nothing, self.is_current));
         }
-        let draft = self.draft.get_or_insert_with(|| Draft::new(self.stored.as_ref(), input));
+        let draft = self
+            .draft
+            .get_or_insert_with(|| self.split_positions.new_draft(self.stored.as_ref(), input));
         let name = log_name(draft.head.catalogue.object);
         let mut has_more = self.unsent.is_some();
         if !has_more {
@@ -126,7 +131,8 @@ impl Archiver {
                 self.wants_base |= !draft.head.catalogue.is_whole();
             }
             // After a split the base goes first, so that it serves the very next cut.
-            if !draft.head.catalogue.is_at_split() || draft.bases.is_uploaded() {
+            let awaits_base = draft.head.catalogue.is_at_split() && input.ending_split().is_none();
+            if !awaits_base || draft.bases.is_uploaded() {
                 draft.fill(files, input, self.incarnation)?;
             }
             has_more = draft.is_full(input);

@@ -32,7 +32,7 @@ pub struct Draft {
     /// Entries were skipped. With spread leaders, the next header must record the gap.
     pub has_gap: bool,
     pub bases: Bases,
-    tails: Vec<Tail>,
+    pub(crate) tails: Vec<Tail>,
     /// Created by the first `fill`.
     earlier: Option<EarlierStarts>,
     entries: Vec<Entries>,

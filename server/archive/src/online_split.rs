@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::archiver::{Archiver, Need};
 use crate::catalogue::{Catalogue, Cut, Head, Position, log_name};
+use crate::draft::Draft;
 use crate::node::{NodeFiles, Share, StepInput};
 use crate::reader::Cursor;
 use crate::store::ObjectStore;
+use crate::tail::{Tail, TailPosition};
 use crate::{Result, object};
 
 /// The moment of a split, on which all nodes agree.
@@ -70,6 +72,11 @@ impl Catalogue {
         self.splits.iter().find(|split| split.cut == cut).copied()
     }
 
+    /// Whether the last cut has this many shards, so that the archive is past their split.
+    pub fn has_cut_of(&self, shard_count: usize) -> bool {
+        self.current_cut().is_some_and(|cut| cut.indexes.len() == shard_count)
+    }
+
     /// Begins the new shards, if this is the catalogue of a split's last cut.
     pub(crate) fn begin_new_shards(&mut self) {
         if let Some(split) = self.splits.last().filter(|split| split.object == self.object) {
@@ -117,7 +124,31 @@ impl StepInput {
     }
 }
 
+/// How far each core's log had been read at the last split. The new shards have no earlier records,
+/// and reading gigabytes again would delay the archive.
+#[derive(Default)]
+pub(crate) struct SplitPositions(Vec<TailPosition>);
+
+impl SplitPositions {
+    pub fn new_draft(&self, stored: Option<&Catalogue>, input: &StepInput) -> Draft {
+        let mut draft = Draft::new(stored, input);
+        if input.ending_split().is_none() {
+            draft.tails.iter_mut().zip(&self.0).for_each(|(tail, position)| tail.seek(*position));
+        }
+        draft
+    }
+}
+
 impl Archiver {
+    /// Call before the first step after the node has split.
+    pub fn on_split(&mut self, input: &StepInput) {
+        let tails = self.draft.iter().flat_map(|draft| &draft.tails);
+        self.split_positions = SplitPositions(tails.map(Tail::position).collect());
+        if self.stored.as_ref().and_then(|stored| input.before_split(stored)).is_none() {
+            self.reset();
+        }
+    }
+
     /// Archives the old shards' entries and, once the archive has them all, the split.
     pub(crate) fn step_to_split(
         &mut self,

@@ -16,7 +16,6 @@ use engine::effect::cut::CutEffect;
 use crate::Result;
 use crate::archiver::{Archiver, Need};
 use crate::catalogue::{Catalogue, Cut, End, Head, Point, Request, log_name};
-use crate::draft::Draft;
 use crate::joint_base::JointBase;
 use crate::limits::{OBJECT_CUTS_MAX, WAITING_CUTS_MAX};
 use crate::node::{NodeFiles, Share, StepInput};
@@ -103,7 +102,9 @@ impl Archiver {
         // Create the draft before the refresh. A newer catalogue could be ahead of the log
         // positions in `input`, which would look like a diverged log.
         let draft = self.draft.take().filter(|_| has_no_new_shards);
-        self.draft = Some(draft.unwrap_or_else(|| Draft::new(self.stored.as_ref(), input)));
+        self.draft = Some(
+            draft.unwrap_or_else(|| self.split_positions.new_draft(self.stored.as_ref(), input)),
+        );
         self.refresh(store, input)?;
         let Some(draft) = &mut self.draft else { return Ok((Need::Nothing, true)) };
         self.stored.iter().for_each(|stored| draft.skip_stored(stored));

@@ -22,6 +22,10 @@ pub struct Tail {
     window_start: (u64, u64),
 }
 
+/// Where a [`Tail`] stands.
+#[derive(Clone, Copy)]
+pub(crate) struct TailPosition(Option<(RecordHeader, u32)>, (u64, u64));
+
 pub struct Found<'a> {
     pub header: RecordHeader,
     pub payload: &'a [u8],
@@ -56,6 +60,14 @@ impl Tail {
         self.segments = files.segments(view.log.core)?;
         self.segments.retain(|(number, _)| (self.end.0..=view.segment).contains(number));
         Ok(())
+    }
+
+    pub(crate) fn position(&self) -> TailPosition {
+        TailPosition(self.last, self.end)
+    }
+
+    pub(crate) fn seek(&mut self, position: TailPosition) {
+        TailPosition(self.last, self.end) = position;
     }
 
     pub fn lsn(&self) -> Lsn {

@@ -237,7 +237,9 @@ impl Standby {
             shard_count: context.shard_count(),
             delay_ms: config.archive.standby.delay_ms.unwrap_or(0),
             archive: Source { location, endpoint: s3.endpoint, region: s3.region },
-            archive_object: is_archive_healthy.then_some(archive.catalogue.object),
+            archive_object: (is_archive_healthy
+                && archive.catalogue.has_cut_of(context.shard_count()))
+            .then_some(archive.catalogue.object),
             is_sealed: archive.is_sealed,
             ..stats.status
         };

@@ -150,3 +150,35 @@ fn new_shard_without_its_checkpoint_is_not_taken_for_empty() {
         assert!(said.contains("shard 1 began with a split"), "{said}");
     }
 }
+
+#[test]
+fn archive_follows_an_online_split_right_after_one_with_a_restart() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--archive @a --shards 2").unwrap();
+    wait(&server, "INFO archive", "archive_status:ok");
+    server.stop().unwrap();
+    let server = site.start("data", "--archive @a --shards 3").unwrap();
+    site.run(&server, "split --shards 6 --wait 60", true);
+    ask(&server, "SET k 1");
+    site.run(&server, "archive mark @a after", true);
+    site.ctl("restore @a --to-mark after --dir @restored", true);
+    assert_eq!(ask(&site.start("restored", "").unwrap(), "GET k"), "1");
+}
+
+#[test]
+fn planned_switch_right_after_a_split_waits_for_the_standby() {
+    for delay in ["no", "1h"] {
+        let site = Site::new().unwrap();
+        let east = site.start("east", "--archive @a --shards 2").unwrap();
+        wait(&east, "INFO archive", "archive_status:ok");
+        let west = site
+            .start("west", &format!("--archive @b --standby-of @a --standby-delay {delay}"))
+            .unwrap();
+        wait(&west, "INFO archive", "archive_status:ok");
+        ask(&east, "SET k 1");
+        site.run(&east, "split --shards 4 --wait 60", true);
+        site.run(&west, &format!("promote --primary {}", east.address()), true);
+        assert_eq!(ask(&west, "INCR k"), "2");
+        wait(&east, "GET k", "2");
+    }
+}

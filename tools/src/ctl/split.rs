@@ -4,9 +4,11 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use archive::standby::promotion::Status;
 
 use super::client::{Server, command};
 use super::nodes::tell;
+use super::operator::confirm;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
@@ -26,6 +28,14 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
     let count = options.shards;
     let poll = || command(server, &["NODES", "SPLIT"]);
     if !poll()?.starts_with(&format!("shards={count} ")) {
+        let is_standby = command(server, &["STANDBY", "STATUS"])
+            .ok()
+            .and_then(|it| serde_json::from_str::<Status>(&it).ok())
+            .is_some_and(|it| it.role.standby().is_some());
+        let question = "This is a standby, which needs the shard count of its primary. Split it?";
+        if is_standby && !confirm(question)? {
+            bail!("nothing was changed");
+        }
         let sent = tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink());
         sent.map_err(|why| match format!("{why:#}").contains("closed the connection") {
             true => why.context("another split may be under way. See NODES SPLIT in a moment"),
@@ -40,7 +50,10 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
         if let Some(why) = state.split_once(" split=given-up why=").map(|(_, why)| why.trim_end()) {
             bail!("the split was aborted, and the cluster serves as before: {why}");
         }
-        let progress = describe_progress(state);
+        let progress = match &reply {
+            Ok(state) => describe_progress(state),
+            Err(_) => Some(format!("waiting for {}, which does not answer", server.address())),
+        };
         if let Some(line) = progress.as_ref().filter(|_| progress != shown) {
             writeln!(out, "{line}")?;
             out.flush()?;
@@ -75,6 +88,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
 fn describe_progress(state: &str) -> Option<String> {
     let percent = state.split_once(" prepared=").and_then(|it| it.1.trim_end().strip_suffix('%'));
     Some(match percent.and_then(|it| it.parse::<u8>().ok()) {
+        Some(100) => "switching, once no long command or script is running".into(),
         Some(percent) => {
             format!("dividing the keys while clients are served: {} %", percent / 10 * 10)
         }

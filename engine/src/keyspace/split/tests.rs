@@ -58,7 +58,7 @@ fn commands_and_expiry_are_unaffected_by_dividing_merging_and_splitting() {
             if step % 20 == 0 {
                 pair.iter_mut().for_each(|it| it.advance_ms(20));
                 // A call stops after a few segments without due keys.
-(0..12).for_each(|_| pair.iter_mut().for_each(Fixture::expire));
+                (0..12).for_each(|_| pair.iter_mut().for_each(Fixture::expire));
                 assert!(contents(pair[0].shards()) == contents(pair[1].shards()), "seed {seed}");
             }
         }

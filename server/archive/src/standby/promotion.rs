@@ -110,9 +110,14 @@ impl Status {
     /// Whether `primary` is this standby's source, or was demoted for a switch to it.
     pub fn is_standby_of(&self, primary: &Status) -> bool {
         let Some(standby) = self.role.standby() else { return false };
-        let follows = self.shards.iter().any(|(_, it)| it.history == primary.history);
+        let follows = self.shards.iter().any(|(_, it)| primary.has_history(it.history));
         standby.switch.is_some_and(|switch| Some(switch.id) == primary.switch_id())
             || follows && primary.role.mode == Mode::Primary
+    }
+
+    /// Whether this is the database's history, with any number of shards.
+    fn has_history(&self, history: u64) -> bool {
+        u16::try_from(self.history ^ history).is_ok()
     }
 
     /// The id of this primary's next switch, or of the one that has demoted it.
@@ -153,7 +158,7 @@ pub fn planned(candidate: &Status, primary: &Status) -> Result<Step> {
         return Ok(candidate.wait("the standby to load its data"));
     } else if let Some(error) = candidate.error.as_ref().filter(|it| it.contains(WERE_SPLIT)) {
         return Err(error.clone());
-    } else if positions.clone().any(|it| it.history != primary.history) {
+    } else if positions.clone().any(|it| !primary.has_history(it.history)) {
         return Err("the standby does not follow the server at --primary".into());
     } else if candidate.source_seal.is_some() || standby.until_cut.is_some() {
         return Err("a forced promotion has begun. Finish it, or run quoring-ctl follow".into());
@@ -172,6 +177,9 @@ pub fn planned(candidate: &Status, primary: &Status) -> Result<Step> {
             candidate.request_mode(Mode::Primary)
         }
         _ if is_demoted => candidate.wait("the primary's last writes"),
+        _ if candidate.shard_count != primary.shard_count => {
+            candidate.wait("the standby to split like its primary")
+        }
         _ if !candidate.is_caught_up || candidate.error.is_some() => {
             candidate.wait("the standby to catch up")
         }

@@ -299,6 +299,11 @@ impl Archiving {
         self.backup_need == Need::Cut || !self.marks.is_empty() || self.cuts_due_after_mark > 0
     }
 
+    fn is_confirmed(&self, now_ns: u64) -> bool {
+        self.has_peers
+            && self.leader.is_some_and(|(_, from_ns)| now_ns >= from_ns.max(self.diverged_until_ns))
+    }
+
     /// Starts one background run of the archiver.
     pub fn start_step(
         &mut self,
@@ -315,7 +320,7 @@ impl Archiving {
         let has_split =
             last.as_ref().is_some_and(|it| it.situation.shard_count != context.shard_count());
         let (mut archiver, store) = last.map(|it| (it.archiver, it.store)).unwrap_or_default();
-        if std::mem::replace(&mut self.leader_epoch, leader_epoch) != leader_epoch || has_split {
+        if std::mem::replace(&mut self.leader_epoch, leader_epoch) != leader_epoch {
             archiver.reset();
             self.force_cut();
         }
@@ -344,10 +349,7 @@ impl Archiving {
             cores,
             keyring: context.config.encryption.keyring.clone(),
             policy: self.policy(context),
-            is_confirmed: self.has_peers
-                && self.leader.is_some_and(|(_, from_ns)| {
-                    context.now.mono_ns >= from_ns.max(self.diverged_until_ns)
-                }),
+            is_confirmed: self.is_confirmed(context.now.mono_ns),
             unix_ms: context.now.unix_ms,
             nonce: context.rng.next_u64(),
             split: context.splits.for_archiver(context.config.cores),
@@ -356,6 +358,9 @@ impl Archiving {
         let pause_ns = (settings.every_ms * 1_000_000).saturating_mul(steps);
         let after_pause_ns = context.now.mono_ns.saturating_add(pause_ns);
         self.next_step_ns = if share.is_some() { self.next_object_ns } else { after_pause_ns };
+        if has_split {
+            archiver.on_split(&input);
+        }
         self.is_step_running = true;
         let step = ArchiveStep {
             archiver,

@@ -152,17 +152,20 @@ impl Replication {
         revision: u64,
         count: Option<u16>,
     ) {
+        let is_first_leader = self.serves(0);
         let node = &mut self.split.node;
         if node.capacity.as_ref().map(|it| it.0) != count {
             (node.capacity, node.vote) = (count.map(|it| (it, check_capacity(context, it))), None);
         }
         let archive = &archiving.figures;
-        let awaits_archive = archive.is_leader
-            && node
-                .history
-                .last
-                .as_ref()
-                .is_some_and(|it| it.counts().0 == archive.catalogue.shards.len());
+        // The archive can follow only one split at a time.
+        let settings = &context.config.archive;
+        let was_split =
+            node.history.last.is_some() || settings.policy.parent.starts_with("a split");
+        let awaits_archive = was_split
+            && settings.is_on()
+            && (is_first_leader || archive.is_leader)
+            && !archive.catalogue.has_cut_of(context.shard_count());
         let objection = match &node.capacity {
             Some((_, Err(reason))) => Some(reason.as_str()),
             _ if awaits_archive && archive.error.is_some() => {
