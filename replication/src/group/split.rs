@@ -15,10 +15,10 @@ impl Group {
         raft.become_candidate();
         raft.become_leader();
         // Every member begins with the same log, so there is nothing to probe.
-        let next_index = raft.raft_log.committed + 1;
+        let base_index = raft.raft_log.committed;
         for (_, progress) in raft.mut_prs().iter_mut() {
+            progress.matched = base_index;
             progress.become_replicate();
-            progress.next_idx = next_index;
         }
         self.sync_after_step();
         self.lease.inherit(leased_until_ns);

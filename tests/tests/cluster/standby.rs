@@ -227,7 +227,8 @@ fn standby_outlives_a_split_and_the_loss_of_the_store() {
     }
     let primary = archived(&site, "east", "--archive @c --shards 5");
     ask(&primary, "SET k split");
-    assert!(site.run(&standby, "follow @c", false).contains("has 5 shards"));
+    let said = site.run(&standby, "follow @c", false);
+    assert!(said.contains("has 5 shards"), "{said}");
     assert_eq!(ask(&standby, "GET k"), "1");
     standby.stop().unwrap();
     let standby = site.start("west", "--shards 5 --standby-of @a").unwrap();

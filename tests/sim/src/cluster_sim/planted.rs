@@ -99,7 +99,7 @@ planted! {
     shard_unleased ShardUnleased 758 WRONG_DATA
     shard_answers_kept ShardAnswersKept 42 WRONG_DATA
     spread_unsettled SpreadUnsettled 75 WRONG_DATA
-    split_unawaited SplitUnawaited 10 WRONG_DATA
+    split_unawaited SplitUnawaited 16 WRONG_DATA
     cut_unheld CutUnheld 7 "is there without"
 }
 

@@ -4,7 +4,7 @@ use archive::catalogue::Catalogue;
 use replication::fault::Fault;
 use server::mesh::members::MembershipChange;
 
-use crate::cluster_sim::plan::Plan;
+use crate::cluster_sim::plan::{Plan, Trouble};
 use crate::cluster_sim::planted::WRONG_DATA;
 use crate::cluster_sim::world::{World, run};
 use crate::cluster_sim::{archives, tests};
@@ -66,4 +66,10 @@ fn planted_faults_of_online_splits_are_found() {
         println!("{fault:?}: {found:?}");
         assert!(found.is_some(), "{fault:?} is not found");
     }
+}
+
+#[test]
+fn follower_that_misses_the_first_entries_of_new_shards_catches_up() {
+    let plan = Plan { nodes: 3, only: Some(Trouble::Partition), ..tests::plan(11) }.split();
+    assert_eq!(run(plan).map(|outcome| outcome.splits), Ok(1));
 }
