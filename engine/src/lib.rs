@@ -8,6 +8,7 @@
 //! - [`types`]: JSON documents and Bloom filters, behind one interface.
 //! - [`effect`]: logged changes; [`image`]: serialized values; [`checkpoint`]: incremental shard
 //!   snapshots.
+//! - [`tier`]: value files, and values that are only on disk.
 //! - [`defrag`]: moves data out of sparse memory pages.
 //! - [`system`]: users and libraries, beside the keys.
 //! - [`classes`]: the classes of keyspace notifications.
@@ -17,6 +18,7 @@
 //! - [`settings`]: configuration; [`limits`]: fixed bounds.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.
+#![deny(deprecated)] // So no command can use `Entry::value`, which ignores cold values.
 
 pub mod args;
 pub mod checkpoint;
@@ -40,6 +42,7 @@ pub mod shared;
 pub mod slot;
 pub mod system;
 pub mod table;
+pub mod tier;
 pub mod types;
 pub mod value;
 pub mod words;

@@ -224,3 +224,18 @@ pub const LIST_SEARCH_ELEMENTS_MAX: usize = 100_000;
 
 /// Results of PFCOUNT that a shard caches, in 8 KiB. A miss costs about 10 µs.
 pub(crate) const CACHED_COUNTS: usize = 256;
+
+/// Larger values stay in memory. A core serializes a collection in one turn, but shares a string.
+pub(crate) const TIERED_STRING_BYTES_MAX: usize = 128 << 20;
+pub(crate) const TIERED_COLLECTION_BYTES_MAX: usize = 1 << 20;
+/// Sweeps copy keys, about 500 at a time.
+pub(crate) const TIERED_KEY_BYTES_MAX: usize = 4096;
+/// Offsets have 32 bits, and converting a file to encryption holds it in memory.
+pub(crate) const VALUE_FILE_BYTES_MAX: u64 = 512 << 20;
+/// One write to a value file. A core applies its results in about a millisecond.
+pub(crate) const TIER_BATCH_BYTES: usize = scaled_for_tests(2 << 20);
+pub(crate) const TIER_BATCH_VALUES: usize = 2048;
+/// The table segments that a sweep visits in one turn: about 8,000 keys in 0.1 ms.
+pub(crate) const TIER_SLICE_SEGMENTS: usize = 16;
+/// A larger value is read and decoded on a thread.
+pub(crate) const TIER_DECODED_BYTES_MAX: usize = 128 << 10;

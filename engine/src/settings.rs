@@ -33,6 +33,7 @@ pub struct Settings {
     pub can_spare: CanSpare,
     /// 0 for no limit.
     pub maxmemory_bytes: u64,
+    pub tiering: crate::tier::Tiering,
 }
 
 /// Whether the process has enough free memory to grow and copy a buffer of this size.
@@ -41,6 +42,11 @@ pub type CanSpare = fn(usize) -> bool;
 pub const NO_MEMORY: &str = search::meter::NO_MEMORY;
 
 impl Settings {
+    pub fn with_blocking(mut self, blocking: crate::tier::Blocking) -> Settings {
+        self.tiering.blocking = blocking;
+        self
+    }
+
     /// Parses a search query of a client of database `db`.
     pub fn search_request(
         &self,
@@ -140,6 +146,7 @@ impl Default for Settings {
             has_log: true,
             can_spare: |_| true,
             maxmemory_bytes: 0,
+            tiering: Default::default(),
             shared_bytes_min: crate::limits::SHARED_BYTES_MIN,
         }
     }

@@ -389,6 +389,12 @@ pub enum Fault {
     ReadOvertakes,
     /// A follower forgets that a connection has seen the leader's data.
     LeaderReplyForgotten,
+    /// A value that changes in place keeps the reference to its old record.
+    ReferenceKept,
+    /// A forwarded read of a cold value does not wait for the entry that wrote it.
+    ColdReadUnfenced,
+    /// Value files are removed although checkpoints refer to them.
+    ValueFilesRemovedEarly,
 }
 
 impl Fault {

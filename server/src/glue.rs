@@ -18,6 +18,8 @@ use crate::storage::orders::{LogDone, StorageOperation};
 use crate::storage::rebuild_files::rebuild_shard;
 use crate::storage::segments::read_log_piece;
 
+mod values;
+
 /// A core that uses the real disk. The core and runtime crates do not depend on each other.
 pub struct DrivenCore(pub Core);
 
@@ -88,6 +90,7 @@ impl Drives for DrivenCore {
     fn into_operation(operation: StorageOperation) -> Operation<BlockBuffer> {
         match operation {
             StorageOperation::Log(operation) => log_operation(operation),
+            StorageOperation::Values(work) => values::operation(work),
             StorageOperation::Checkpoint(operation) => Operation::Side(side_operation(operation)),
             StorageOperation::Rebuild(request) => Operation::Job(Box::new(move || {
                 let result = rebuild_shard(&request).map_err(|error| error.to_string());

@@ -16,4 +16,4 @@ pub mod fuzz;
 pub mod transcript;
 
 pub use harness;
-pub use simulator::{cluster_sim, planted, sim};
+pub use simulator::{cluster_sim, planted, sim, tiering};

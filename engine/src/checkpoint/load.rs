@@ -14,8 +14,10 @@ use crate::image::{self, STRING};
 use crate::keyspace::entry::{Entry, Value};
 use crate::keyspace::shard::Shard;
 use crate::limits::{DATABASE_COUNT, EMBEDDED_STRING_BYTES_MAX, PREFETCHED_KEYS_MAX};
+use crate::settings::Settings;
 use crate::slot::{shard_of_slot, slot_of};
 use crate::table::{Probe, Table};
+use crate::tier::Tier;
 use crate::value::limits::EncodingLimits;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +28,8 @@ pub enum LoadError {
     Wrong { offset: u64, what: &'static str },
     /// The blocks ended too early.
     Incomplete { what: &'static str },
+    /// A reference to a value file cannot be followed.
+    Reference(String),
 }
 
 impl std::fmt::Display for LoadError {
@@ -38,6 +42,7 @@ impl std::fmt::Display for LoadError {
                 write!(f, "at byte {offset} of the contents: {what}")
             }
             LoadError::Incomplete { what } => write!(f, "the contents end too early: {what}"),
+            LoadError::Reference(cause) => f.write_str(cause),
         }
     }
 }
@@ -75,6 +80,9 @@ pub struct Loader {
     prealloc_budget: usize,
     /// Total size of the blocks loaded so far.
     offset: u64,
+    settings: Settings,
+    /// The current block has values that tiering could move to disk.
+    has_new_values: bool,
 }
 
 /// A key with an empty value takes four bytes.
@@ -105,7 +113,16 @@ impl Loader {
             unfinished: BTreeMap::new(),
             prealloc_budget: capacity_max,
             offset: 0,
+            settings: Settings::default(),
+            has_new_values: false,
         }
+    }
+
+    /// Accepts references to the value files of these settings. With tiering, `load` also writes values
+    /// there, and blocks.
+    pub fn with_value_files(mut self, settings: &Settings) -> Loader {
+        self.settings = settings.clone();
+        self
     }
 
     pub fn load(&mut self, block: &[u8]) -> Result<(), LoadError> {
@@ -147,6 +164,10 @@ impl Loader {
         }
         self.insert_batch(&mut batch)?;
         self.offset += block.len() as u64;
+        if std::mem::take(&mut self.has_new_values) {
+            self.shard.recount_data_bytes();
+            self.shard.offload_while_loading(&self.settings, self.shard_count);
+        }
         Ok(())
     }
 
@@ -202,6 +223,16 @@ impl Loader {
             let Head { key, expires_at_ms, .. } = head;
             let entry = if kind == STRING {
                 Entry::string(key, content, expires_at_ms)
+            } else if kind == record::REFERENCE {
+                let store = self
+                    .settings
+                    .tiering
+                    .store
+                    .as_ref()
+                    .ok_or(self.invalid_record(offset, "a value is in a value file"))?;
+                let slot =
+                    self.shard.tier.get_or_insert_with(|| Tier::new(store)).cold_slot(content);
+                Entry::cold(key, slot.map_err(LoadError::Reference)?, expires_at_ms)
             } else {
                 let reader = Reader::new(content);
                 let value = image::read_content(kind, reader, &self.limits, &self.hasher);
@@ -221,7 +252,9 @@ impl Loader {
         entry: Entry,
         offset: usize,
     ) -> Result<(), LoadError> {
-        self.shard.start_timer(db, entry.key(), entry.value().part_deadline_ms());
+        self.has_new_values |= self.settings.loading_bytes_max().is_some()
+            && entry.resident().is_some_and(|it| self.settings.tiering.admits(entry.key(), it));
+        self.shard.start_timer(db, entry.key(), entry.part_deadline_ms());
         let database = &mut self.shard.databases[usize::from(db)];
         let (bytes, expires_at_ms) = (entry.memory_bytes(), entry.expires_at_ms());
         match database.table.main.probe(hash, entry.key()) {

@@ -8,6 +8,7 @@
 //! - [`walker`]: the walk; [`text`]: long strings in it; [`output`]: records become blocks.
 //! - [`record`], [`contents`]: the format. [`load`], [`parts`]: reading it back.
 //! - [`export`]: the same walk for a client, which reads it with [`values`].
+//! - [`references`]: replaces references to value files by the values.
 //! - [`packer`]: checkpoints for a new directory.
 
 pub mod contents;
@@ -17,6 +18,7 @@ pub mod output;
 pub mod packer;
 pub mod parts;
 pub mod record;
+pub mod references;
 #[cfg(test)]
 mod tests;
 pub mod text;
@@ -48,6 +50,7 @@ impl Shard {
         assert!(self.effects.is_empty(), "a checkpoint begins between two entries");
         let mut walker =
             Walker::begin(self.open_index() - 1, &mut self.databases, &self.system.records);
+        walker.stored.writes_references = self.has_value_files();
         if let Some(position) = &self.upstream {
             walker.output().put(|out| record::put_upstream(out, position));
         }
@@ -91,6 +94,11 @@ impl Shard {
         self.walker.as_mut().map_or(0, |walker| walker.output().waiting_bytes())
     }
 
+    /// The value files that the checkpoint refers to. The caller holds them until it has its name.
+    pub fn checkpoint_value_files(&self) -> Vec<std::sync::Arc<crate::tier::ValueFile>> {
+        self.walker.iter().flat_map(|walker| walker.stored.files.values().cloned()).collect()
+    }
+
     /// Ends or aborts the checkpoint. Returns true if all keys were written and all blocks taken.
     pub fn finish_checkpoint(&mut self, limits: &EncodingLimits) -> bool {
         let Some(mut walker) = self.walker.take() else { return false };
@@ -110,7 +118,9 @@ impl Shard {
         self.before_change(db, hash, key);
         let Some(walker) = &mut self.walker else { return };
         let database = &self.databases[usize::from(db)];
-        if let Some(ValueRef::Raw(text)) = database.table.get(hash, key).map(|e| e.value()) {
+        if let Some(ValueRef::Raw(text)) =
+            database.table.get(hash, key).and_then(|it| it.resident())
+        {
             walker.before_patch(database, key, text, range);
         }
     }

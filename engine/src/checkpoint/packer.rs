@@ -12,7 +12,9 @@ use crate::hash::Hasher64;
 use crate::image;
 use crate::keyspace::{Entry, Shard, Value};
 use crate::limits::CHECKPOINT_BLOCK_BYTES;
+use crate::limits::TIER_BATCH_BYTES;
 use crate::slot::{shard_of_slot, slot_of};
+use crate::tier::{Appender, Tiering};
 use crate::value::limits::EncodingLimits;
 use crate::value::walk::Piece;
 
@@ -63,6 +65,30 @@ impl Packer {
         image::write_content(value.view(), &mut self.scratch);
         let (shard_index, kind) = (self.count_key(head), image::kind_of(value.view()));
         self.shards[shard_index].1.put(|out| record::put_whole(out, kind, head, &self.scratch));
+    }
+
+    /// As [`Packer::add_value`], but writes the value to a value file if tiering admits it. Blocks. The
+    /// caller flushes the appender at the end.
+    pub fn add_tiered_value(
+        &mut self,
+        head: Head<'_>,
+        value: Value,
+        hasher: &Hasher64,
+        (tiering, appender): (&Tiering, &mut Appender),
+    ) -> Result<(), String> {
+        if !tiering.admits(head.key, value.view()) {
+            self.add_value(head, value, hasher);
+            return Ok(());
+        }
+        let (shard_index, reference) =
+            (self.count_key(head), appender.add_value(value.view())?.encode());
+        self.shards[shard_index]
+            .1
+            .put(|out| record::put_whole(out, record::REFERENCE, head, &reference));
+        if appender.buffered_bytes() >= TIER_BATCH_BYTES {
+            appender.flush()?;
+        }
+        Ok(())
     }
 
     /// Adds all keys and system records of `shard`.

@@ -11,6 +11,8 @@ pub const PIECE: u8 = 9;
 pub const END: u8 = 10;
 const SYSTEM: u8 = 11;
 const REVISION: u8 = 12;
+/// A [`Record::Whole`] whose content is a reference to a value file.
+pub(crate) const REFERENCE: u8 = 14;
 const EXPIRES: u8 = 0x80;
 
 /// The common prefix of key records.
@@ -84,7 +86,7 @@ pub(crate) fn read<'a>(reader: &mut Reader<'a>) -> Result<Record<'a>, DecodeErro
     let byte = reader.u8()?;
     let (kind, expires) = (byte & !EXPIRES, byte & EXPIRES != 0);
     match kind {
-        1..=7 | crate::image::EXTENSION => {
+        1..=7 | crate::image::EXTENSION | REFERENCE => {
             let head = read_head(reader, expires)?;
             Ok(Record::Whole { head, kind, content: reader.bytes()? })
         }

@@ -25,6 +25,8 @@ use crate::types::image::Pieces;
 use crate::value::limits::EncodingLimits;
 use crate::value::walk::Piece;
 
+mod stored;
+
 /// Fixed budget cost per key and per table segment: for small keys, lookups dominate.
 const KEY_WORK_BYTES: usize = 64;
 const SEGMENT_WORK_BYTES: usize = 64;
@@ -34,7 +36,7 @@ const SEGMENT_WORK_BYTES: usize = 64;
 pub enum Progress {
     /// The budget is used up.
     More,
-    /// The output buffer is full: take blocks first.
+    /// The output buffer is full, or cold values are being read. Take blocks first.
     Full,
     /// Everything is written, but blocks may remain buffered.
     Done,
@@ -77,6 +79,7 @@ pub struct Walker {
     scratch: Vec<u8>,
     /// A value did not yield the announced elements, so the output is invalid.
     broken: bool,
+    pub(crate) stored: stored::Stored,
 }
 
 /// Data that the walk no longer needs, to be freed incrementally.
@@ -113,6 +116,7 @@ impl Walker {
             work: 0,
             scratch: Vec::new(),
             broken: false,
+            stored: Default::default(),
         }
     }
 
@@ -140,6 +144,7 @@ impl Walker {
     /// Whether the whole snapshot was written.
     pub fn is_sound(&self) -> bool {
         !self.broken
+            && !self.stored.is_waiting()
             && self.taken == self.contents.keys
             && usize::from(self.database) == DATABASE_COUNT
             && self.orphans.is_empty()
@@ -165,7 +170,7 @@ impl Walker {
             if self.work >= budget_bytes {
                 break Progress::More;
             }
-            if self.output.is_full() {
+            if self.output.is_full() || self.stored.is_full() {
                 break Progress::Full;
             }
             let stepped = self.step_system()
@@ -173,6 +178,9 @@ impl Walker {
                 || self.step_snapshot(left)
                 || self.step_value(databases, limits)
                 || self.step_table(databases, budget_bytes, left);
+            if !stepped && self.stored.is_waiting() {
+                break Progress::Full;
+            }
             if !stepped {
                 self.output.seal();
                 break Progress::Done;
@@ -231,7 +239,7 @@ impl Walker {
         match entry {
             Some((entry, entry_bytes)) => {
                 *entry_bytes -= entry.memory_bytes();
-                if self.write_piece(&mut walk, entry.value_mut(), limits) {
+                if self.write_piece(&mut walk, entry.representation_mut(), limits) {
                     self.walks[origin].insert(key, walk);
                 }
                 *entry_bytes += entry.memory_bytes();
@@ -258,7 +266,7 @@ impl Walker {
                 self.work += SEGMENT_WORK_BYTES;
                 database.table.main.walk_slice(self.cursor, |entry| {
                     self.take(origin, entry);
-                    self.work < budget_bytes && !self.output.is_full()
+                    self.work < budget_bytes && !self.output.is_full() && !self.stored.is_full()
                 })
             }
             None => {
@@ -292,24 +300,35 @@ impl Walker {
 
     /// Writes a key as it is now, or announces it if it is large.
     fn take(&mut self, origin: u16, entry: &mut Entry) {
-        let expires_at_ms = entry.expires_at_ms();
         self.taken[usize::from(origin)] += 1;
         self.work += KEY_WORK_BYTES;
-        if let Some((walk, total)) = self.announce(entry) {
-            let head = Head { db: origin, expires_at_ms, key: entry.key() };
-            let kind = image::kind_of(entry.value());
-            self.work += self.output.put(|out| record::put_begin(out, head, walk.id, kind, total));
-            if let ValueRef::Extension(value) = entry.value() {
-                self.snapshots.push((walk.id, Pieces::new(value)));
-            } else {
-                self.walks[usize::from(origin)].insert(entry.key().into(), walk);
-            }
-            return;
+        if !self.take_stored(origin, entry)
+            && let Some(walk) = self.write_or_announce(origin, entry.expires_at_ms(), entry)
+        {
+            self.walks[usize::from(origin)].insert(entry.key().into(), walk);
         }
-        let head = Head { db: origin, expires_at_ms, key: entry.key() };
-        let kind = image::kind_of(entry.value());
+    }
+
+    /// Returns the walk of a large value, which must stay available.
+    #[inline]
+    fn write_or_announce(
+        &mut self,
+        origin: u16,
+        expires_at_ms: Option<i64>,
+        entry: &mut Entry,
+    ) -> Option<ValueWalk> {
+        let announced = self.announce(entry);
+        let value = entry.resident().expect("a cold value is taken by its reference");
+        let (head, kind) =
+            (Head { db: origin, expires_at_ms, key: entry.key() }, image::kind_of(value));
+        if let Some((walk, total)) = announced {
+            self.work += self.output.put(|out| record::put_begin(out, head, walk.id, kind, total));
+            let ValueRef::Extension(value) = value else { return Some(walk) };
+            self.snapshots.push((walk.id, Pieces::new(value)));
+            return None;
+        }
         let mut scratch = std::mem::take(&mut self.scratch);
-        let content = match entry.value() {
+        let content = match value {
             ValueRef::Embedded(text) => text,
             ValueRef::Raw(text) => text,
             value => {
@@ -320,13 +339,14 @@ impl Walker {
         };
         self.work += self.output.put(|out| record::put_whole(out, kind, head, content));
         self.scratch = scratch;
+        None
     }
 
     /// Begins the walk of a value if it is a large one.
     fn announce(&mut self, entry: &mut Entry) -> Option<(ValueWalk, u64)> {
         let max = CHECKPOINT_WHOLE_BYTES_MAX;
         let mut text = None;
-        let (begun, total) = match entry.value_mut() {
+        let (begun, total) = match entry.representation_mut() {
             ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::EmbeddedHash => (false, 0),
             ValueMut::Raw(bytes) => {
                 text = (bytes.len() > max).then(|| TextWalk::new(bytes.len()));
@@ -444,7 +464,7 @@ impl Walker {
                 let Database { table, entry_bytes, .. } = database;
                 if let Some(entry) = table.get_mut(table.hash(&key), &key) {
                     *entry_bytes -= entry.memory_bytes();
-                    end_walk(entry.value_mut(), limits);
+                    end_walk(entry.representation_mut(), limits);
                     *entry_bytes += entry.memory_bytes();
                 }
             }

@@ -7,7 +7,7 @@ use super::generic::encoding_of;
 use super::parse::integer;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_POSITIVE, SYNTAX};
 use crate::image;
-use crate::keyspace::digest::{Digest, digest_of_database, digest_of_value};
+use crate::keyspace::digest::{Digest, digest_of_key, digest_of_value, try_digest_of_database};
 use crate::keyspace::{Expiry, ValueRef};
 use crate::limits::DATABASE_COUNT;
 
@@ -16,12 +16,13 @@ pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
     if args.len() > 4 || args.len() == 4 && !args.is(3, "fast") {
         return Err(SYNTAX);
     }
+    call.space.load(args.at(2))?;
     let clock = call.space.access_clock();
     let node_bytes = call.space.settings.encoding.list_max_listpack_size;
     let compresses = u8::from(call.space.settings.encoding.list_compress_depth > 0);
     let access = call.space.access_of(args.at(2)).unwrap_or_default();
     let entry = call.space.peek_even_expired(args.at(2)).ok_or(NO_SUCH_KEY)?;
-    let value = entry.value();
+    let value = entry.try_value()?;
     let mut bytes = Vec::new();
     image::write(value, &mut bytes);
     // Exclude the type byte, as Redis does.
@@ -50,8 +51,9 @@ pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn listpack(call: &mut Call<'_, '_>) -> CommandResult {
+    call.space.load(call.args.at(2))?;
     let entry = call.space.peek(call.args.at(2)).ok_or(NO_SUCH_KEY)?;
-    let value = entry.value();
+    let value = entry.try_value()?;
     if !encoding_of(value).starts_with("listpack") {
         return Err(CommandError::new("ERR Not a listpack encoded object."));
     }
@@ -68,11 +70,13 @@ pub fn listpack(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn digest(call: &mut Call<'_, '_>) -> CommandResult {
+    call.space.require_thread()?;
     let mut sum = Digest::default();
     for shard in call.space.shards.held_mut() {
         shard.observe_all();
         for db in 0..DATABASE_COUNT as u16 {
-            sum ^= digest_of_database(shard, db);
+            sum ^= try_digest_of_database(shard, db)
+                .map_err(|_| CommandError::new(crate::tier::UNREADABLE))?;
         }
     }
     call.reply.simple(&sum.to_string());
@@ -83,8 +87,9 @@ pub fn digest_value(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     call.reply.array(args.len() - 2);
     for key in args.iter_from(2) {
-        let digest =
-            call.space.peek(key).map(|entry| digest_of_value(entry.value())).unwrap_or_default();
+        call.space.load(key)?;
+        let value = call.space.peek(key).map(|entry| entry.try_value()).transpose()?;
+        let digest = value.map(digest_of_value).unwrap_or_default();
         call.reply.simple(&digest.to_string());
     }
     Ok(())
@@ -106,15 +111,28 @@ pub fn reload(call: &mut Call<'_, '_>) -> CommandResult {
     for shard in call.space.shards.held_mut() {
         for db in 0..DATABASE_COUNT as u16 {
             shard.delete_due(db, now_ms);
-            let before = digest_of_database(shard, db);
+            let before = digest_in_memory(shard, db);
             let read = shard.rebuild(db, &limits);
             assert!(read.is_ok(), "an image just written cannot be read: {read:?}");
-            assert_eq!(before, digest_of_database(shard, db), "an image lost something");
+            assert_eq!(before, digest_in_memory(shard, db), "an image lost something");
         }
         shard.observe_all();
     }
     call.reply.ok();
     Ok(())
+}
+
+fn digest_in_memory(shard: &crate::keyspace::Shard, db: u16) -> Digest {
+    let mut sum = Digest::default();
+    for entry in shard.database(db).table.iter() {
+        let head = crate::checkpoint::record::Head {
+            db,
+            expires_at_ms: entry.expires_at_ms(),
+            key: entry.key(),
+        };
+        entry.resident().into_iter().for_each(|value| sum ^= digest_of_key(head, value));
+    }
+    sum
 }
 
 pub fn populate(call: &mut Call<'_, '_>) -> CommandResult {

@@ -16,7 +16,7 @@ struct Options {
 }
 
 pub fn dump(call: &mut Call<'_, '_>) -> CommandResult {
-    let value = call.space.read(call.args.at(1)).map(|entry| entry.value());
+    let value = call.space.read(call.args.at(1)).map(|entry| entry.try_value()).transpose()?;
     call.bound.admit(value.map_or(0, |value| value.elements()))?;
     let payload = value.map(rdb::dump);
     call.reply.bulk_or_null(payload.as_deref());

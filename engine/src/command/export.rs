@@ -42,6 +42,10 @@ pub fn read(call: &mut Call<'_, '_>) -> CommandResult {
     let (shard, id, read_count) = (shard?, id?, read_count?);
     let (now_ms, limits) = (call.space.now_ms(), &call.space.settings.encoding);
     let target = call.space.shards.shown_mut().find(|target| i64::from(target.id()) == shard);
+    if target.as_ref().and_then(|it| it.walker.as_ref()).is_some_and(|it| it.stored.has_read_error)
+    {
+        return Err(CommandError::new(crate::tier::UNREADABLE));
+    }
     let fetched = target.and_then(|target| target.read_export(id, read_count, now_ms, limits));
     let (state, bytes) = match fetched.ok_or(EXPORT_ENDED)? {
         Fetched::Part(bytes) => ("part", bytes),

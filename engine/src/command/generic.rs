@@ -68,7 +68,9 @@ pub fn rename(call: &mut Call<'_, '_>) -> CommandResult {
 fn admit_rename(call: &mut Call<'_, '_>, from: &[u8], to: &[u8]) -> CommandResult {
     if call.space.shards.shard_of(from) != call.space.shards.shard_of(to) {
         // The whole value is written to the target shard's log.
-        call.bound.admit(call.space.peek(from).map_or(0, |entry| entry.value().elements()))?;
+        call.bound.admit(
+            call.space.peek(from).and_then(|entry| entry.resident()).map_or(0, ValueRef::elements),
+        )?;
     }
     call.bound.admit(call.space.elements_to_save([to].into_iter()))
 }
@@ -109,8 +111,8 @@ pub fn copy(call: &mut Call<'_, '_>) -> CommandResult {
         call.reply.flag(false);
         return Ok(());
     };
-    call.bound.admit(entry.value().elements())?;
-    let (value, at_ms) = (entry.value().to_value(), entry.expires_at_ms());
+    call.bound.admit(entry.try_value()?.elements())?;
+    let (value, at_ms) = (entry.try_value()?.to_value(), entry.expires_at_ms());
     let mut target = call.space.in_database(db);
     let may_write = replace || !target.contains(to);
     if may_write {
@@ -142,7 +144,7 @@ pub fn object_encoding(call: &mut Call<'_, '_>) -> CommandResult {
         call.reply.null();
         return Ok(());
     };
-    let name = encoding_of(entry.value());
+    let name = encoding_of(entry.try_value()?);
     call.reply.bulk(name.as_bytes());
     Ok(())
 }

@@ -45,7 +45,7 @@ pub fn lcs(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn operand(call: &mut Call<'_, '_>, at: usize) -> Result<Vec<u8>, CommandError> {
     let Some(entry) = call.space.read(call.args.at(at)) else { return Ok(Vec::new()) };
-    match string_of(entry.value()) {
+    match string_of(entry.try_value()?) {
         Ok(text) => Ok(text.bytes().to_vec()),
         Err(_) => Err(CommandError::new("ERR The specified keys must contain string values")),
     }

@@ -1,4 +1,5 @@
-//! MEMORY USAGE. The figures are exact, since every value tracks its own memory.
+//! MEMORY USAGE. The figures are exact, since every value tracks its own memory. A cold value
+//! counts with about the memory that it would take.
 
 use super::call::Call;
 use super::parse::integer;
@@ -29,5 +30,6 @@ pub fn usage(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 fn entry_bytes(entry: &Entry) -> usize {
-    TABLE_BYTES_PER_ENTRY + entry.memory_bytes()
+    let cold_bytes = entry.begin_read().map_or(0, |read| read.reference.value_bytes());
+    TABLE_BYTES_PER_ENTRY + entry.memory_bytes() + cold_bytes
 }

@@ -285,5 +285,5 @@ pub fn type_name(value: ValueRef<'_>) -> &'static str {
 }
 
 pub fn type_of(entry: Option<&Entry>) -> &'static str {
-    entry.map_or("none", |entry| type_name(entry.value()))
+    entry.map_or("none", Entry::type_name)
 }

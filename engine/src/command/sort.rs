@@ -40,7 +40,7 @@ fn run(call: &mut Call<'_, '_>, may_store: bool) -> CommandResult {
     }
     let elements = &elements[window];
     match options.store {
-        None => reply_with(call, &options, elements),
+        None => reply_with(call, &options, elements)?,
         Some(target) => store(call, &options, elements, target)?,
     }
     Ok(())
@@ -158,7 +158,7 @@ fn load(
 ) -> Result<(Vec<Element>, Range<usize>), CommandError> {
     let needs_order = options.store.is_some() || call.space.settings.is_in_script;
     let Some(entry) = call.space.read(call.args.at(1)) else { return Ok((Vec::new(), 0..0)) };
-    let elements: Vec<Element> = match entry.value() {
+    let elements: Vec<Element> = match entry.try_value()? {
         ValueRef::List(list) => {
             let ranks = ranks_to_load(options, list.len());
             call.bound.admit(ranks.len())?;
@@ -225,7 +225,7 @@ fn sort_elements(
         // Elements without a weight come first. The sort is stable.
         let (mut weighted, mut bytes) = (Vec::with_capacity(elements.len()), 0);
         for element in elements.drain(..) {
-            let (weight, before) = (pattern.look_up(space, &element), bytes);
+            let (weight, before) = (pattern.look_up(space, &element)?, bytes);
             bytes += weight.as_ref().map_or(0, Vec::len);
             space.settings.check_growth(before, bytes)?;
             weighted.push((weight, element));
@@ -239,7 +239,7 @@ fn sort_elements(
         for element in elements.drain(..) {
             let score = match &by {
                 None => score_of(&element),
-                Some(pattern) => match pattern.look_up(space, &element) {
+                Some(pattern) => match pattern.look_up(space, &element)? {
                     None => Some(0.0),
                     Some(text) => score_of(&text),
                 },
@@ -295,38 +295,47 @@ impl<'a> Pattern<'a> {
     }
 
     /// The value that the pattern refers to for `element`. `None` if missing or of another type.
-    fn look_up(&self, space: &mut Space<'_>, element: &[u8]) -> Option<Vec<u8>> {
-        match *self {
+    fn look_up(
+        &self,
+        space: &mut Space<'_>,
+        element: &[u8],
+    ) -> Result<Option<Vec<u8>>, CommandError> {
+        Ok(match *self {
             Pattern::Element => Some(element.to_vec()),
             Pattern::Nothing => None,
             Pattern::Key { before, after } => {
                 let key = [before, element, after].concat();
-                let text = space.string(&key).ok().flatten()?;
-                Some(text.bytes().to_vec())
+                space.load(&key)?;
+                space.string(&key).ok().flatten().map(|text| text.bytes().to_vec())
             }
             Pattern::Field { before, after, field } => {
                 let key = [before, element, after].concat();
-                let hash = space.hash(&key).ok().flatten()?;
-                hash.get(field).map(<[u8]>::to_vec)
+                space.load(&key)?;
+                space.hash(&key).ok().flatten().and_then(|hash| hash.get(field).map(<[u8]>::to_vec))
             }
-        }
+        })
     }
 }
 
-fn reply_with(call: &mut Call<'_, '_>, options: &Options<'_>, elements: &[Element]) {
+fn reply_with(
+    call: &mut Call<'_, '_>,
+    options: &Options<'_>,
+    elements: &[Element],
+) -> CommandResult {
     if options.gets.is_empty() {
         call.reply.array(elements.len());
         elements.iter().for_each(|element| call.reply.bulk(element));
-        return;
+        return Ok(());
     }
     let patterns: Vec<Pattern<'_>> = options.gets.iter().map(|text| Pattern::parse(text)).collect();
     call.reply.array(elements.len() * patterns.len());
     for element in elements {
         for pattern in &patterns {
-            let value = pattern.look_up(&mut call.space, element);
+            let value = pattern.look_up(&mut call.space, element)?;
             call.reply.bulk_or_null(value.as_deref());
         }
     }
+    Ok(())
 }
 
 /// Stores the result as a list; an empty result deletes the target. Fails as soon as the list
@@ -353,7 +362,7 @@ fn store(
         }
         for pattern in &patterns {
             // Lists cannot hold null, so a missing value becomes an empty string.
-            let value = pattern.look_up(&mut call.space, element).unwrap_or_default();
+            let value = pattern.look_up(&mut call.space, element)?.unwrap_or_default();
             push(&mut call.space, &value)?;
         }
     }

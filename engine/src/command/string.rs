@@ -42,7 +42,7 @@ fn reply_shared(call: &mut Call<'_, '_>, range: Range<usize>) -> CommandResult {
         call.reply.bulk_frame(range.len());
         call.shared = Some(Box::new(shared.slice(range)));
     } else if let Some(entry) = call.space.peek(key) {
-        call.reply.bulk(&string_of(entry.value())?.bytes()[range]);
+        call.reply.bulk(&string_of(entry.try_value()?)?.bytes()[range]);
     }
     Ok(())
 }
@@ -256,7 +256,7 @@ pub fn setrange(call: &mut Call<'_, '_>) -> CommandResult {
     let offset =
         usize::try_from(offset).map_err(|_| CommandError::new("ERR offset is out of range"))?;
     let old_len = match call.space.peek(key) {
-        Some(entry) => string_of(entry.value())?.bytes().len(),
+        Some(entry) => string_of(entry.try_value()?)?.bytes().len(),
         None => 0,
     };
     if old_len >= call.space.settings.shared_bytes_min {
@@ -353,14 +353,15 @@ pub fn incrbyfloat(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn mget(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.array(call.args.len() - 1);
-    let reply = &mut call.reply;
-    call.space.read_each(call.args.iter_from(1), |entry| match entry.map(Entry::value) {
+    let (reply, mut is_cold) = (&mut call.reply, false);
+    call.space.read_each(call.args.iter_from(1), |entry| match entry.and_then(Entry::resident) {
         Some(ValueRef::Embedded(bytes)) => reply.bulk(bytes),
         Some(ValueRef::Raw(bytes)) => reply.bulk(bytes),
         Some(ValueRef::Integer(integer)) => reply.bulk_integer(integer),
+        None if entry.is_some() => is_cold = true,
         _ => reply.null(),
     });
-    Ok(())
+    if is_cold { Err(CommandError::new(crate::tier::COLD)) } else { Ok(()) }
 }
 
 pub fn mset(call: &mut Call<'_, '_>) -> CommandResult {

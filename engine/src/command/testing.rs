@@ -242,7 +242,7 @@ pub(crate) fn contents(shards: &Shards) -> Contents {
     for shard in shards.held() {
         for db in 0..DATABASE_COUNT as u16 {
             for entry in shard.database(db).table.iter() {
-                let value = describe(entry.value());
+                let value = describe(entry.try_value().unwrap());
                 contents.insert((db, entry.key().to_vec()), (value, entry.expires_at_ms()));
             }
         }

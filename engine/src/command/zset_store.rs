@@ -161,7 +161,7 @@ fn parse_keys<'a>(
     let keys: Vec<&[u8]> = args.iter_from(count_at + 1).take(key_count).collect();
     // Redis checks the keys before the options.
     for key in &keys {
-        match call.space.read(key).map(Entry::value) {
+        match call.space.read(key).map(Entry::try_value).transpose()? {
             None | Some(ValueRef::ZSet(_) | ValueRef::Set(_)) => {}
             Some(_) => return Err(WRONG_TYPE),
         }

@@ -7,9 +7,11 @@ use super::decode::{Change, DecodeError, Decoder, Effect};
 use crate::image;
 use crate::keyspace::key::{flush, swap};
 use crate::keyspace::{Expiry, KeyPlace, Missing, Shard, Shards, Space, Update, ValueRef};
+use crate::limits::TIER_BATCH_VALUES;
 use crate::limits::{DATABASE_COUNT, ELEMENT_BYTES_USUAL, PREFETCHED_KEYS_MAX};
 use crate::settings::Settings;
 use crate::system::{SYSTEM_SHARD, Section};
+use crate::tier::Blocking;
 use crate::value::stream::Edit;
 use crate::value::{ExpiringHash, Hash, List, Set, Stream, ZSet};
 
@@ -22,12 +24,17 @@ pub enum ApplyError {
         key: Vec<u8>,
         what: &'static str,
     },
+    /// The effect edits a cold value that cannot be read.
+    Unreadable(String),
 }
 
 impl std::fmt::Display for ApplyError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             ApplyError::Decode(error) => error.fmt(f),
+            ApplyError::Unreadable(cause) => {
+                write!(f, "it edits a value that is only on disk: {cause}")
+            }
             ApplyError::Mismatch { key, what } => {
                 write!(f, "effect on key '{}' does not fit the data: {what}", key.escape_ascii())
             }
@@ -64,7 +71,10 @@ pub fn apply_batch(
     let effects = payloads.iter().enumerate().flat_map(|(batch_index, (shard_index, payload))| {
         Decoder::new(payload).map(move |effect| (batch_index, *shard_index, effect))
     });
-    let result = apply_all(shards, settings, effects);
+    let result = match uses_value_files(shards, settings) {
+        true => apply_all_blocking(shards, settings, effects),
+        false => apply_all(shards, settings, effects),
+    };
     payloads.iter().for_each(|(shard_index, _)| set_muted(shards, *shard_index, false));
     result
 }
@@ -77,7 +87,8 @@ pub fn apply_effects(
     effects: &[Effect<'_>],
 ) -> Result<(), ApplyError> {
     set_muted(shards, shard_index, true);
-    let result = effects.iter().try_for_each(|it| apply_effect(shards, shard_index, settings, it));
+    let result = (0..effects.len())
+        .try_for_each(|at| apply_first(shards, shard_index, settings, effects[at..].iter()));
     set_muted(shards, shard_index, false);
     result
 }
@@ -132,6 +143,52 @@ fn apply_all<'a>(
         shards.forget_known();
         result?;
     }
+}
+
+/// A core loads the values that an entry edits beforehand. Other threads do it as they go.
+#[inline]
+fn uses_value_files(shards: &Shards, settings: &Settings) -> bool {
+    settings.tiering.blocking != Blocking::Never
+        && (shards.may_have_cold_values || settings.loading_bytes_max().is_some())
+}
+
+#[inline(never)]
+fn apply_all_blocking<'a>(
+    shards: &mut Shards,
+    settings: &Settings,
+    mut effects: impl Iterator<Item = BatchedEffect<'a>>,
+) -> Result<(), (usize, ApplyError)> {
+    while let group = Vec::from_iter(effects.by_ref().take(TIER_BATCH_VALUES))
+        && !group.is_empty()
+    {
+        for (at, (batch_index, shard_index, effect)) in group.iter().enumerate() {
+            effect.as_ref().map_err(|error| (*batch_index, error.clone().into()))?;
+            let ahead = group[at..].iter().filter(|it| it.1 == *shard_index).flat_map(|it| &it.2);
+            apply_first(shards, *shard_index, settings, ahead)
+                .map_err(|error| (*batch_index, error))?;
+        }
+    }
+    Ok(())
+}
+
+/// Applies the first of a shard's next effects. It may block to load or to offload values.
+fn apply_first<'a>(
+    shards: &mut Shards,
+    shard_index: usize,
+    settings: &Settings,
+    mut effects: impl Iterator<Item = &'a Effect<'a>> + Clone,
+) -> Result<(), ApplyError> {
+    let shard_count = shards.count();
+    if uses_value_files(shards, settings)
+        && let Some(shard) = shards.get_mut(shard_index)
+    {
+        shard.offload_while_loading(settings, shard_count);
+        shard
+            .load_for_effects(effects.clone(), &settings.encoding)
+            .map_err(ApplyError::Unreadable)?;
+        shards.may_have_cold_values |= shard.may_have_cold_values();
+    }
+    effects.next().map_or(Ok(()), |effect| apply_effect(shards, shard_index, settings, effect))
 }
 
 fn prefetch(shards: &Shards, group: &[(BatchedEffect<'_>, KeyPlace)]) {

@@ -125,7 +125,7 @@ fn relayed_values_are_equal_whole_and_in_steps() {
         for (db, entry) in shard.entries() {
             let (key, expires_at_ms) = (entry.key(), entry.expires_at_ms());
             let head = crate::checkpoint::record::Head { db, key, expires_at_ms };
-            EffectLog::default().create(head, entry.value(), whole_bytes_max, |log| {
+            EffectLog::default().create(head, entry.try_value().unwrap(), whole_bytes_max, |log| {
                 relay::relay(copy.shards_mut(), 0, &source.settings, &log.take().buffer).unwrap()
             });
         }

@@ -17,7 +17,7 @@ const COUNTER_NEW: u32 = 5;
 const COUNTER_MAX: u32 = 255;
 
 /// The field of a key that was loaded or replicated, and has not been used since.
-const UNKNOWN: u32 = 0;
+pub(crate) const UNKNOWN: u32 = 0;
 
 /// RESTORE's IDLETIME or FREQ.
 #[derive(Clone, Copy, Debug)]

@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::entry::ValueRef;
 use super::shard::Shard;
+use crate::checkpoint::record::Head;
 use crate::value::stream::{Edit, Sequence, Stream, pack};
 
 /// A database's digest is the XOR of its keys' digests.
@@ -107,13 +108,22 @@ fn with_deliveries<'a>(mut edit: Edit<'a>, packed: &'a [u8]) -> Edit<'a> {
     edit
 }
 
-/// Covers all keys of one database in a shard, including expiry times.
+/// As [`try_digest_of_database`].
+///
+/// # Panics
+/// If a cold value cannot be read.
 pub fn digest_of_database(shard: &Shard, db: u16) -> Digest {
+    try_digest_of_database(shard, db).expect("all values are readable")
+}
+
+/// Covers all keys of one database in a shard, including expiry times. Blocks to read cold values.
+pub fn try_digest_of_database(shard: &Shard, db: u16) -> Result<Digest, String> {
     let mut sum = Digest::default();
-    for entry in shard.database(db).table.iter() {
-        let at_ms = entry.expires_at_ms().unwrap_or(-1).to_le_bytes();
-        let value = digest_of_value(entry.value()).bytes();
-        sum ^= Digest::of(&[&db.to_le_bytes(), entry.key(), &at_ms, &value]);
-    }
-    sum
+    shard.for_each_value(db, |head, value| sum ^= digest_of_key(head, value))?;
+    Ok(sum)
+}
+
+pub fn digest_of_key(Head { db, expires_at_ms, key }: Head<'_>, value: ValueRef<'_>) -> Digest {
+    let at_ms = expires_at_ms.unwrap_or(-1).to_le_bytes();
+    Digest::of(&[&db.to_le_bytes(), key, &at_ms, &digest_of_value(value).bytes()])
 }

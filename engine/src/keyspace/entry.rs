@@ -1,11 +1,13 @@
 //! A key and its value in one allocation: the thing a database's table points to.
 //!
 //! ```text
-//! header:          kind:u8 access:u24 | expires:bit31 key_len:u31 | [expires_at:i64]
+//! header:          kind:u8 access:u24 | expires:bit31 slot:bit30 key_len:u30 | [expires_at:i64]
 //! embedded string: header | key | value      (the byte of the kind is the value's length)
 //! embedded hash:   header | key | length:u8 | packed pairs
 //! other kinds:     header | payload | key    (8 bytes: an integer or an owned pointer)
+//! cold:            header | key
 //! ```
+//! A cold entry ends with a slot that refers to the value on disk, and any other may.
 //! The allocation takes a whole class of the allocator, so that an embedded value can change its
 //! length in place as long as it stays in its class.
 #![allow(unsafe_code)]
@@ -22,42 +24,19 @@ use crate::defrag::{Defrag, Relocate};
 use crate::limits::{EMBEDDED_HASH_BYTES_MAX, EMBEDDED_STRING_BYTES_MAX};
 use crate::number::parse_i64;
 use crate::rng::Rng;
-use crate::table::{Noted, alloc_size};
+use crate::table::Noted;
+use crate::tier::Slot;
 use crate::types::Extension;
 use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
+mod layout;
+mod slot;
 mod small_hash;
 
-#[repr(C)]
-struct Header {
-    /// Low 8 bits: [`Kind`] or a length; high 24 bits: access clock.
-    kind_access: u32,
-    /// Bit 31: an expiry follows; bits 0..31: length of the key.
-    key_len: u32,
-}
-
-const EXPIRES: u32 = 1 << 31;
-const ALIGN: usize = 8;
-const _: () = assert!(Kind::Embedded as usize == EMBEDDED_STRING_BYTES_MAX);
-const _: () = assert!(EMBEDDED_HASH_BYTES_MAX <= u8::MAX as usize);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-enum Kind {
-    /// Lower values also mean `Embedded`: the byte is the string's length.
-    Embedded = EMBEDDED_STRING_BYTES_MAX as u8,
-    EmbeddedHash,
-    /// This kind and the following have a payload.
-    Integer,
-    Raw,
-    List,
-    Set,
-    Hash,
-    ZSet,
-    Stream,
-    ExpiringHash,
-    Extension,
-}
+use layout::{
+    EXPIRES, HAS_SLOT, Header, Kind, embedded_size, entry_layout, has_payload, kind_of,
+    payload_offset, payload_size,
+};
 
 /// The result of replacing a value.
 #[derive(Default)]
@@ -148,8 +127,13 @@ impl Entry {
             }
             _ => {
                 let before = self.allocated_bytes();
-                let moved = match self.value() {
-                    ValueRef::Embedded(text) => Entry::text(self.key(), text, at_ms),
+                if self.has_slot() {
+                    let slot = self.take_slot();
+                    self.reallocate(at_ms, slot);
+                    return self.allocated_bytes() as isize - before as isize;
+                }
+                let moved = match self.resident() {
+                    Some(ValueRef::Embedded(text)) => Entry::text(self.key(), text, at_ms),
                     _ => {
                         let value = self.take_value_or_copy();
                         Entry::new(self.key(), value, at_ms)
@@ -180,11 +164,14 @@ impl Entry {
         }
     }
 
-    pub fn value(&self) -> ValueRef<'_> {
+    /// The value, unless it is cold.
+    #[inline(always)]
+    pub fn resident(&self) -> Option<ValueRef<'_>> {
         let payload = self.payload();
         // SAFETY: the kind says what the payload holds; it lives as long as the entry is borrowed.
         unsafe {
-            match self.kind() {
+            Some(match self.kind() {
+                Kind::Cold => return None,
                 Kind::Integer => ValueRef::Integer(payload.cast::<i64>().read()),
                 Kind::Embedded => ValueRef::Embedded(self.embedded()),
                 Kind::EmbeddedHash => ValueRef::Hash(HashRef::Embedded(self.embedded_hash())),
@@ -196,18 +183,27 @@ impl Entry {
                 Kind::Extension => ValueRef::Extension(&*payload.cast()),
                 Kind::Stream => ValueRef::Stream(&*payload.cast::<Box<Stream>>()),
                 Kind::ExpiringHash => ValueRef::ExpiringHash(&*payload.cast::<Box<ExpiringHash>>()),
-            }
+            })
         }
     }
 
+    /// The value must be in memory. It becomes dirty.
+    #[inline]
     pub fn value_mut(&mut self) -> ValueMut<'_> {
+        debug_assert!(!self.is_cold());
+        self.clear_slot();
+        self.representation_mut()
+    }
+
+    /// For changes that no client can see, such as those of a walk. A cold value offers none.
+    pub(crate) fn representation_mut(&mut self) -> ValueMut<'_> {
         let payload = self.payload();
-        // SAFETY: as in `value`, and the entry is borrowed mutably.
+        // SAFETY: as in `resident`, and the entry is borrowed mutably.
         unsafe {
             match self.kind() {
                 Kind::Integer => ValueMut::Integer(&mut *payload.cast()),
                 Kind::Embedded => ValueMut::Embedded(self.embedded_mut()),
-                Kind::EmbeddedHash => ValueMut::EmbeddedHash,
+                Kind::EmbeddedHash | Kind::Cold => ValueMut::EmbeddedHash,
                 Kind::Raw => ValueMut::Raw(&mut *payload.cast()),
                 Kind::List => ValueMut::List(&mut *payload.cast()),
                 Kind::Set => ValueMut::Set(&mut *payload.cast()),
@@ -263,6 +259,7 @@ impl Entry {
             self.move_to(Entry::new(self.key(), value, self.expires_at_ms()));
             return old;
         }
+        self.clear_slot();
         let old = self.take_value();
         self.put_value(value);
         old
@@ -270,7 +267,7 @@ impl Entry {
 
     /// The string as growable bytes, converted in place if it was an integer or embedded.
     pub fn raw_string_mut(&mut self) -> Option<&mut Text> {
-        match self.value() {
+        match self.resident()? {
             ValueRef::Raw(_) => {}
             ValueRef::Integer(integer) => {
                 let mut digits = itoa::Buffer::new();
@@ -296,7 +293,7 @@ impl Entry {
     /// Memory used by the entry and everything it owns.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
-        self.allocated_bytes() + self.value().memory_bytes()
+        self.allocated_bytes() + self.resident().map_or(0, ValueRef::memory_bytes)
     }
 
     /// Size of the entry's own allocation.
@@ -316,7 +313,7 @@ impl Entry {
         assert!(self.kind() == Kind::EmbeddedHash && packed.len() <= EMBEDDED_HASH_BYTES_MAX);
         let expires = self.expires_at_ms().is_some();
         let size = embedded_size(expires, self.key_len(), 1 + packed.len());
-        let fits = size == self.allocated_bytes();
+        let fits = !self.has_slot() && size == self.allocated_bytes();
         if fits {
             // SAFETY: both lengths are in the same size class.
             unsafe { self.write_embedded_hash(packed) };
@@ -339,7 +336,10 @@ impl Entry {
         let old_len = self.embedded().len();
         let expires = self.expires_at_ms().is_some();
         let size = |len| embedded_size(expires, self.key_len(), len);
-        if value.len() > EMBEDDED_STRING_BYTES_MAX || size(value.len()) != size(old_len) {
+        if value.len() > EMBEDDED_STRING_BYTES_MAX
+            || size(value.len()) != size(old_len)
+            || self.has_slot()
+        {
             return false;
         }
         // Both lengths are in the same size class.
@@ -349,7 +349,7 @@ impl Entry {
     }
 
     fn allocate(kind: Kind, key: &[u8], expires_at_ms: Option<i64>, embedded: usize) -> Entry {
-        assert!(key.len() < EXPIRES as usize, "a key is shorter than 2 GiB");
+        assert!(key.len() < HAS_SLOT as usize, "a key is shorter than 1 GiB");
         let expires = expires_at_ms.is_some();
         let layout = entry_layout(kind, expires, key.len(), embedded);
         // SAFETY: the layout's size is not zero.
@@ -393,7 +393,7 @@ impl Entry {
     }
 
     fn key_len(&self) -> usize {
-        (self.header().key_len & !EXPIRES) as usize
+        (self.header().key_len & (HAS_SLOT - 1)) as usize
     }
 
     fn payload(&self) -> *mut u8 {
@@ -430,12 +430,17 @@ impl Entry {
         }
     }
 
-    fn layout(&self) -> Layout {
-        let embedded = match self.kind() {
+    #[inline(always)]
+    fn embedded_len(&self) -> usize {
+        match self.kind() {
             Kind::Embedded => self.embedded().len(),
             Kind::EmbeddedHash => 1 + self.embedded_hash().len(),
             _ => 0,
-        };
+        }
+    }
+
+    fn layout(&self) -> Layout {
+        let embedded = self.embedded_len() + usize::from(self.has_slot()) * size_of::<Slot>();
         let expires = self.header().key_len & EXPIRES != 0;
         entry_layout(self.kind(), expires, self.key_len(), embedded)
     }
@@ -449,7 +454,9 @@ impl Entry {
         // SAFETY: the payload is moved out once: the kind no longer says that it is owned here.
         unsafe {
             match kind {
-                Kind::Embedded | Kind::EmbeddedHash => unreachable!("it has no payload"),
+                Kind::Embedded | Kind::EmbeddedHash | Kind::Cold => {
+                    unreachable!("it has no payload")
+                }
                 Kind::Integer => Value::Integer(payload.cast::<i64>().read()),
                 Kind::Raw => Value::Raw(payload.cast::<Text>().read()),
                 Kind::List => Value::List(payload.cast::<List>().read()),
@@ -466,7 +473,11 @@ impl Entry {
     }
 
     fn take_value_or_copy(&mut self) -> Value {
-        if has_payload(self.kind()) { self.take_value() } else { self.value().to_value() }
+        if has_payload(self.kind()) {
+            self.take_value()
+        } else {
+            self.resident().expect("the value is in memory").to_value()
+        }
     }
 
     fn put_value(&mut self, value: Value) {
@@ -485,6 +496,9 @@ impl Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         let layout = self.layout();
+        if self.has_slot() {
+            self.drop_slot();
+        }
         if has_payload(self.kind()) {
             drop(self.take_value());
         }
@@ -496,20 +510,6 @@ impl Drop for Entry {
 
 fn if_heap_allocated(value: Value) -> Option<Value> {
     (!matches!(value, Value::Integer(_))).then_some(value)
-}
-
-fn kind_of(value: &Value) -> Kind {
-    match value {
-        Value::Integer(_) => Kind::Integer,
-        Value::Raw(_) => Kind::Raw,
-        Value::List(_) => Kind::List,
-        Value::Set(_) => Kind::Set,
-        Value::Hash(_) => Kind::Hash,
-        Value::ZSet(_) => Kind::ZSet,
-        Value::Stream(_) => Kind::Stream,
-        Value::ExpiringHash(_) => Kind::ExpiringHash,
-        Value::Extension(_) => Kind::Extension,
-    }
 }
 
 /// # Safety
@@ -535,31 +535,6 @@ unsafe fn write_value(payload: *mut u8, value: Value) {
     }
 }
 
-const fn payload_offset(expires: bool) -> usize {
-    size_of::<Header>() + if expires { size_of::<i64>() } else { 0 }
-}
-
-const fn has_payload(kind: Kind) -> bool {
-    kind as u8 >= Kind::Integer as u8
-}
-
-const fn payload_size(kind: Kind) -> usize {
-    if has_payload(kind) { size_of::<u64>() } else { 0 }
-}
-
-fn entry_size(kind: Kind, expires: bool, key_len: usize, embedded: usize) -> usize {
-    alloc_size(payload_offset(expires) + payload_size(kind) + key_len + embedded)
-}
-
-fn embedded_size(expires: bool, key_len: usize, embedded: usize) -> usize {
-    entry_size(Kind::Embedded, expires, key_len, embedded)
-}
-
-fn entry_layout(kind: Kind, expires: bool, key_len: usize, embedded: usize) -> Layout {
-    let size = entry_size(kind, expires, key_len, embedded);
-    Layout::from_size_align(size, ALIGN).expect("an entry is far smaller than isize::MAX")
-}
-
 impl Relocate for Entry {
     fn relocate(&mut self, defrag: &mut Defrag) -> bool {
         let hits = defrag.counts.hits;
@@ -573,7 +548,7 @@ impl Relocate for Entry {
                 Kind::ExpiringHash => {
                     (*self.payload().cast::<Box<ExpiringHash>>()).relocate(defrag)
                 }
-                _ => self.value_mut().relocate(defrag),
+                _ => self.representation_mut().relocate(defrag),
             }
         };
         defrag.counts.key_hits += u64::from(is_done && defrag.counts.hits > hits);

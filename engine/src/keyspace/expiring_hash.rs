@@ -81,13 +81,13 @@ impl Space<'_> {
     fn convert_hash(&mut self, key: &[u8]) {
         let db = self.db();
         let (shard, hash) = self.shard_of(key);
-        if let Some(ValueRef::Hash(_)) = shard.table(db).get(hash, key).map(Entry::value) {
+        if let Some(ValueRef::Hash(_)) = shard.table(db).get(hash, key).and_then(Entry::resident) {
             shard.save_whole(db, hash, key);
         }
         shard.before_change(db, hash, key);
         let Some(entry) = shard.table(db).get_mut(hash, key) else { return };
         let before = entry.memory_bytes() as isize;
-        let ValueRef::Hash(_) = entry.value() else { return };
+        let Some(ValueRef::Hash(_)) = entry.resident() else { return };
         let Value::Hash(fields) = entry.replace_value(Value::Integer(0)) else {
             unreachable!("it was a hash")
         };

@@ -42,15 +42,16 @@ impl Garbage {
     }
 
     /// Frees an entry now if that is quick, else its value in slices later.
-    pub(super) fn add_entry(&mut self, entry: Entry) {
-        if elements(entry.value()) > FREED_AT_ONCE_MAX {
+    pub(crate) fn add_entry(&mut self, entry: Entry) {
+        if entry.resident().map_or(0, elements) > FREED_AT_ONCE_MAX {
             self.enqueue(entry.into_value());
         }
     }
 
     /// As `add_entry`, for an undo log. A saved stream is a snapshot, which owns little.
     pub(super) fn add_saved_entry(&mut self, entry: Entry) {
-        match entry.value() {
+        let Some(value) = entry.resident() else { return };
+        match value {
             ValueRef::Stream(_) => {}
             ValueRef::Extension(_) => {
                 if let Value::Extension(snapshot) = entry.into_value() {
@@ -120,7 +121,7 @@ impl Garbage {
                     let (bytes, len) = (database.memory_bytes(), database.len());
                     let mut large = Vec::new();
                     let done = database.drain_slice(budget, |entry| {
-                        if elements(entry.value()) > FREED_WITH_TABLE_MAX {
+                        if entry.resident().map_or(0, elements) > FREED_WITH_TABLE_MAX {
                             large.push(entry.into_value());
                         }
                     });

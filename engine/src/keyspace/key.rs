@@ -85,9 +85,9 @@ impl Space<'_> {
     pub fn check_room_for_that_of(&mut self, from: &[u8], key: &[u8]) -> CommandResult {
         let (db, small_bytes) = (self.db(), self.settings.entry.copied_bytes_max / 2);
         let (shard, hash) = self.shard_of(from);
-        let entry = shard.table(db).get(hash, from);
-        let bytes = entry.map_or(0, |entry| image::bytes_max(entry.value(), small_bytes));
-        let version = entry.map_or(1, |entry| entry.value().cluster_version());
+        let value = shard.table(db).get(hash, from).map(Entry::try_value).transpose()?;
+        let bytes = value.map_or(0, |value| image::bytes_max(value, small_bytes));
+        let version = value.map_or(1, ValueRef::cluster_version);
         self.require_version(key, version)?;
         self.check_room(key, bytes)
     }
@@ -126,10 +126,10 @@ impl Space<'_> {
         entry.set_access(clock.fresh());
         if !shard.effects.muted() {
             shard.retract_put(db, key);
-            let logged = if has_log { entry.value() } else { ValueRef::Embedded(b"") };
+            let logged = entry.resident().filter(|_| has_log).unwrap_or(ValueRef::Embedded(b""));
             shard.effects.put(db, key, expires_at_ms, logged);
         }
-        shard.start_timer(db, key, entry.value().part_deadline_ms());
+        shard.start_timer(db, key, entry.part_deadline_ms());
         shard.insert_entry(db, hash, entry);
         shard.key_changed(db, hash, key);
         shard.waiters.signal(db, key);
@@ -153,7 +153,7 @@ impl Space<'_> {
         let mut moved = with_key(entry, to, at_ms);
         moved.set_access(access);
         shard.before_rename(db, from, to);
-        shard.start_timer(db, to, moved.value().part_deadline_ms());
+        shard.start_timer(db, to, moved.part_deadline_ms());
         shard.insert_entry(db, to_hash, moved);
         if is_large {
             shard.undo.push(db, to_hash, to, PriorState::RenamedFrom(from.into()));
@@ -324,8 +324,8 @@ fn set_expiry(
 }
 
 fn with_key(entry: Entry, key: &[u8], at_ms: Option<i64>) -> Entry {
-    match entry.value() {
-        super::entry::ValueRef::Embedded(text) => Entry::text(key, text, at_ms),
+    match entry.resident() {
+        Some(ValueRef::Embedded(text)) => Entry::text(key, text, at_ms),
         _ => Entry::new(key, entry.into_value(), at_ms),
     }
 }

@@ -330,7 +330,7 @@ struct Share {
 
 impl Share {
     fn of(entry: &Entry) -> Share {
-        let (expires_at_ms, timer_ms) = (entry.expires_at_ms(), entry.value().part_deadline_ms());
+        let (expires_at_ms, timer_ms) = (entry.expires_at_ms(), entry.part_deadline_ms());
         Share { bytes: entry.memory_bytes(), expires_at_ms, timer_ms }
     }
 

@@ -30,15 +30,21 @@ impl Shard {
         let hasher = old.table.hasher().clone();
         let mut bytes = Vec::new();
         for entry in old.table.iter() {
+            let Some(value) = entry.resident() else {
+                self.without_undo(|shard| {
+                    shard.insert_entry(db, hasher.hash(entry.key()), entry.copy())
+                });
+                continue;
+            };
             bytes.clear();
-            image::write(entry.value(), &mut bytes);
+            image::write(value, &mut bytes);
             let (key, at_ms) = (entry.key(), entry.expires_at_ms());
             let mut fresh = match image::read(&bytes, limits, &hasher)? {
                 Value::Raw(text) => Entry::text(key, &text, at_ms),
                 value => Entry::new(key, value, at_ms),
             };
             fresh.set_access(entry.access());
-            self.start_timer(db, key, fresh.value().part_deadline_ms());
+            self.start_timer(db, key, fresh.part_deadline_ms());
             self.without_undo(|shard| shard.insert_entry(db, hasher.hash(key), fresh));
         }
         self.discard_database(old);

@@ -24,7 +24,7 @@ impl Shard {
         let (mut keys, mut fields) = (Vec::new(), Vec::new());
         for (db, entry) in self.entries() {
             keys.extend(entry.expires_at_ms().map(|at_ms| (db, entry.key().to_vec(), at_ms)));
-            if let ValueRef::ExpiringHash(hash) = entry.value() {
+            if let Some(ValueRef::ExpiringHash(hash)) = entry.resident() {
                 let deadlines = hash.deadlines().iter();
                 fields.extend(deadlines.map(|(field, at_ms)| {
                     (db, entry.key().to_vec(), field.to_vec(), at_ms as i64)

@@ -171,7 +171,8 @@ pub struct Shard {
     pub(crate) data_bytes: usize,
     /// Databases that have timers.
     timed_databases: usize,
-    pub(super) garbage: Garbage,
+    pub(crate) garbage: Garbage,
+    pub(crate) tier: Option<Box<crate::tier::Tier>>,
     pub(crate) undo: UndoLog,
 }
 
@@ -208,6 +209,7 @@ impl Shard {
             indexes: None,
             timed_databases: 0,
             garbage: Garbage::default(),
+            tier: None,
             undo: UndoLog::default(),
         }
     }
@@ -324,11 +326,11 @@ impl Shard {
         }
     }
 
-    /// The value of a key, unless it has expired.
+    /// The value of a key, unless it has expired or is cold.
     pub fn live_value(&self, db: u16, hash: u64, key: &[u8], now_ms: i64) -> Option<ValueRef<'_>> {
         let entry = self.databases[usize::from(db)].table.get(hash, key)?;
         let alive = entry.expires_at_ms().is_none_or(|at_ms| now_ms <= at_ms);
-        alive.then(|| entry.value())
+        entry.resident().filter(|_| alive)
     }
 
     /// Whether any key has an expiry, or a part that has one.
@@ -433,7 +435,7 @@ impl Shard {
         database.entry_bytes -= bytes;
         self.data_bytes += database.table.memory_bytes();
         self.data_bytes -= table_bytes + bytes;
-        if entry.value().has_dependents() {
+        if entry.resident().is_some_and(ValueRef::has_dependents) {
             self.on_removed(db, key);
         }
         Some(entry)
@@ -479,6 +481,7 @@ impl Shard {
         }
         self.databases.swap(usize::from(a), usize::from(b));
         self.reindex_all(a.min(b));
+        self.on_keys_moved();
     }
 
     pub(crate) fn take_database(&mut self, db: u16) -> Database {
@@ -493,7 +496,7 @@ impl Shard {
 
     /// Frees a removed entry, lazily if it is large.
     pub(crate) fn discard_entry(&mut self, db: u16, entry: Entry) {
-        if self.walker.is_none() {
+        if self.walker.is_none() || entry.is_cold() {
             return self.garbage.add_entry(entry);
         }
         let key: Box<[u8]> = entry.key().into();
@@ -578,7 +581,7 @@ impl Shard {
             let bytes: usize = database.table.iter().map(Entry::memory_bytes).sum();
             assert_eq!(bytes, database.entry_bytes);
             for entry in database.table.iter() {
-                let Some(at_ms) = entry.value().part_deadline_ms() else { continue };
+                let Some(at_ms) = entry.part_deadline_ms() else { continue };
                 let timer = database.timers.as_ref().and_then(|timers| timers.score(entry.key()));
                 assert!(timer.is_some_and(|timer_ms| timer_ms <= at_ms as f64));
             }

@@ -36,6 +36,8 @@ pub struct Shards {
     pub hidden: Vec<bool>,
     /// SCAN returns cursors that survive a split. Nodes before cluster version 9 misread them.
     pub has_slot_cursors: bool,
+    /// False only if no held shard has a cold value.
+    pub may_have_cold_values: bool,
     /// Counts the calls of [`Shards::reset_stats`].
     stats_epoch: u64,
 }
@@ -74,6 +76,7 @@ impl Shards {
             received,
             hidden,
             has_slot_cursors: false,
+            may_have_cold_values: false,
             stats_epoch: 0,
         }
     }
@@ -173,6 +176,7 @@ impl Shards {
         }
         shard.notices.is_on |= self.wants_notices;
         self.has_notices |= shard.notices.is_on || !shard.notices.is_empty();
+        self.may_have_cold_values |= shard.may_have_cold_values();
         self.in_use.set(shard.id(), true);
         let cell = &mut self.by_id[usize::from(shard.id())];
         assert!(cell.is_none(), "a shard exists once");
@@ -259,13 +263,11 @@ impl Shards {
     /// For prefetching: it ignores expiry, and counts as no access.
     #[inline]
     pub(crate) fn value_at(&self, db: u16, key: &[u8], location: KeyPlace) -> Option<ValueRef<'_>> {
-        Some(
-            self.get(usize::from(location.shard))?
-                .database(db)
-                .table
-                .get(location.hash, key)?
-                .value(),
-        )
+        self.get(usize::from(location.shard))?
+            .database(db)
+            .table
+            .get(location.hash, key)?
+            .resident()
     }
 
     /// The shard of a key. Dispatch runs a command only where its shards are held.

@@ -159,7 +159,7 @@ impl<'a> Space<'a> {
             .database(self.db)
             .table
             .get(location.hash, key)?;
-        (!is_hidden(entry, self.hidden_before_ms())).then(|| entry.value())
+        (!is_hidden(entry, self.hidden_before_ms())).then(|| entry.resident())?
     }
 
     /// For DEBUG OBJECT, which shows what is still in memory.
@@ -247,11 +247,11 @@ impl<'a> Space<'a> {
 
     #[inline(always)]
     pub fn string(&mut self, key: &[u8]) -> Result<Option<StringRef<'_>>, CommandError> {
-        self.read(key).map(|entry| string_of(entry.value())).transpose()
+        self.read(key).map(|entry| string_of(entry.try_value()?)).transpose()
     }
 
     pub fn list(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
-        match self.read(key).map(Entry::value) {
+        match self.read(key).map(Entry::try_value).transpose()? {
             None => Ok(None),
             Some(ValueRef::List(list)) => Ok(Some(list)),
             Some(_) => Err(WRONG_TYPE),
@@ -259,7 +259,7 @@ impl<'a> Space<'a> {
     }
 
     pub fn set(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
-        match self.read(key).map(Entry::value) {
+        match self.read(key).map(Entry::try_value).transpose()? {
             None => Ok(None),
             Some(ValueRef::Set(set)) => Ok(Some(set)),
             Some(_) => Err(WRONG_TYPE),
@@ -268,7 +268,7 @@ impl<'a> Space<'a> {
 
     pub fn hash(&mut self, key: &[u8]) -> Result<Option<LiveFields<'_>>, CommandError> {
         let now_ms = self.now_ms;
-        match self.read(key).map(Entry::value) {
+        match self.read(key).map(Entry::try_value).transpose()? {
             None => Ok(None),
             Some(ValueRef::Hash(hash)) => Ok(Some(hash.into())),
             Some(ValueRef::ExpiringHash(hash)) => Ok(Some(hash.live(now_ms))),
@@ -277,7 +277,7 @@ impl<'a> Space<'a> {
     }
 
     pub fn stream(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
-        match self.read(key).map(Entry::value) {
+        match self.read(key).map(Entry::try_value).transpose()? {
             None => Ok(None),
             Some(ValueRef::Stream(stream)) => Ok(Some(stream)),
             Some(_) => Err(WRONG_TYPE),
@@ -285,7 +285,7 @@ impl<'a> Space<'a> {
     }
 
     pub fn zset(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
-        match self.read(key).map(Entry::value) {
+        match self.read(key).map(Entry::try_value).transpose()? {
             None => Ok(None),
             Some(ValueRef::ZSet(zset)) => Ok(Some(zset)),
             Some(_) => Err(WRONG_TYPE),

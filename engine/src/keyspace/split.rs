@@ -19,6 +19,7 @@ impl Shard {
         if self.walker.is_some() {
             return counts.is_none();
         }
+        self.tier.iter_mut().for_each(|tier| tier.on_keys_moved());
         let is_done = self.databases.iter_mut().all(|database| {
             while *budget > 0 {
                 let Some(count) = database.table.move_segment(children.as_ref()) else {
@@ -74,6 +75,7 @@ impl Shard {
         let mut indexes = self.indexes.as_mut().map(|it| it.take_children()).into_iter().flatten();
         for (shard, watched) in shards.iter_mut().zip(watched) {
             (shard.watched, shard.indexes) = (watched, indexes.next().map(Box::new));
+            shard.tier = self.tier.as_mut().map(|tier| tier.child());
             shard.resume_after(index);
             shard.recount_data_bytes();
         }

@@ -44,7 +44,7 @@ impl Space<'_> {
 
     /// The key's string, if it is shared. Does not count as an access.
     pub fn shared_string(&mut self, key: &[u8]) -> Option<&SharedBytes> {
-        if let ValueRef::Raw(text) = self.peek(key)?.value() { text.shared() } else { None }
+        if let ValueRef::Raw(text) = self.peek(key)?.resident()? { text.shared() } else { None }
     }
 
     /// As [`Space::set_string`], but digits stay text: INCRBYFLOAT's result is never int-encoded.
@@ -177,7 +177,7 @@ impl Space<'_> {
             return Ok(tail.len());
         };
         entry.note_use(clock, rng);
-        let old_len = string_of(entry.value())?.bytes().len();
+        let old_len = string_of(entry.try_value()?)?.bytes().len();
         check_length(old_len, tail.len(), max)?;
         let before = entry.memory_bytes() as isize;
         let string = entry.raw_string_mut().ok_or(WRONG_TYPE)?;
@@ -215,7 +215,7 @@ impl Space<'_> {
     /// becomes shorter. For WATCH the key changes even without a difference.
     pub fn rewrite_string(&mut self, key: &[u8], new: &[u8]) -> CommandResult {
         self.check_room(key, new.len())?;
-        let old = self.peek(key).map(|entry| string_of(entry.value())).transpose()?;
+        let old = self.peek(key).map(|entry| string_of(entry.try_value()?)).transpose()?;
         let old = old.unwrap_or(StringRef::Bytes(b"")).bytes();
         if new.len() < old.len() {
             self.set_text(key, new, Expiry::Keep);
@@ -267,7 +267,7 @@ impl Space<'_> {
         let (shards, db) = (&*self.shards, self.db());
         let find = |key: Option<&[u8]>| {
             let table = &shards.get(shards.shard_of(key?))?.database(db).table;
-            string_of(table.get(shards.hash(key?), key?)?.value()).ok()
+            string_of(table.get(shards.hash(key?), key?)?.resident()?).ok()
         };
         Ok(live.into_iter().map(|key| find(key).unwrap_or(StringRef::Bytes(b"")).bytes()).collect())
     }

@@ -76,7 +76,7 @@ impl Shard {
             ValueMut::List(_) | ValueMut::Set(_) | ValueMut::ZSet(_) => return 0,
             ValueMut::Hash(_) | ValueMut::EmbeddedHash | ValueMut::Extension(_) => return 0,
         };
-        let (after, next_ms) = (entry.memory_bytes() as isize, entry.value().part_deadline_ms());
+        let (after, next_ms) = (entry.memory_bytes() as isize, entry.part_deadline_ms());
         self.adjust_entry_bytes(db, after - before);
         self.start_timer(db, key, next_ms);
         if is_empty && let Some(entry) = self.remove_entry(db, hash, key) {

@@ -97,7 +97,7 @@ fn restore(space: &mut Space<'_>, shard_index: usize, key: &[u8], prior: PriorSt
         PriorState::Whole(entry) => {
             shard.delete(db, hash, key);
             if let Some(entry) = entry {
-                shard.start_timer(db, key, entry.value().part_deadline_ms());
+                shard.start_timer(db, key, entry.part_deadline_ms());
                 shard.insert_entry(db, hash, entry);
                 shard.reindex(db, key);
             }
@@ -126,7 +126,7 @@ fn restore(space: &mut Space<'_>, shard_index: usize, key: &[u8], prior: PriorSt
 }
 
 fn restore_parts(space: &mut Space<'_>, key: &[u8], parts: Vec<Part>) {
-    match space.peek(key).map(Entry::value) {
+    match space.peek(key).and_then(Entry::resident) {
         Some(ValueRef::Hash(_)) => {
             restore_each::<Hash>(space, key, parts, |hash, part| match part {
                 Part::Field(field, Some(value)) => _ = hash.set(&field, &value),

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use super::entry::{Entry, Value, ValueRef};
+use super::entry::{Entry, ValueRef};
 use super::shard::{Database, Shard, ShardStats};
 use super::space::{Space, string_of};
 use super::{collections, strings};
@@ -79,7 +79,9 @@ impl UndoStep {
                 }
         };
         let saved = match &self.prior {
-            PriorState::Whole(Some(entry)) if matches!(entry.value(), ValueRef::Extension(_)) => {
+            PriorState::Whole(Some(entry))
+                if matches!(entry.resident(), Some(ValueRef::Extension(_))) =>
+            {
                 entry.memory_bytes().min(SNAPSHOT_BYTES_USUAL)
             }
             PriorState::Whole(Some(entry)) => entry.memory_bytes(),
@@ -166,7 +168,8 @@ impl Shard {
     #[inline]
     pub(super) fn save_text(&mut self, db: u16, hash: u64, key: &[u8], part: Range<usize>) {
         if self.must_save_part(db, hash, key)
-            && let Some(ValueRef::Raw(text)) = self.table(db).get(hash, key).map(Entry::value)
+            && let Some(ValueRef::Raw(text)) =
+                self.table(db).get(hash, key).and_then(Entry::resident)
         {
             let (len, offset) = (text.len(), part.start.min(text.len()));
             let bytes = text[offset..part.end.min(len)].into();
@@ -184,7 +187,8 @@ impl Shard {
     /// Call before a string replaces a key and its TTL. Avoids copying a large collection.
     #[inline]
     pub(super) fn save_replaced(&mut self, db: u16, hash: u64, key: &[u8]) {
-        let is_collection = |entry: &Entry| string_of(entry.value()).is_err();
+        let is_collection =
+            |entry: &Entry| entry.resident().is_some_and(|it| string_of(it).is_err());
         if self.undo.is_on && self.table(db).get(hash, key).is_some_and(is_collection) {
             self.save_by_removal(db, hash, key);
         }
@@ -223,10 +227,12 @@ impl Shard {
             return true;
         }
         let entry = self.databases[usize::from(db)].table.get(hash, key);
-        if !even_large && entry.is_some_and(|entry| self.undo.is_large(entry.value())) {
+        if !even_large
+            && entry.and_then(Entry::resident).is_some_and(|value| self.undo.is_large(value))
+        {
             return false;
         }
-        self.undo.push(db, hash, key, PriorState::Whole(entry.map(copy_of)));
+        self.undo.push(db, hash, key, PriorState::Whole(entry.map(Entry::copy)));
         true
     }
 }
@@ -246,17 +252,4 @@ impl Space<'_> {
         };
         keys.filter(copies).filter_map(|key| self.value_of(key)).map(copied).sum()
     }
-}
-
-fn copy_of(entry: &Entry) -> Entry {
-    let (key, at_ms) = (entry.key(), entry.expires_at_ms());
-    let mut copy = match entry.value() {
-        ValueRef::Embedded(text) => Entry::text(key, text, at_ms),
-        ValueRef::Stream(stream) => {
-            Entry::new(key, Value::Stream(Box::new(stream.snapshot())), at_ms)
-        }
-        value => Entry::new(key, value.to_value(), at_ms),
-    };
-    copy.set_access(entry.access());
-    copy
 }

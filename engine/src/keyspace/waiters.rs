@@ -194,7 +194,7 @@ impl Waiters {
     }
 
     /// Visits all registrations in the order of their arrival.
-    pub(super) fn for_each(&self, mut visit: impl FnMut(u16, &[u8], Waiter, Option<Reading>)) {
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(u16, &[u8], Waiter, Option<Reading>)) {
         let names: BTreeMap<_, _> = self.queues.iter().map(|(name, it)| (it.id, name)).collect();
         let mut registrations = Vec::from_iter(&self.by_waiter);
         registrations.sort_unstable_by_key(|((.., place), _)| *place);
@@ -206,6 +206,10 @@ impl Waiters {
     /// The number of keys with waiters, and of those whose deletion unblocks a client.
     pub fn key_counts(&self) -> [usize; 2] {
         [self.queues.len(), self.group_key_count]
+    }
+
+    pub(crate) fn has_queue(&self, db: u16, key: &[u8]) -> bool {
+        !self.is_empty() && self.queues.contains_key(&(db, key.into()))
     }
 
     pub fn is_empty(&self) -> bool {

@@ -21,6 +21,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Space;
 use crate::number::parse_i64;
 use crate::system::{SYSTEM_SHARD, Section};
+use crate::tier::{Blocking, COLD, UNREADABLE};
 
 /// The work that counts as one element of a large command.
 const ELEMENT_NS: usize = 100;
@@ -140,6 +141,7 @@ pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
     }
     for key in args.iter_from(2) {
         let is_covered = schema.key_type == KeyType::Hash && schema.covers(key);
+        space.load(key)?;
         let Some(hash) = space.hash(key).ok().flatten().filter(|_| is_covered) else {
             reply.null();
             continue;
@@ -259,6 +261,14 @@ fn scan_all(
                 now_ms,
                 (&mut slice, &mut spare_bytes),
             );
+            let reads = Vec::from_iter(shard.awaited_documents().filter_map(|it| it.begin_read()));
+            if !reads.is_empty() && spare_bytes > 0 && matches!(result, Ok(None)) {
+                if space.settings.tiering.blocking == Blocking::Never {
+                    return Err(COLD.into());
+                }
+                shard.load_now(reads, &space.settings.encoding).map_err(|_| UNREADABLE)?;
+                continue;
+            }
             budget.spend(slice_ns - slice.0);
             let [before, after] = [bytes_before, query.memory_bytes()].map(|it| earlier_bytes + it);
             if after / MEMORY_CHECK_BYTES > before / MEMORY_CHECK_BYTES {

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use crate::keyspace::key_table::KeyTable;
 use crate::keyspace::{Entry, ValueRef};
 use crate::table::{prefetch_lookups, prefetch_slice};
+use crate::tier::Residency;
 use crate::types::json::{TYPE, root};
 use crate::value::expiring_hash::LiveFields;
 
@@ -28,10 +29,27 @@ struct Hash<'a>(&'a Entry, LiveFields<'a>);
 
 struct Json<'a>(&'a Entry, Value<'a>);
 
+/// Whether an index could cover a value of this type.
+pub(super) fn is_document(entry: &Entry) -> bool {
+    ["hash", TYPE.name].contains(&entry.type_name())
+}
+
+impl Keys<'_> {
+    /// A document that can be indexed only after a read.
+    pub(super) fn cold_document(&self, key: &[u8]) -> Option<&Entry> {
+        let entry = self.table.get(self.table.hash(key), key);
+        entry.filter(|it| {
+            matches!(it.residency(), Residency::Cold | Residency::Loading) && is_document(it)
+        })
+    }
+}
+
 impl Source for Keys<'_> {
     fn read(&self, key: &[u8], key_type: KeyType, visit: &mut dyn FnMut(&dyn Document)) {
         let Some(entry) = self.table.get(self.table.hash(key), key) else { return };
-        match (key_type, entry.value()) {
+        // A backfill has yet to load it, or it is unreadable.
+        let Some(value) = entry.resident() else { return };
+        match (key_type, value) {
             (KeyType::Hash, ValueRef::Hash(hash)) => visit(&Hash(entry, hash.into())),
             (KeyType::Hash, ValueRef::ExpiringHash(hash)) => {
                 visit(&Hash(entry, hash.live(self.now_ms)))
@@ -47,7 +65,7 @@ impl Source for Keys<'_> {
     fn prefetch(&self, keys: &[&[u8]], field: &str) {
         let field = field.as_bytes();
         prefetch_lookups(keys.iter().map(|key| (&self.table.main, self.table.hash(key))));
-        let hash = |key: &&[u8]| match self.table.get(self.table.hash(key), key)?.value() {
+        let hash = |key: &&[u8]| match self.table.get(self.table.hash(key), key)?.resident()? {
             ValueRef::Hash(hash) => Some(hash),
             _ => None,
         };

@@ -24,6 +24,7 @@ use smallvec::SmallVec;
 use super::catalog::Prefixes;
 use super::documents::Keys;
 use super::{Catalog, LEXICON_VERSION};
+use crate::keyspace::Entry;
 use crate::keyspace::Shard;
 use crate::keyspace::key_table::Children;
 use crate::keyspace::shard::Database;
@@ -83,6 +84,8 @@ struct Backfill {
     cursor: Option<u64>,
     batch: Vec<Key>,
     keys_read: usize,
+    /// The keys of `batch` whose values were cold.
+    cold: Vec<Key>,
 }
 
 /// The progress of a request on one shard.
@@ -248,9 +251,14 @@ impl ActiveIndex {
 
     fn run_backfill(&mut self, keys: &Keys<'_>, budget: &mut Budget, spare_bytes: &mut usize) {
         self.index.finish(keys, budget);
-        while let Some(Backfill { cursor, batch, keys_read }) =
+        while let Some(Backfill { cursor, batch, keys_read, cold }) =
             self.backfill.as_deref_mut().filter(|_| !budget.is_spent())
         {
+            cold.retain(|key| keys.cold_document(key).is_some());
+            if !cold.is_empty() && *spare_bytes > 0 {
+                // The caller returns in the next turn.
+                return budget.spend(budget.0);
+            }
             match batch.pop_if(|_| *spare_bytes > 0) {
                 Some(key) => self.charge_growth(spare_bytes, |it| {
                     it.update(keys, &key, Cause::Backfill, budget)
@@ -261,9 +269,10 @@ impl ActiveIndex {
                     *cursor = Some(keys.table.scan(cursor.unwrap_or(0), 32, |entry| {
                         budget.spend(60);
                         *keys_read += 1;
-                        batch.extend(
-                            self.index.schema.covers(entry.key()).then(|| entry.key().into()),
-                        );
+                        if self.index.schema.covers(entry.key()) {
+                            batch.push(entry.key().into());
+                            cold.extend(entry.is_cold().then(|| entry.key().into()));
+                        }
                     }));
                     for chunk in batch.chunks(16) {
                         self.index.prefetch(keys, &Vec::from_iter(chunk.iter().map(Key::as_slice)));
@@ -389,6 +398,26 @@ impl Shard {
             unread.sum::<usize>().checked_div(child.active.len()).unwrap_or(part.len())
         };
         children.iter().zip(self.databases[0].table.parts()).map(unindexed).sum()
+    }
+
+    /// Whether an index covers a key of database 0.
+    pub(crate) fn is_indexed(&self, entry: &Entry) -> bool {
+        self.indexes.as_ref().is_some_and(|it| {
+            super::documents::is_document(entry) && it.prefixes.covers(entry.key())
+        })
+    }
+
+    /// The cold documents that backfills wait for.
+    pub(crate) fn awaited_documents(&self) -> impl Iterator<Item = &Entry> {
+        let children = self.indexes.iter().flat_map(|it| &it.children).flat_map(|it| &it.1);
+        let all = self.indexes.as_deref().into_iter().chain(children);
+        let backfills =
+            all.flat_map(|it| it.busy.iter().filter_map(|at| it.active[*at].backfill.as_ref()));
+        let table = &self.databases[0].table;
+        backfills
+            .flat_map(|it| &it.cold)
+            .filter_map(|key| table.get(table.hash(key), key))
+            .filter(|it| it.is_cold())
     }
 
     pub fn is_backfilling(&self) -> bool {

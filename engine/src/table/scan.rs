@@ -50,6 +50,10 @@ impl<'a, E: Entry> SegmentView<'a, E> {
         self.segment.cursor_after(usize::MAX - 1) % CURSOR_END
     }
 
+    pub(crate) fn prefetch(&self) {
+        self.iter().for_each(super::prefetch::prefetch_entry_target);
+    }
+
     pub fn deadline_ms(&self) -> i64 {
         self.segment.deadline_ms
     }

@@ -136,7 +136,7 @@ impl Space<'_> {
 }
 
 fn of_kind<'e>(entry: &'e Entry, kind: &ValueType) -> Result<&'e Extension, CommandError> {
-    let ValueRef::Extension(value) = entry.value() else { return Err(WRONG_TYPE) };
+    let ValueRef::Extension(value) = entry.try_value()? else { return Err(WRONG_TYPE) };
     if value.is(kind) { Ok(value) } else { Err(WRONG_TYPE) }
 }
 

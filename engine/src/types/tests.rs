@@ -71,7 +71,7 @@ fn shard(fixture: &mut Fixture) -> &mut Shard {
 
 fn value(fixture: &Fixture) -> ValueRef<'_> {
     let mut entries = fixture.shards().held().flat_map(Shard::entries);
-    entries.find(|(_, entry)| entry.key() == b"k").unwrap().1.value()
+    entries.find(|(_, entry)| entry.key() == b"k").unwrap().1.try_value().unwrap()
 }
 
 #[test]

@@ -12,6 +12,8 @@ pub const FORMAT_VERSION: u32 = 2;
 const VERSION_ENCRYPTED: u32 = 3;
 /// Marks a file whose group metadata is too long for the header, and is in the first block.
 const VERSION_LONG_GROUP: u32 = 4;
+/// Marks a file that refers to value files. Its first block has the group metadata, or is empty.
+const VERSION_REFERENCES: u32 = 5;
 /// Header, trailer and the unit of the file's length.
 pub const PAGE_BYTES: usize = 4096;
 /// Longest contents that a header carries.
@@ -78,10 +80,18 @@ pub struct Summary {
     pub payload_bytes: u64,
     pub file_bytes: u64,
     pub(super) has_group_block: bool,
+    has_references: bool,
     pub(super) end: u64,
     pub(super) digest: u32,
     pub(super) header_crc: u32,
     pub(super) last_crc: u32,
+}
+
+impl Summary {
+    /// Whether the blocks may refer to value files.
+    pub fn has_references(&self) -> bool {
+        self.has_references
+    }
 }
 
 /// Why a checkpoint is unusable. Offsets are file offsets.
@@ -124,7 +134,7 @@ impl std::fmt::Display for FileError {
             FileError::Newer { version } => write!(
                 f,
                 "it has format version {version}; this binary supports up to \
-                 {VERSION_LONG_GROUP}: start a newer one"
+                 {VERSION_REFERENCES}: start a newer one"
             ),
             FileError::Version(error) => write!(f, "it requires {error}"),
             FileError::Damaged { offset, what } => write!(f, "corrupt at byte {offset}: {what}"),
@@ -171,10 +181,23 @@ impl Encoder {
         contents: &[u8],
         out: &mut Vec<u8>,
     ) -> Encoder {
+        Encoder::begin_with(identity, group, (contents, false), out)
+    }
+
+    pub(super) fn begin_with(
+        identity: &CheckpointIdentity,
+        group: Option<&GroupMetadata>,
+        (contents, has_references): (&[u8], bool),
+        out: &mut Vec<u8>,
+    ) -> Encoder {
         let mut group_bytes = Vec::new();
         group.iter().for_each(|group| group.encode(&mut group_bytes));
-        let fits = contents.len() + group_bytes.len() <= CONTENTS_BYTES_MAX;
-        let page = encode_header(identity, fits.then_some(&group_bytes), contents);
+        let fits = !has_references && contents.len() + group_bytes.len() <= CONTENTS_BYTES_MAX;
+        let page = match has_references {
+            true => encode_header(VERSION_REFERENCES, identity, &[], contents),
+            false if fits => encode_header(FORMAT_VERSION, identity, &group_bytes, contents),
+            false => encode_header(VERSION_LONG_GROUP, identity, &[], contents),
+        };
         out.extend_from_slice(&page);
         let mut encoder = Encoder {
             start_crc: crc32c::crc32c(&page[12..64]),
@@ -241,14 +264,12 @@ impl Encoder {
     }
 }
 
-/// `group_bytes` is the encoded group, or `None` if a block has that.
 fn encode_header(
+    version: u32,
     identity: &CheckpointIdentity,
-    group_bytes: Option<&[u8]>,
+    group_bytes: &[u8],
     contents: &[u8],
 ) -> [u8; PAGE_BYTES] {
-    let version = if group_bytes.is_some() { FORMAT_VERSION } else { VERSION_LONG_GROUP };
-    let group_bytes = group_bytes.unwrap_or_default();
     assert!(contents.len() + group_bytes.len() <= CONTENTS_BYTES_MAX, "they fit into the header");
     let mut page = [0; PAGE_BYTES];
     page[..8].copy_from_slice(MAGIC);
@@ -337,7 +358,8 @@ pub fn decode_summary(
         blocks: u64_at(trailer, 16),
         payload_bytes: u64_at(trailer, 24),
         file_bytes,
-        has_group_block: u32_at(header, 8) == VERSION_LONG_GROUP,
+        has_group_block: u32_at(header, 8) >= VERSION_LONG_GROUP,
+        has_references: u32_at(header, 8) == VERSION_REFERENCES,
         end,
         digest: u32_at(trailer, 48),
         header_crc,
@@ -356,7 +378,7 @@ fn decode_group(header: &[u8; PAGE_BYTES], contents_len: usize) -> Option<GroupM
 
 fn check_version(version: u32) -> Result<(), FileError> {
     match version {
-        ..=FORMAT_VERSION | VERSION_LONG_GROUP => Ok(()),
+        ..=FORMAT_VERSION | VERSION_LONG_GROUP | VERSION_REFERENCES => Ok(()),
         _ => Err(FileError::Newer { version }),
     }
 }
@@ -392,7 +414,7 @@ pub(super) fn block_crc(start: u32, header: &[u8], stored: &[u8]) -> u32 {
 
 /// The seed of a file's block checksums.
 pub(super) fn start_crc(identity: &CheckpointIdentity, contents: &[u8]) -> u32 {
-    crc32c::crc32c(&encode_header(identity, None, contents)[12..64])
+    crc32c::crc32c(&encode_header(FORMAT_VERSION, identity, &[], contents)[12..64])
 }
 
 fn array_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {

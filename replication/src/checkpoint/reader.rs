@@ -76,12 +76,29 @@ impl<S: CheckpointSource> CheckpointReader<S> {
             payload: Vec::new(),
             summary,
         };
-        if reader.summary.has_group_block {
-            let (offset, what) = (PAGE_BYTES as u64, "malformed Raft group metadata");
-            let group = reader.next_payload()?.and_then(GroupMetadata::decode);
-            reader.summary.group = group.ok_or(FileError::Damaged { offset, what })?;
-        }
+        reader.rewind()?;
         Ok(reader)
+    }
+
+    /// Goes back to the first block.
+    pub fn rewind(&mut self) -> Result<(), FileError> {
+        (self.previous_crc, self.offset) = (self.summary.header_crc, PAGE_BYTES as u64);
+        (self.digest, self.blocks, self.payload_bytes, self.block_at, self.used) =
+            Default::default();
+        self.window.clear();
+        if self.summary.has_group_block {
+            let (offset, what) = (PAGE_BYTES as u64, "malformed Raft group metadata");
+            let decode = |bytes: &[u8]| {
+                if bytes.is_empty() {
+                    Some(GroupMetadata::default())
+                } else {
+                    GroupMetadata::decode(bytes)
+                }
+            };
+            self.summary.group =
+                self.next_payload()?.and_then(decode).ok_or(FileError::Damaged { offset, what })?;
+        }
+        Ok(())
     }
 
     pub fn summary(&self) -> &Summary {

@@ -123,8 +123,19 @@ impl CheckpointWriter {
         contents: &[u8],
         keyring: &Keyring,
     ) -> CheckpointWriter {
+        CheckpointWriter::with_references(identity, group, (contents, false), keyring)
+    }
+
+    /// With `has_references` the blocks may refer to value files, and earlier releases refuse the file.
+    pub fn with_references(
+        identity: CheckpointIdentity,
+        group: Option<&GroupMetadata>,
+        (contents, has_references): (&[u8], bool),
+        keyring: &Keyring,
+    ) -> CheckpointWriter {
         let mut encoded = Vec::new();
-        let encoder = Encoder::begin(&identity, group, contents, &mut encoded);
+        let encoder =
+            Encoder::begin_with(&identity, group, (contents, has_references), &mut encoded);
         CheckpointWriter {
             identity,
             encoder,

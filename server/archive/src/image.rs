@@ -7,10 +7,11 @@ use crate::Result;
 use crate::catalogue::Image;
 use crate::node::{NodeFiles, OpenCheckpoint, StepInput};
 use crate::object::{Kind, Record};
+use crate::values::ResolvingReader;
 
 pub struct ImageReader {
     pub shard: u16,
-    reader: CheckpointReader<OpenCheckpoint>,
+    reader: ResolvingReader<OpenCheckpoint>,
 }
 
 impl ImageReader {
@@ -37,6 +38,7 @@ impl ImageReader {
         }
         Record { kind: Kind::Contents, shard, index, bytes: &summary.contents }.put(body);
         let image = Image { index, payload_bytes: summary.payload_bytes, ..Image::default() };
+        let reader = ResolvingReader::new(reader, input.values.as_ref())?;
         Ok(Some((ImageReader { shard, reader }, image)))
     }
 
@@ -44,7 +46,7 @@ impl ImageReader {
     pub fn read(mut self, body: &mut Vec<u8>, input: &StepInput) -> Result<Option<ImageReader>> {
         let (shard, Index(index)) = (self.shard, self.reader.summary().identity.index);
         while body.len() < input.policy.object_bytes {
-            match self.reader.next_payload().map_err(|it| damage(shard, it))? {
+            match self.reader.next_block().map_err(|it| damage(shard, it))? {
                 Some(bytes) => Record { kind: Kind::Block, shard, index, bytes }.put(body),
                 None => return Ok(None),
             }

@@ -44,6 +44,7 @@ pub mod standby;
 pub mod store;
 mod tail;
 pub mod undo;
+pub mod values;
 
 /// An error is a sentence for the operator.
 pub type Result<T> = std::result::Result<T, String>;

@@ -81,6 +81,8 @@ pub struct StepInput {
     pub share: Option<Share>,
     /// Decrypts the node's files.
     pub keyring: Keyring,
+    /// The files that the node's checkpoints refer to.
+    pub values: Option<std::sync::Arc<engine::tier::ValueStore>>,
     pub policy: Policy,
     pub unix_ms: i64,
     pub nonce: u64,

@@ -115,8 +115,7 @@ impl Undo {
         if self.index <= self.through {
             database.written.insert(key.into());
         }
-        let shard = self.shards.get(self.shard.into()).expect("the shard was inserted in new()");
-        if shard.live_value(db, self.shards.hash(key), key, i64::MIN).is_none() {
+        if self.shards.entry(db, key).is_none() {
             return Ok(());
         }
         database.superseded.insert(key.into());

@@ -56,6 +56,7 @@ pub enum LogDone {
     Exchanged(Box<Exchange>),
     /// A worker thread has finished a large command or similar work.
     RanLarge(LargeWork),
+    Values(Box<base::directory::values::ValueWork>),
     Archived(Box<ArchiveStep>),
     StandbyStepDone(Box<StandbyStep>),
     /// A test restore from the archive has finished.

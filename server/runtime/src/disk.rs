@@ -488,6 +488,11 @@ pub struct AlignedBytes {
 unsafe impl Send for AlignedBytes {}
 
 impl AlignedBytes {
+    /// For the kernel to fill, while nothing borrows the bytes.
+    pub(crate) fn address(&self) -> *mut u8 {
+        self.memory.as_ptr()
+    }
+
     pub fn zeroed(len: usize) -> Self {
         assert!(len > 0 && len <= isize::MAX as usize / 2);
         let Ok(layout) = Layout::from_size_align(len, BLOCK_BYTES) else {

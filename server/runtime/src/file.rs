@@ -15,6 +15,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 
 use base::machine::io::OsError;
+use base::machine::limits::VALUE_READS_MAX;
 use call::{FileCall, LogBuffer, path_for_kernel};
 use prepare::{Pace, Prepare, PrepareSegment, Step};
 use replication::log::journal::JOURNAL_SEGMENT;
@@ -32,9 +33,11 @@ use super::token::{Completion, Kind, Token};
 
 pub mod call;
 pub mod prepare;
+mod read;
 mod shrink;
 mod side;
 
+pub use read::FileRead;
 pub use side::SideOperation;
 
 /// The first `len` bytes of `buffer` to `offset` of a segment. Offset, length and, with O_DIRECT,
@@ -65,6 +68,8 @@ pub enum Operation<B> {
     Side(SideOperation<B>),
     /// Work for a background thread.
     Job(Job),
+    /// Its result arrives as that of a job.
+    Read(FileRead),
 }
 
 pub struct WriteDone<B> {
@@ -124,6 +129,7 @@ enum Pending<B> {
     Prepare(Box<Prepare>),
     Remove { path: CString },
     Side(SidePending<B>),
+    Read(FileRead),
 }
 
 impl<B: LogBuffer> LogFiles<B> {
@@ -210,6 +216,10 @@ impl<B: LogBuffer> LogFiles<B> {
                 }
             }
             Operation::RemoveSegment { number } => self.start_removal(ring, number),
+            Operation::Read(read) => {
+                let slot = self.allocate_slot(Pending::Read(read));
+                self.push(ring, slot).map(|()| None)
+            }
             Operation::Job(_) => unreachable!("the driver gives it to a thread"),
             Operation::Side(request) => match self.side.begin(request) {
                 Ok(pending) => {
@@ -237,7 +247,12 @@ impl<B: LogBuffer> LogFiles<B> {
         };
         match &mut self.operations[slot as usize] {
             None => unreachable!("a file operation completes once"),
-            Some(Pending::Sync { .. }) => {}
+            Some(Pending::Read(_))
+                if matches!(result, Err(OsError(libc::EINTR | libc::EAGAIN))) =>
+            {
+                return self.push(ring, slot).map(|()| None);
+            }
+            Some(Pending::Sync { .. } | Pending::Read(_)) => {}
             Some(Pending::Write { write, done_bytes, .. }) => match result {
                 Err(OsError(libc::EINTR | libc::EAGAIN)) => {
                     self.push(ring, slot)?;
@@ -286,6 +301,7 @@ impl<B: LogBuffer> LogFiles<B> {
                 FileCall::Unlink { directory: libc::AT_FDCWD, path: path.as_ptr() }
             }
             Some(Pending::Side(pending)) => self.side.call(pending),
+            Some(Pending::Read(read)) => read.call(),
         }
     }
 
@@ -425,6 +441,7 @@ impl<B: LogBuffer> LogFiles<B> {
                 Done::SegmentRemoved { number, result }
             }
             Some(Pending::Side(_)) => Done::Side { result: result.map(drop) },
+            Some(Pending::Read(read)) => Done::Job(read.finish(result)),
         }
     }
 
@@ -461,7 +478,9 @@ impl<B: LogBuffer> LogFiles<B> {
         self.operations.iter().flatten().any(|operation| match operation {
             Pending::Write { write, .. } => write.segment == number,
             Pending::Sync { segment, .. } => *segment == number,
-            Pending::Prepare(_) | Pending::Remove { .. } | Pending::Side(_) => false,
+            Pending::Prepare(_) | Pending::Remove { .. } | Pending::Side(_) | Pending::Read(_) => {
+                false
+            }
         })
     }
 
@@ -470,7 +489,10 @@ impl<B: LogBuffer> LogFiles<B> {
             self.operations[slot as usize] = Some(operation);
             return slot;
         }
-        assert!(self.operations.len() < FILE_OPERATIONS_MAX, "log operations are not coming back");
+        assert!(
+            self.operations.len() < FILE_OPERATIONS_MAX + VALUE_READS_MAX,
+            "log operations are not coming back"
+        );
         self.operations.push(Some(operation));
         (self.operations.len() - 1) as u32
     }

@@ -8,7 +8,7 @@
 //! - `encryption`: core dumps, swap, and key rotation.
 //! - `wiped`: detects a cluster member whose directory was emptied.
 //! - `unattended`: records an automatic founding, and sets a removed directory aside.
-//! - `split`: increases the number of shards.
+//! - `split`: increases the number of shards. `tiering`: value files.
 //! - `access`: token issuers and the audit log.
 
 mod access;
@@ -27,6 +27,7 @@ mod split;
 mod standby;
 pub mod starts;
 mod startup_auth;
+mod tiering;
 mod tls;
 mod unattended;
 mod wiped;
@@ -89,6 +90,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     check_sentinel_port(&config)?;
     let mut tls = TlsStart::load(&config)?;
     check_archive(&config)?;
+    config.check_tiering(0, 0)?;
     standby::prepare(&mut config)?;
     let mut access = AccessStart::load(&config)?;
     let io = choose_io_backend(&mut config)?;
@@ -118,7 +120,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     lock.iter_mut().try_for_each(|it| adopt_copy(it, &config.dir, &prepared.recovered.tails))?;
     let descriptors = provide_descriptors(config.cores, config.is_member())? as usize;
     let descriptors = descriptors.saturating_sub(endpoint.as_ref().map_or(0, |it| it.descriptors));
-    config.limit_clients(tls.reserve(descriptors, config.cores));
+    config.limit_clients(tls.reserve(tiering::reserve(&config, descriptors), config.cores));
     config.keys_loaded = prepared.recovered.shards.held().map(count_keys).sum();
     let banner = Banner::new(io, &prepared.recovered);
     let listening = responder.map(ReceptionThread::end).transpose()?.unwrap_or_default();
@@ -401,8 +403,7 @@ impl InitialState {
         // All nodes hash keys alike, so that a SCAN cursor survives a failover. This includes a
         // standalone server, which may grow into a cluster.
         let seeds = Cluster::hash_seeds(identity.cluster);
-        let (settings, hasher) = (config.engine_settings(), Hasher64::new(seeds));
-        let mut recovered = recovery::recover_directory(&config.dir, &identity, &settings, hasher)?;
+        let mut recovered = tiering::recover(config, &identity, Hasher64::new(seeds))?;
         journal::remove(&config.dir)?;
         if shard_count != identity.shards {
             // The split deletes the old logs, so report their damage now.

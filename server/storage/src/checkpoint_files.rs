@@ -93,7 +93,8 @@ pub struct Loaded {
     pub outdated: Vec<PathBuf>,
 }
 
-/// Loads every shard from its newest valid checkpoint, or empty.
+/// Loads every shard from its newest valid checkpoint, or empty. Values in value files stay cold
+/// only if `settings` has their store.
 pub fn load_checkpoints(
     data: &Path,
     identity: &Identity,
@@ -103,6 +104,10 @@ pub fn load_checkpoints(
     let directory = data.join(DIRECTORY);
     let names = list_files(&directory)?;
     let supported = Versions::OWN;
+    let (loads_values, settings) = (
+        settings.tiering.store.is_none(),
+        &crate::values::attach(settings, data, &identity.keyring)?,
+    );
     let plan = LoadPlan { identity, settings, hasher: &hasher, names: &names, applied: supported };
     let progress = Progress::begin("checkpoints", newest_bytes(&names));
     let inherited = Mutex::new(load_children(data, &plan, None)?);
@@ -131,6 +136,10 @@ pub fn load_checkpoints(
         files.push(shard_files);
     }
     outdated.retain(|path| path.exists());
+    shards
+        .held_mut()
+        .filter(|_| loads_values)
+        .try_for_each(|shard| shard.load_all_values(&settings.encoding))?;
     Ok(Loaded { shards, files, bases, outdated })
 }
 
@@ -174,12 +183,16 @@ const CACHED_BEHIND_BYTES: u64 = 4 << 20;
 
 /// Reads a chunk of a checkpoint file. Blocks.
 pub fn read_piece(request: &PieceOrder) -> Result<Piece, StartError> {
-    let file = FileSource::open(&request.directory.join(DIRECTORY).join(&request.name))?;
-    // Else a transfer would fill the page cache with gigabytes that nobody reads again.
-    if let Some(behind) = request.offset.checked_sub(CACHED_BEHIND_BYTES) {
-        file.0.uncache(behind.saturating_sub(CACHED_BEHIND_BYTES), CACHED_BEHIND_BYTES);
-    }
-    Ok(request.read(file, TRANSFER_PIECE_BYTES)?)
+    let path = request.directory.join(DIRECTORY).join(&request.name);
+    let open = || -> Result<archive::node::OpenCheckpoint, String> {
+        let file = FileSource::open(&path).map_err(|error| error.to_string())?;
+        // Else a transfer would fill the page cache with gigabytes that nobody reads again.
+        if let Some(behind) = request.offset.checked_sub(CACHED_BEHIND_BYTES) {
+            file.0.uncache(behind.saturating_sub(CACHED_BEHIND_BYTES), CACHED_BEHIND_BYTES);
+        }
+        Ok(Box::new(file))
+    };
+    Ok(request.read_resolved(open, TRANSFER_PIECE_BYTES)?)
 }
 
 /// Reads all of a checkpoint. Blocks.
@@ -206,7 +219,10 @@ pub fn inspect_checkpoints_but(
     let directory = data.join(DIRECTORY);
     let mut names = list_files(&directory)?;
     names.retain(|(name, _)| !absent.contains(name));
-    let (settings, hasher) = (Settings::default(), Hasher64::new([1, 2, 3, 4]));
+    let (settings, hasher) = (
+        crate::values::attach(&Settings::default(), data, &identity.keyring)?,
+        Hasher64::new([1, 2, 3, 4]),
+    );
     let supported = Versions::OWN;
     let plan = LoadPlan {
         identity,

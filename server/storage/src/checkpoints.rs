@@ -144,7 +144,8 @@ impl LoadPlan<'_> {
         let hasher = self.hasher.clone();
         let bytes = summary.payload_bytes;
         let shards = self.identity.shards;
-        let mut loader = Loader::new(id.0, shards, hasher, limits, contents, bytes);
+        let mut loader = Loader::new(id.0, shards, hasher, limits, contents, bytes)
+            .with_value_files(self.settings);
         while let Some(payload) = reader.next_payload()? {
             let loaded = loader.load(payload);
             loaded.map_err(|error| reader.contents_error(error.to_string()))?;

@@ -40,6 +40,7 @@ pub mod repair;
 pub mod replay;
 pub mod segments;
 pub mod split;
+pub mod values;
 
 pub use base::directory::{catalogue, error, identity, orders, origin};
 

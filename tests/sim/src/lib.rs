@@ -13,3 +13,4 @@ pub mod planted;
 #[cfg(test)]
 mod rot;
 pub mod sim;
+pub mod tiering;

@@ -192,6 +192,7 @@ fn plant(fault: Option<Fault>) {
         Some(Fault::SuggestionEditUnlogged) => "search",
         _ => "",
     };
+    engine::tier::KEEPS_REFERENCES.set(fault == Some(Fault::ReferenceKept));
     UNLOGGED_TYPE.set(TYPES.iter().find(|kind| kind.category == category).map(|kind| kind.id));
 }
 

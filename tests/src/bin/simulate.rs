@@ -11,7 +11,7 @@ use replication::fault::Fault;
 use server::config::log_filter::log_targets;
 use tests::cluster_sim::plan::{Plan, Trouble};
 use tests::planted::Table;
-use tests::{cluster_sim, sim};
+use tests::{cluster_sim, sim, tiering};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
@@ -69,6 +69,9 @@ struct Options {
     /// Files are encrypted; the seed decides if left out.
     #[arg(long)]
     encrypts: bool,
+    /// Values become cold after each use, and some reads fail.
+    #[arg(long)]
+    tiers: bool,
     #[arg(long, default_value_t = 6)]
     clients: usize,
     #[arg(long, default_value_t = 400)]
@@ -264,11 +267,12 @@ where
         let seed = first.wrapping_add(seeds);
         let plan = plan_of(seed);
         let command = format!(
-            "--seed {seed} --clients {} --operations {} {}{}{}",
+            "--seed {seed} --clients {} --operations {} {}{}{}{}",
             options.clients,
             options.operations,
             flags(&plan),
             if options.standby { " --standby" } else { "" },
+            if options.tiers { " --tiers" } else { "" },
             if options.encrypts { " --encrypts" } else { "" }
         );
         let report = move |violation: &str| {
@@ -282,7 +286,7 @@ where
             eprintln!("{}", std::backtrace::Backtrace::capture());
             report_panic(&panic.to_string());
         }));
-        match run(plan) {
+        match tiering::enabled_if(options.tiers, || run(plan)) {
             Ok(outcome) => add(&mut sum, &outcome),
             Err(violation) => {
                 report(&violation);

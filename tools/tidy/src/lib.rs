@@ -32,6 +32,7 @@ const UNSAFE_FILES: &[&str] = &[
     "engine/src/command/vector.rs",
     "engine/src/defrag.rs",
     "engine/src/keyspace/entry.rs",
+    "engine/src/keyspace/entry/slot.rs",
     "engine/src/table/prefetch.rs",
     "engine/src/value/compact.rs",
     "engine/src/value/hash.rs",

@@ -9,7 +9,6 @@ use smallvec::SmallVec;
 
 use super::keys::key_positions;
 use super::parse;
-use super::scan::type_name;
 use super::spec::CommandSpec;
 use crate::args::Args;
 use crate::classes::Classes;
@@ -168,15 +167,18 @@ impl Observed<'_> {
     fn shape(&self, shards: &Shards, db: u16, at: usize) -> Option<Shape> {
         let (key, now_ms) = (self.args.at(at), self.now_ms);
         let location = shards.locate(key);
-        let value =
-            shards.get(location.shard.into())?.live_value(db, location.hash, key, now_ms)?;
+
         let entry =
             shards.get(location.shard.into())?.database(db).table.get(location.hash, key)?;
+        if entry.expires_at_ms().is_some_and(|at_ms| now_ms > at_ms) {
+            return None;
+        }
         let shape = Shape {
-            type_name: type_name(value),
+            type_name: entry.type_name(),
             has_expiry: entry.expires_at_ms().is_some(),
             ..Shape::default()
         };
+        let Some(value) = entry.resident() else { return Some(shape) };
         Some(match value {
             ValueRef::Hash(hash) => Shape { len: hash.len(), ..shape },
             ValueRef::ExpiringHash(hash) => Shape { len: hash.live(now_ms).len(), ..shape },

@@ -20,7 +20,7 @@ impl Entry {
     pub(in crate::keyspace) fn store_hash(&mut self, copy: Option<Value>) -> isize {
         match copy {
             Some(copy) => self.store_copy(copy),
-            None if embeddable(self.value()).is_some() => self.embed_hash(),
+            None if self.resident().and_then(embeddable).is_some() => self.embed_hash(),
             None => 0,
         }
     }

@@ -1,7 +1,7 @@
 use super::*;
 
 fn text(entry: &Entry) -> Vec<u8> {
-    match entry.value() {
+    match entry.try_value().unwrap() {
         ValueRef::Integer(integer) => integer.to_string().into_bytes(),
         ValueRef::Embedded(bytes) => bytes.to_vec(),
         ValueRef::Raw(bytes) => bytes.to_vec(),
@@ -66,7 +66,7 @@ fn strings_of_every_length_around_the_embedded_ones_keep_their_kind() {
     for len in (0..300).chain((0..300).rev()) {
         entry.set_string(&vec![b'x'; len]);
         assert_eq!((text(&entry), entry.key()), (vec![b'x'; len], &b"key"[..]));
-        let is_embedded = matches!(entry.value(), ValueRef::Embedded(_));
+        let is_embedded = matches!(entry.try_value().unwrap(), ValueRef::Embedded(_));
         assert_eq!(is_embedded, len <= EMBEDDED_STRING_BYTES_MAX);
     }
 }
@@ -84,7 +84,7 @@ fn hashes_keep_their_pairs_and_their_account_in_both_places() {
         for _ in 0..60 {
             let (field, value) = ([rng.below(9) as u8], vec![b'v'; rng.below(64) as usize]);
             let mut copy = entry.copy_embedded_hash();
-            let before = entry.value().memory_bytes() as isize;
+            let before = entry.try_value().unwrap().memory_bytes() as isize;
             let held = copy.as_mut().map_or_else(|| entry.value_mut(), Value::as_mut);
             let ValueMut::Hash(hash) = held else { panic!("no hash") };
             if rng.below(3) == 0 {
@@ -103,7 +103,7 @@ fn hashes_keep_their_pairs_and_their_account_in_both_places() {
             bytes = bytes.wrapping_add_signed(grown);
             assert_eq!((entry.key(), entry.access()), (&key[..], round));
             assert_eq!((entry.expires_at_ms(), entry.memory_bytes()), (at_ms, bytes));
-            let ValueRef::Hash(hash) = entry.value() else { panic!("no hash") };
+            let ValueRef::Hash(hash) = entry.try_value().unwrap() else { panic!("no hash") };
             assert!(hash.iter().eq(model.iter().map(|(field, value)| (&field[..], &value[..]))));
             let packed_bytes = 2 + model.iter().map(|pair| 3 + pair.1.len()).sum::<usize>();
             assert_eq!(hash.memory_bytes() == 0, packed_bytes <= EMBEDDED_HASH_BYTES_MAX);

@@ -33,6 +33,7 @@ mod redis_flags;
 pub mod rewrite;
 pub mod settings;
 pub mod shared;
+mod tiering;
 pub mod tls;
 
 use std::net::IpAddr;
@@ -160,6 +161,7 @@ pub struct Config {
     /// No transparent huge pages for this process: a fault then never waits for 2 MB.
     pub disable_thp: bool,
     pub defrag: defrag::DefragSettings,
+    pub tiering: engine::tier::Tiering,
     /// Tests whether the host has memory for an allocation. `None`: memory is unlimited, as in the
     /// simulator.
     pub can_spare: Option<engine::settings::CanSpare>,
@@ -323,6 +325,7 @@ impl Default for Config {
             protected_mode: true,
             disable_thp: true,
             defrag: defrag::DefragSettings::default(),
+            tiering: Default::default(),
             can_spare: None,
             size_logs: SizeLogs::default(),
             maxclients: CLIENTS_MAX,
@@ -461,6 +464,7 @@ impl Config {
             eviction: self.eviction,
             entry: self.entry,
             shared_bytes_min: self.large.string_bytes,
+            tiering: self.tiering.clone(),
         }
     }
 }

@@ -15,6 +15,7 @@ mod page;
 mod reporting_rows;
 mod row;
 mod rows;
+mod tiering_rows;
 mod tls_rows;
 mod token_rows;
 mod values;

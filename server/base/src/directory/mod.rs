@@ -8,6 +8,7 @@ pub mod error;
 pub mod identity;
 pub mod orders;
 pub mod origin;
+pub mod values;
 
 use std::path::{Path, PathBuf};
 

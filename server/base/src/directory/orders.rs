@@ -3,15 +3,19 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::Mutex;
 
 use archive::archiver::{Archiver, Need, check_access};
+use archive::node::OpenCheckpoint;
 use archive::node::{NodeFiles, Owner, StepInput};
 use archive::seal::SEAL;
 use archive::standby::follower::{self, Follower};
 use archive::store::ObjectStore;
+use archive::values::{ResolvingReader, Stream};
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::settings::Settings;
+use engine::tier::ValueStore;
 use replication::checkpoint::catalogue::{check_identity, file_name, temporary_name};
 use replication::checkpoint::encrypted::PlainFile;
 use replication::checkpoint::file::STAMP_AT;
@@ -59,6 +63,7 @@ pub enum StorageOperation {
     InspectKeys(Box<Encryption>, (u16, u64)),
     /// Run a large command or entry on a thread; one at a time for each shard.
     RunLarge(LargeWork),
+    Values(Box<super::values::ValueWork>),
 }
 
 /// A request to reload a shard up to an index. Entries up to there are durable and committed; later
@@ -100,9 +105,35 @@ pub struct PieceOrder {
     pub name: String,
     pub directory: std::path::PathBuf,
     pub keyring: Keyring,
+    pub values: Option<Arc<ValueStore>>,
+    /// The transfer's position in a checkpoint that refers to value files.
+    pub stream: Arc<Mutex<Option<Stream>>>,
 }
 
 impl PieceOrder {
+    /// As [`PieceOrder::read`], for a checkpoint that may refer to value files.
+    pub fn read_resolved(
+        &self,
+        open: impl Fn() -> Result<OpenCheckpoint, String>,
+        bytes_max: usize,
+    ) -> Result<Piece, String> {
+        let mut stream = self.stream.lock().map_err(|_| "an earlier read has panicked")?;
+        // The receiver starts again. Other earlier offsets come from outdated requests.
+        stream.take_if(|it| self.offset == 0 && it.offset() > 0);
+        if stream.is_none() && self.values.is_some() {
+            let reader =
+                CheckpointReader::open(open()?, &self.keyring).map_err(|it| it.to_string())?;
+            if reader.summary().has_references() {
+                *stream = Some(Stream::new(ResolvingReader::new(reader, self.values.as_ref())?));
+            }
+        }
+        let Some(stream) = stream.as_mut() else {
+            return self.read(open()?, bytes_max).map_err(|it| it.to_string());
+        };
+        let (size, bytes) = stream.read(self.offset, bytes_max)?;
+        Ok(Piece { size, stamp: stream.stamp(), bytes })
+    }
+
     /// Reads decrypted bytes, since the peer has different keys.
     pub fn read(&self, file: impl CheckpointSource, bytes_max: usize) -> Result<Piece, FileError> {
         let mut file = PlainFile::open(file, &self.keyring)?;

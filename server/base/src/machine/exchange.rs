@@ -54,7 +54,7 @@ impl RestoreBatch {
         for key in options.keys.map(|at| args.at(at)) {
             let Some(entry) = space.peek(key) else { continue };
             let (payload, expires_at_ms) =
-                (rdb::dump_portable(entry.value()), entry.expires_at_ms());
+                (rdb::dump_portable(entry.try_value()?), entry.expires_at_ms());
             if batch.commands.bytes.len() + payload.len() > REPLY_BYTES_MAX {
                 let text = format!("ERR MIGRATE sends {REPLY_BYTES_MAX} bytes at most");
                 return Err(CommandError::from_text(text));
@@ -62,7 +62,7 @@ impl RestoreBatch {
             let ttl_ms = expires_at_ms.map_or(0, |at_ms| (at_ms - now_ms).max(1)).to_string();
             let restore = [b"RESTORE", key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
             batch.commands.add(&restore[..4 + usize::from(options.replace)]);
-            let is_stream = matches!(entry.value(), ValueRef::Stream(_));
+            let is_stream = matches!(entry.try_value()?, ValueRef::Stream(_));
             let stream_checksum = payload.last_chunk().copied().filter(|_| is_stream);
             batch.keys.push(DumpedKey { key: key.into(), expires_at_ms, stream_checksum });
         }

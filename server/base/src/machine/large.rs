@@ -169,6 +169,19 @@ impl LargeCommand {
     fn run(&mut self) {
         let LargeCommand { spec, db, now_ms, .. } = *self;
         let args = self.words.as_args();
+        let is_first_attempt = has_many_words(spec, args, self.elements_max)
+            || self.shards.may_have_cold_values
+                && self.shards.needed_entries(db, spec, args, |_| {})
+                    >= engine::tier::Residency::Cold;
+        if self.shards.may_have_cold_values
+            && let Err(error) =
+                self.shards.load_for_command(db, spec, args, &self.settings.encoding)
+        {
+            return match spec.run {
+                Run::Engine(_) => Reply::new(&mut self.reply, self.protocol).error(error.0),
+                _ => self.packed = Some(Err(error)),
+            };
+        }
         let Run::Engine(handler) = spec.run else {
             let mut space = Space::new(&mut self.shards, &self.settings, db, now_ms);
             return self.packed = Some(RestoreBatch::dump(&mut space, args));
@@ -179,7 +192,7 @@ impl LargeCommand {
         });
         let mut space = Space::new(&mut self.shards, &self.settings, db, now_ms);
         space.scope = self.scope.clone();
-        let is_first_attempt = has_many_words(spec, args, self.elements_max);
+
         (space.notes_access, space.keeps_expired) =
             (is_first_attempt && !self.no_touch, self.keeps_expired);
         let (reply, rng) = (Reply::new(&mut self.reply, self.protocol), &mut self.rng);

@@ -13,6 +13,10 @@ pub const DESCRIPTORS_LINKS_CORE: u64 = 64;
 /// for. Running out thus means a leak, and is fatal.
 pub const FILE_OPERATIONS_MAX: usize = 64;
 
+/// The reads of cold values that a core has in flight beside those. At 0.2 ms each, they are more
+/// than it can process. With epoll each takes a thread.
+pub const VALUE_READS_MAX: usize = 64;
+
 /// Maximum TCP keepalive idle time: Linux's `MAX_TCP_KEEPIDLE`.
 pub const KEEPALIVE_S_MAX: u32 = 32_767;
 

@@ -92,6 +92,14 @@ fn config_set(
         }
         changes.push((name, value));
     }
+    let (resident_bytes, system_bytes) = context.host.memory_bytes();
+    if let Some((name, _)) =
+        changes.iter().find(|(name, _)| ["tiering", "incremental-checkpoints"].contains(&&**name))
+        && let Err(reason) = candidate
+            .check_tiering(context.node_memory_bytes.unwrap_or(resident_bytes), system_bytes)
+    {
+        return reply_set_error(connection, name, &reason);
+    }
     if let Some((name, _)) = changes.iter().find(|(name, _)| settings::is_of_tls(name))
         && !change_tls(context, &changes)
     {

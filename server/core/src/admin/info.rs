@@ -29,6 +29,7 @@ const SECTIONS: &[&str] = &[
     "clients",
     "memory",
     "persistence",
+    "tiering",
     "archive",
     "standby",
     "stats",
@@ -138,6 +139,7 @@ pub(crate) fn info_text(
                 MemoryStats::of(totals, &context.config, &*context.host).info()
                     + &totals.scripts.info_memory()
             }
+            "tiering" => totals.tiering.info(&context.config.tiering),
             "persistence" => {
                 info_persistence(context, store, totals)
                     + &context.config.encryption.info(context.now.unix_ms)

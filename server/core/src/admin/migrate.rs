@@ -58,7 +58,10 @@ pub(crate) fn next_step(
     let mut space =
         Space::new(&mut store.shards, &context.settings, connection.db, context.now.unix_ms);
     if packed.is_none() && needs_values(migrations.by_client.get(&id), &options) {
-        if is_large(context, &space, &options, args) {
+        let is_cold =
+            options.keys.clone().any(|at| space.peek(args.at(at)).is_some_and(|it| it.is_cold()));
+        if is_large(context, &space, &options, args) || is_cold && !context.lifecycle.is_draining()
+        {
             return Ok(MigrateStep::Large);
         }
         packed = Some(RestoreBatch::dump(&mut space, args));

@@ -15,6 +15,8 @@ pub struct ActiveCheckpoint {
     /// The Raft group metadata stored in the file.
     pub group: Option<GroupMetadata>,
     is_scan_done: bool,
+    /// They must not be removed before the checkpoint has its name.
+    value_files: Vec<std::sync::Arc<engine::tier::ValueFile>>,
     slice_bytes: usize,
     /// The rate limiter's budget, as of `refilled_ns`.
     budget_bytes: u64,
@@ -48,12 +50,23 @@ impl ActiveCheckpoint {
             writer: CheckpointWriter::new(identity, group.as_ref(), &contents.encode(), keyring),
             group,
             is_scan_done: false,
+            value_files: Vec::new(),
             slice_bytes: CHECKPOINT_SLICE_BYTES,
             budget_bytes: 0,
             owed_bytes: 0,
             refilled_ns: now_ns,
             throttled_until_ns: None,
         }
+    }
+
+    /// Call before the first block.
+    pub(super) fn allow_references(&mut self, contents: &Contents, keyring: &Keyring) {
+        self.writer = CheckpointWriter::with_references(
+            *self.writer.identity(),
+            self.group.as_ref(),
+            (&contents.encode(), true),
+            keyring,
+        );
     }
 
     pub fn shard(&self) -> u16 {
@@ -98,6 +111,7 @@ impl ActiveCheckpoint {
 
     fn end_scan(&mut self, shard: &mut Shard, limits: &EncodingLimits) {
         self.is_scan_done = true;
+        self.value_files = shard.checkpoint_value_files();
         if shard.finish_checkpoint(limits) {
             self.writer.end_blocks();
         } else {

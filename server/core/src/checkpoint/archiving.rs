@@ -348,6 +348,7 @@ impl Archiving {
             is_grouped: context.config.cluster.is_some(),
             cores,
             keyring: context.config.encryption.keyring.clone(),
+            values: context.settings.tiering.store.clone(),
             policy: self.policy(context),
             is_confirmed: self.is_confirmed(context.now.mono_ns),
             unix_ms: context.now.unix_ms,

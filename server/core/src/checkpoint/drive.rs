@@ -136,6 +136,14 @@ impl Checkpoints {
                 None => return false,
             },
         };
+        if let Some(group) = group.filter(|_| data.has_value_files()) {
+            data.cluster_version = data.cluster_version.min(group.version().0);
+        }
+        let may_flush =
+            context.settings.tiering.writable_store().is_some() && !context.lifecycle.is_draining();
+        if may_flush && !data.flush_values() {
+            return false;
+        }
         let ended = store.release.ended(ShardId(shard));
         let ended = ended.filter(|_| !is_injected(Fault::EndUnsaid));
         let group = group.map(|group| GroupMetadata { members: group.members().clone(), ended });
@@ -150,7 +158,11 @@ impl Checkpoints {
         let stamp = self.incarnation.0 << 32 | number;
         let (position, now_ns) = ((term, index), context.now.mono_ns);
         let owner = (context.node, &context.config.encryption.keyring);
-        let active = ActiveCheckpoint::new(owner, shard, position, stamp, group, &contents, now_ns);
+        let mut active =
+            ActiveCheckpoint::new(owner, shard, position, stamp, group, &contents, now_ns);
+        if data.has_value_files() {
+            active.allow_references(&contents, owner.1);
+        }
         self.active = Some(active);
         let logged_bytes = &mut self.logged_bytes[usize::from(shard)];
         self.covered_log_bytes = std::mem::take(logged_bytes);

@@ -150,7 +150,12 @@ impl Checkpoints {
         }
     }
 
-    fn schedule(&mut self, shard: u16) {
+    /// Whether a checkpoint of the shard is due or in progress.
+    pub(crate) fn is_scheduled(&self, shard: u16) -> bool {
+        self.due.contains(&shard) || self.current_shard() == Some(shard)
+    }
+
+    pub(crate) fn schedule(&mut self, shard: u16) {
         if !self.due.contains(&shard) {
             self.due.push_back(shard);
         }
@@ -241,6 +246,8 @@ pub struct LogGrowth {
     next_check_bytes: u64,
     /// Shards that get an entry in this turn although nothing has changed.
     empty_entry_shards: Vec<u16>,
+    /// Shards that need a further index for a checkpoint, if this node leads them.
+    unadvanced_shards: Vec<u16>,
 }
 
 impl LogGrowth {

@@ -37,6 +37,11 @@ impl Checkpoints {
     ) {
         // Drop requests left over from a turn in which leadership was lost.
         self.log_growth.empty_entry_shards.clear();
+        while let Some(shard) = self.log_growth.unadvanced_shards.pop() {
+            if may_write(shard) && context.owns_shard(shard.into()) {
+                self.advance_idle_shard(store, shard);
+            }
+        }
         let Some(log) = &store.log else { return };
         let written_bytes = log.written_bytes();
         let log_bytes = self.log_growth.startup_bytes + written_bytes;
@@ -69,6 +74,10 @@ impl Checkpoints {
         if self.log_growth.empty_entry_shards.is_empty() {
             self.log_growth.next_check_bytes = log_bytes + total_threshold_bytes / LOG_LOOKS;
         }
+    }
+
+    pub(crate) fn request_advance(&mut self, shard: u16) {
+        self.log_growth.unadvanced_shards.push(shard);
     }
 
     /// Gives an idle shard an empty entry. A change in this turn would create one anyway.

@@ -132,8 +132,8 @@ impl WaitingRoom {
             Waiting::Release { .. }
             | Waiting::Publishing(_)
             | Waiting::Tunnel { until: TunnelWait::Local, .. } => self.poll(connection),
-            // The job identifies the client to wake.
-            Waiting::Script | Waiting::Search(_) => {}
+            // The job or read identifies the client to wake.
+            Waiting::Script | Waiting::Search(_) | Waiting::Load { .. } => {}
             // The awaited replies identify the client to wake.
             Waiting::Tunnel { .. }
             | Waiting::Scatter { .. }

@@ -24,6 +24,8 @@ pub enum Waiting {
     Delegation,
     /// With per-shard leaders: its command waits until the shard has a serving leader.
     Lead { command: OwnedArgs },
+    /// Its command waits until cold values have been read.
+    Load { command: OwnedArgs },
     /// A blocking command waits for a key.
     Key(BlockedCommand),
     /// WAIT waits until nodes have what it wrote.
@@ -84,6 +86,7 @@ impl Waiting {
             | Waiting::Scatter { command, .. }
             | Waiting::Key(BlockedCommand { command, .. })
             | Waiting::Lead { command }
+            | Waiting::Load { command }
             | Waiting::Release { command }
             | Waiting::Pause { command }
             | Waiting::Login { command, .. }

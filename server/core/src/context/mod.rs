@@ -76,6 +76,8 @@ pub struct Context {
     pub(crate) lifecycle: Lifecycle,
     /// A client has sent READONLY to this node since its start.
     pub(crate) has_readers: bool,
+    /// With value files and `maxmemory`: the memory that all cores use.
+    pub(crate) node_memory_bytes: Option<u64>,
     /// A client of this node has blocked on a key, now or earlier.
     pub(crate) has_blocking_clients: bool,
     /// See `Core::disable_ordering`.
@@ -115,7 +117,7 @@ impl Context {
         Context {
             id,
             node,
-            settings: config.engine_settings(),
+            settings: config.engine_settings().with_blocking(engine::tier::Blocking::Never),
             homes: (0..shard_count)
                 .map(|shard| home_of(shard, shard_count, config.cores))
                 .collect(),
@@ -138,6 +140,7 @@ impl Context {
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),
             has_readers: false,
+            node_memory_bytes: None,
             has_blocking_clients: false,
             is_ordering_disabled: false,
             is_spread: false,
@@ -237,6 +240,15 @@ impl Context {
 
     pub(crate) fn run_on_worker(&mut self, work: LargeWork) {
         self.outputs.push(Output::Log(StorageOperation::RunLarge(work)));
+    }
+
+    /// The settings for a thread that works on this core's shards.
+    pub(crate) fn worker_settings(&self) -> Settings {
+        self.settings.clone().with_blocking(engine::tier::Blocking::ToRead)
+    }
+
+    pub(crate) fn start_value_work(&mut self, work: base::directory::values::ValueWork) {
+        self.outputs.push(Output::Log(StorageOperation::Values(Box::new(work))));
     }
 
     pub(super) fn notify_other_cores(&mut self, message: &CoordinatorMessage) {

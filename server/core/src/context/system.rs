@@ -52,7 +52,7 @@ impl super::Context {
         self.settings = engine::settings::Settings {
             catalog,
             backfill_spare_bytes: self.settings.backfill_spare_bytes,
-            ..self.config.engine_settings()
+            ..self.config.engine_settings().with_blocking(engine::tier::Blocking::Never)
         };
     }
 

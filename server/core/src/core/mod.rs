@@ -58,6 +58,7 @@ use crate::pubsub::Pubsub;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::routes::client_move::state::ClientMoves;
+use crate::routes::cold::state::ColdValues;
 use crate::routes::delegation::state::Delegations;
 use crate::routes::fan_out::messages::Requester;
 use crate::routes::fan_out::state::FanOuts;
@@ -94,6 +95,7 @@ pub struct Core {
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
     pub(crate) searches: Searches,
+    pub(crate) cold: ColdValues,
     pub(crate) standby: Standby,
     /// Requests to all cores that await responses.
     pub(crate) fan_outs: FanOuts,
@@ -170,6 +172,7 @@ impl Core {
             scripts: Scripts::default(),
             jobs: LongJobs::default(),
             searches: Default::default(),
+            cold: ColdValues::new(),
             standby,
             fan_outs: FanOuts::default(),
         }

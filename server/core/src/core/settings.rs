@@ -21,6 +21,7 @@ pub(crate) fn apply_values(core: &mut Core, values: &[(String, Vec<u8>)]) {
     }
     context.system.settings.apply_password(&mut context.config, &mut context.auth.users);
     reconfigure_components(core, old_keepalive_s);
+    crate::routes::cold::on_settings(core);
 }
 
 /// Handles a cluster-wide change. Core 0 responds once it is in effect on every node.

@@ -197,13 +197,18 @@ fn state_of(shard_data: &Shard) -> ShardState {
 
 fn apply_batch(core: &mut Core, batch: Batch) {
     let shard = batch.shard;
-    let is_large = core.context.is_large_entry(&batch.payload);
+    let edits_cold_value = |it: &Shard| {
+        it.may_have_cold_values()
+            && it.residency_for(&batch.payload) >= engine::tier::Residency::Cold
+    };
+    let is_large = core.context.is_large_entry(&batch.payload)
+        || core.store.shards.get(shard.into()).is_some_and(edits_cold_value);
     if is_large || batch.payload.len() > 2 * BATCH_BYTES {
         core.close_entry(shard);
     }
     if is_large {
         let shards = core.lend(shard).into_worker(&core.store);
-        let settings = core.context.settings.clone();
+        let settings = core.context.worker_settings();
         let work = LargeBatch { batch, shards, settings, result: Ok(()) };
         core.standby.batches_on_workers += 1;
         return core.context.run_on_worker(LargeWork::Batch(Box::new(work)));

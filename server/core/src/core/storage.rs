@@ -228,6 +228,7 @@ impl Core {
             | LogDone::KeysInspected { .. }
             | LogDone::Exchanged(_)
             | LogDone::RanLarge(_)
+            | LogDone::Values(_)
             | LogDone::GrowthPrepared(_) => {
                 unreachable!("the caller handles this completion")
             }

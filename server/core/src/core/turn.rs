@@ -23,6 +23,7 @@ use crate::completion::LogDone;
 use crate::mesh::events::EventKind;
 use crate::mesh::message::{GroupMessages, Message};
 use crate::replica::members::hung_disk::has_pending_writes;
+use crate::routes::cold;
 use crate::routes::fan_out::messages::{CoreResponse, Requester};
 use crate::routes::forward::messages::Answers;
 use crate::routes::{client_move, follower_read};
@@ -198,7 +199,10 @@ impl Machine for Core {
             self.replication.replicas.is_grouped()
                 && log.as_ref().is_some_and(LogWriter::has_write_in_flight)
         };
-        (gate.has_waiters() || self.context.has_forwarded() || is_follower_writing())
+        (gate.has_waiters()
+            || self.context.has_forwarded()
+            || self.cold.in_flight.0 > 0
+            || is_follower_writing())
             && !scheduler.is_device_limited()
     }
 }
@@ -217,6 +221,7 @@ impl Core {
                 );
             }
             LogDone::GrowthPrepared(done) => super::growth::on_prepared(self, *done),
+            LogDone::Values(work) => cold::drive::on_work_done(self, *work),
             LogDone::RanLarge(work) => self.on_worker_done(work),
             LogDone::Archived(step) => archive::on_step_done(self, step),
             LogDone::StandbyStepDone(step) => standby::on_step_done(self, step),
@@ -245,6 +250,7 @@ impl Core {
         system::apply_records(&mut self, false);
         self.replication.init_membership(&mut self.context);
         split::initialize(&mut self);
+        cold::on_settings(&mut self);
         self.refresh_serving();
         self.pubsub.configure(&self.context, &mut self.store.shards);
         self.checkpoints.schedule_after_recovery(&self.context, &self.store);
@@ -331,6 +337,9 @@ impl Core {
 
     /// Hands the writes of checkpoint and log to the runtime, and a follower's large entries.
     fn storage_stage(&mut self) {
+        if self.cold.wake_ns.is_some() {
+            cold::drive::run(self);
+        }
         self.drive_checkpoints();
         self.store.push_log_operations(&mut self.context);
         // After the checkpoint step, which large entries in a row would otherwise starve.
@@ -387,6 +396,7 @@ impl Core {
         match message {
             Message::Parcel(messages) => messages.into_iter().for_each(|it| self.on_message(it)),
             Message::Split(message) => split::on_step(self, message.0),
+            Message::Cold(message) => cold::on_message(self, message.0),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => self.on_answers(answers),
             Message::Delegations(delegations) => self.on_delegations(delegations),

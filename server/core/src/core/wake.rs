@@ -18,6 +18,7 @@ impl Core {
             .min(archiving.cutting.wake_ns())
             .min(self.memory.defrag.wake_ns())
             .min(self.standby.due_ns)
+            .min(self.cold.wake_ns.unwrap_or(u64::MAX))
             .min(self.replication.split.wake_ns.unwrap_or(u64::MAX))
             .min(self.read_points.exchange.wake_ns.unwrap_or(u64::MAX))
             .min(self.searches.wake_ns())

@@ -311,7 +311,7 @@ impl Core {
             Route::Core { core, shard } if connection.scope.is_some() => {
                 self.redirect_from_core_port(connection, (core, shard), spec, args);
             }
-            Route::Core { core, shard } if may_forward(spec) => {
+            Route::Core { core, shard } if may_forward(self, connection, spec, args) => {
                 self.forward(connection, (core, shard), spec, args);
             }
             Route::Away(shard) => {
@@ -419,7 +419,7 @@ impl Core {
         if self.is_redirected(connection, spec, args) {
             return;
         }
-        if may_forward(spec) && !spec.is_per_endpoint() {
+        if may_forward(self, connection, spec, args) && !spec.is_per_endpoint() {
             self.forward(connection, (core, shard), spec, args);
         } else {
             self.queue_for_routing(connection, ShardSet::from_slice(&[shard]), args);
@@ -547,8 +547,12 @@ impl Core {
     }
 }
 
-fn may_forward(spec: &CommandSpec) -> bool {
-    matches!(spec.run, Run::Engine(_)) && !spec.has(BLOCKING)
+#[inline(always)]
+fn may_forward(core: &Core, client: &Connection, spec: &CommandSpec, args: Args<'_>) -> bool {
+    matches!(spec.run, Run::Engine(_))
+        && !spec.has(BLOCKING)
+        && (!core.store.shards.may_have_cold_values
+            || crate::routes::cold::snapshot::may_forward(client, spec, args))
 }
 
 /// `SCAN 0` at a core's own port, with the cursor of that core's first shard instead.

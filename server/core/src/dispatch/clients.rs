@@ -231,6 +231,13 @@ impl Core {
             commands += executed + 1;
             self.context.spend_commands(executed + 1);
             if executed < ahead.count() {
+                if matches!(connection.waiting, Waiting::Load { .. }) {
+                    crate::routes::cold::read_ahead(
+                        self,
+                        connection.db,
+                        (executed..ahead.count()).map(|at| ahead.get(at, rest).0),
+                    );
+                }
                 used_bytes += ahead.start_of(executed);
                 connection.parser.reset();
                 break;

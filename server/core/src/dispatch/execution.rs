@@ -26,6 +26,7 @@ use crate::connection::waiting::Waiting;
 use crate::context::counting::LoggedClient;
 use crate::core::{Core, role, system};
 use crate::eviction::OUT_OF_MEMORY;
+use crate::routes::cold;
 use crate::routes::job::large;
 
 impl Core {
@@ -38,6 +39,9 @@ impl Core {
         needed: &[u16],
     ) {
         match spec.run {
+            Run::Server(ServerCommand::Exec | ServerCommand::Eval | ServerCommand::Migrate)
+                if self.store.shards.may_have_cold_values
+                    && cold::suspend_client(self, connection, spec, args) => {}
             Run::Server(command) => {
                 self.execute_server_command(connection, (spec, args), true, |core, client| {
                     match command {
@@ -61,6 +65,7 @@ impl Core {
                     context.announce_blocking_clients();
                     waiting.block_on_keys(context, store, connection, *block, command);
                 }
+                Outcome::Large if cold::suspend_client(self, connection, spec, args) => {}
                 Outcome::Large => large::offload(self, connection, spec, args, needed),
             },
         }
@@ -274,6 +279,11 @@ impl Core {
         if keeps_expired && role::reject_on_standby(self, spec, args, &mut reply) {
             return Outcome::Rejected;
         }
+        if self.store.shards.may_have_cold_values
+            && let Some(outcome) = cold::check_keys(self, (spec, args), caller, &mut reply)
+        {
+            return outcome;
+        }
         let now_ms = self.context.now.unix_ms;
         let mut space =
             Space::new(&mut self.store.shards, &self.context.settings, caller.db, now_ms);
@@ -288,7 +298,14 @@ impl Core {
         let bound = WorkBound { elements_max, is_exceeded: false, shared_bytes_min };
         let mut call = Call { args, space, reply, rng, block: None, bound, shared: None };
         if call::run(handler, !writes, &mut call) {
-            if call.bound.is_exceeded {
+            if call.bound.is_exceeded
+                || call.reply.last_error().starts_with(engine::tier::COLD.as_bytes())
+                    && cold::may_retry(
+                        &self.context.settings,
+                        self.context.lifecycle.is_draining(),
+                        caller,
+                    )
+            {
                 call.reply.truncate(start);
                 return Outcome::Large;
             }

@@ -72,6 +72,7 @@ impl Core {
             is_backfilling,
             search_tasks: self.searches.tasks.len(),
             ttls: TtlSums::of(&store.shards, context.now.unix_ms),
+            tiering: self.cold.current_stats(),
             defrag: memory.defrag.stats(context.now.mono_ns),
             standby: context
                 .is_coordinator()
@@ -85,6 +86,7 @@ impl Core {
 
     pub(crate) fn reset_stats(&mut self) {
         self.memory.defrag.reset_stats();
+        self.cold.stats = Default::default();
         self.scripts.reset_figures();
         self.jobs.large_commands = 0;
         self.context.stats = Default::default();

@@ -41,6 +41,12 @@ impl Core {
             return connection.reply(|reply| reply.error([prefix, &*error].concat()));
         }
         if transaction.has_script
+            || self.store.shards.may_have_cold_values
+                && crate::routes::cold::may_meet_cold_value(
+                    &self.store.shards,
+                    connection.db,
+                    &transaction,
+                )
             || transaction.is_long(self.context.config.large.command_elements)
             || transaction.cost_class > CostClass::Small
                 && large::needs_job(self, connection.db, &transaction)

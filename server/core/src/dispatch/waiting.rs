@@ -115,6 +115,7 @@ impl Core {
             Some(true) => match self.waiting.leave(&mut connection) {
                 Waiting::Release { command }
                 | Waiting::Lead { command }
+                | Waiting::Load { command }
                 | Waiting::Pause { command }
                 | Waiting::Tunnel { command: Some(command), .. } => {
                     self.check_and_admit(&mut connection, command.as_args());
@@ -139,9 +140,10 @@ impl Core {
     fn may_resume(&self, connection: &mut Connection) -> Option<bool> {
         Some(match connection.waiting {
             Waiting::Login { until_ns, .. } if self.context.now.mono_ns < until_ns => return None,
-            Waiting::Login { .. } | Waiting::Pause { .. } | Waiting::Lead { .. } => {
-                !self.replication.are_commands_paused()
-            }
+            Waiting::Login { .. }
+            | Waiting::Pause { .. }
+            | Waiting::Lead { .. }
+            | Waiting::Load { .. } => !self.replication.are_commands_paused(),
             Waiting::Release { .. } => {
                 !connection.has_unreleased(&self.store.released)
                     && !self.replication.are_commands_paused()

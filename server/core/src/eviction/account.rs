@@ -10,6 +10,8 @@ use base::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
 use crate::mesh::message::MemoryReport;
 use engine::keyspace::eviction::Rank;
 
+mod offload;
+
 #[derive(Debug, Default)]
 pub struct MemoryAccount {
     /// `maxmemory`. 0 means no limit, and disables accounting and reports.
@@ -42,6 +44,7 @@ pub struct MemoryAccount {
     others_bytes: u64,
     others_garbage_bytes: u64,
     peak_bytes: u64,
+    offload: offload::Offload,
 }
 
 impl MemoryAccount {
@@ -62,6 +65,7 @@ impl MemoryAccount {
     pub fn set_limit(&mut self, limit_bytes: u64) {
         if self.limit_bytes != limit_bytes {
             self.limit_bytes = limit_bytes;
+            self.offload.inherited_bytes = None;
             self.inherited_excess_bytes = u64::MAX;
             if limit_bytes == 0 {
                 // No reports come without a limit.
@@ -147,6 +151,10 @@ impl MemoryAccount {
     /// Records another core's memory report.
     pub fn note_other(&mut self, core: u16, report: MemoryReport) {
         let previous = std::mem::replace(&mut self.other_reports[usize::from(core)], report);
+        self.offload.inherited_bytes.take_if(|_| {
+            previous == MemoryReport::default()
+                && report.bytes + report.uncounted_bytes > self.limit_bytes / 64
+        });
         if previous.bytes == 0 {
             self.inherited_excess_bytes = u64::MAX;
         }
@@ -251,11 +259,21 @@ impl MemoryAccount {
             can_evict: self.can_evict,
             led: self.led_shards.0,
             rank: self.rank,
+            uncounted_bytes: if self.offload.is_on {
+                self.used_bytes() - self.own_bytes()
+            } else {
+                0
+            },
+            is_offload_exhausted: self.offload.is_exhausted,
+            is_offload_blocked: self.offload.is_blocked,
         };
         let step = self.report_step_bytes();
         let is_unchanged = self.last_report.is_some_and(|last| {
             (last.can_evict, last.led) == (report.can_evict, report.led)
                 && last.bytes.abs_diff(report.bytes) < step
+                && last.uncounted_bytes.abs_diff(report.uncounted_bytes) < step
+                && (last.is_offload_exhausted, last.is_offload_blocked)
+                    == (report.is_offload_exhausted, report.is_offload_blocked)
                 && last.garbage_bytes.abs_diff(report.garbage_bytes) < step
         });
         if is_unchanged {

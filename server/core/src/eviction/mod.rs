@@ -91,7 +91,8 @@ impl Memory {
     /// Whether writes of about this size may run without a check before each.
     pub(crate) fn has_capacity_for(&self, argument_bytes: usize, keys: usize) -> bool {
         (2 * argument_bytes + KEY_BYTES_ESTIMATE * keys) as u64 <= self.account.free_bytes()
-            || self.account.any_can_evict()
+            || self.account.can_offload()
+            || self.account.any_can_evict() && !self.account.forbids_eviction()
     }
 
     fn update_shard_usage(&mut self, context: &Context, store: &Store, shard: u16) {
@@ -128,6 +129,9 @@ impl Memory {
 
     /// Evicts before a command that may allocate while over the limit. False means out of memory.
     pub(crate) fn evict_for_command(&mut self, context: &mut Context, store: &mut Store) -> bool {
+        if self.account.forbids_eviction() {
+            return self.account.can_offload();
+        }
         self.eviction_budget += EVICTED_PER_COMMAND;
         self.free_garbage(store);
         self.evict(context, store, self.account.excess_bytes());
@@ -202,6 +206,10 @@ impl Memory {
             return false;
         }
         self.update_all_usage(context, store, client_bytes);
+        if self.account.forbids_eviction() {
+            (self.eviction_budget, self.pressed) = (0, false);
+            return false;
+        }
         self.eviction_budget = self.eviction_budget.max(if is_indexing_behind {
             EVICTED_UNINDEXED_MAX
         } else {

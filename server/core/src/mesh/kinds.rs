@@ -34,6 +34,7 @@
 //! | 31 | the offset of the sender's replica ports, if any, sent before kind 9 | u16 |
 //! | 34 | query for a read point | a time u64; in the response also each shard's index u64 |
 //! | 35 | a step of an online split | JSON; see `super::split` |
+//! | 36 | hot keys, or the repair of a cold value | see `routes/cold/peers.rs` |
 //!
 //! Kinds 32 and 33 carry a search request and its result.
 
@@ -72,6 +73,7 @@ pub(crate) const SEARCH_REQUEST: u8 = 32;
 pub(crate) const SEARCH_RESULT: u8 = 33;
 pub(crate) const READ_POINT: u8 = 34;
 pub(crate) const ONLINE_SPLIT: u8 = 35;
+pub(crate) const COLD_VALUES: u8 = 36;
 
 /// Whether a message refers to shards by their numbers, which a split changes.
 pub(crate) fn names_shards(message: &[u8]) -> bool {
@@ -89,7 +91,8 @@ pub(crate) fn names_shards(message: &[u8]) -> bool {
                 | STALL_WARNING
                 | SEARCH_REQUEST
                 | SEARCH_RESULT
-                | READ_POINT)
+                | READ_POINT
+                | COLD_VALUES)
         )
     )
 }

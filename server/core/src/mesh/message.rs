@@ -34,6 +34,7 @@ use crate::routes::trip::messages::{self as trip, Claim, Grant, Wakeup};
 use base::placement::ShardSet;
 
 pub enum Message {
+    Cold(Box<crate::routes::cold::messages::ColdMessage>),
     /// Several messages of one turn, in order. None of them is a parcel.
     Parcel(Vec<Message>),
     ClientMove(MoveMessage),
@@ -268,6 +269,11 @@ pub struct MemoryReport {
     /// Shards that it leads. Others are not in `bytes`.
     pub led: u16,
     pub rank: engine::keyspace::eviction::Rank,
+    /// With tiering: the memory that is not in `bytes`, and whether the core can move no more values
+    /// to disk, and whether that is only temporary.
+    pub uncounted_bytes: u64,
+    pub is_offload_exhausted: bool,
+    pub is_offload_blocked: bool,
 }
 
 #[doc(hidden)]

@@ -31,6 +31,7 @@ pub mod stage_times;
 pub mod stages;
 pub mod standby;
 pub mod stats;
+pub(crate) mod tiering;
 pub mod turns;
 
 #[doc(hidden)]

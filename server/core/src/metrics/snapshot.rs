@@ -62,6 +62,7 @@ pub struct Snapshot {
     pub search_tasks: usize,
     pub ttls: TtlSums,
     pub defrag: super::defrag::DefragStats,
+    pub tiering: super::tiering::TieringStats,
     pub groups: RaftGroupStats,
     pub scripts: ScriptStats,
     pub standby: Option<Box<super::standby::StandbyStats>>,
@@ -131,6 +132,7 @@ impl Snapshot {
         self.empty_bytes += other.empty_bytes;
         self.log_bytes += other.log_bytes;
         self.defrag.add(&other.defrag);
+        self.tiering.add(&other.tiering);
         other.ttls.0.iter().enumerate().for_each(|(db, it)| self.ttls.add(db, *it));
         self.unfreed += other.unfreed;
         self.index_bytes += other.index_bytes;

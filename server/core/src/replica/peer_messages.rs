@@ -14,6 +14,7 @@ use crate::mesh::kinds::{
     SPLIT_VOTE, STALL_WARNING, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS,
 };
 use crate::mesh::message::Message;
+use crate::routes::cold::messages::{ColdMessage, Step};
 use crate::routes::follower_read::messages::decode;
 use crate::store::Store;
 
@@ -53,6 +54,10 @@ impl Replication {
                 self.on_spread_message(context, (from, shard), kind, body)
             }
             crate::mesh::kinds::ONLINE_SPLIT => self.on_split_message(context, from, body),
+            crate::mesh::kinds::COLD_VALUES => context.outbox.send(
+                context.id,
+                Message::Cold(Box::new(ColdMessage(Step::Peer { from, body: body.into() }))),
+            ),
             SPLIT_VOTE => self.membership.on_split_vote(from, body),
             TLS_PORT | REPLICA_PORT => self.membership.on_port(context, from, kind, body),
             CORE_PORTS => self.membership.on_core_ports(context, from, body),

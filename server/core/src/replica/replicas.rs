@@ -19,6 +19,8 @@ use super::shard::{Replica, ReplicaState};
 
 #[derive(Default)]
 pub struct Replicas {
+    /// No entry is applied until tiering has freed memory.
+    pub(crate) awaits_offload: bool,
     /// The node is in a cluster, even if this core has no shard.
     is_grouped: bool,
     pub(super) core_count: usize,
@@ -85,6 +87,7 @@ impl Replicas {
                 unsynced_writes: VecDeque::new(),
                 applied,
                 applied_ns: 0,
+                loaded_through: replication::ids::Index(0),
                 pending: VecDeque::new(),
                 pending_bytes: 0,
                 limit: super::shard::ApplyLimit::NONE,

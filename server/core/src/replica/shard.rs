@@ -23,6 +23,8 @@ pub struct Replica {
     pub(crate) limit: ApplyLimit,
     /// Start time of the last turn that applied an entry.
     pub(crate) applied_ns: u64,
+    /// The last pending entry whose cold values have been requested.
+    pub(crate) loaded_through: Index,
     /// Committed entries after `applied`, and their total size.
     pub(crate) pending: VecDeque<Entry>,
     pub(crate) pending_bytes: usize,

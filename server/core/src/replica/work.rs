@@ -11,6 +11,7 @@ use base::limits::APPLIED_BYTES_PER_TURN_MAX;
 use bytes::Bytes;
 use engine::effect::apply::apply_batch;
 use engine::keyspace::Shard;
+use engine::tier::Residency;
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_injected};
 use replication::group::payload::{content, decided, to_record};
@@ -148,11 +149,23 @@ impl Replicas {
         let released = store.release.point(shard).min(through).min(replica.limit.current);
         let position = usize::from(shard.0);
         let bytes_max = buggify::limit(Point::AppliesLittle, APPLIED_BYTES_PER_TURN_MAX, 1);
-        while (self.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)
+        let mut is_waiting = self.awaits_offload;
+        while !is_waiting
+            && (self.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)
             && store.shards.holds(position)
             && let Some(next) = replica.pending.front().filter(|entry| entry.index <= released)
         {
-            if effects_of(next, shard).is_some_and(|effects| context.is_large_entry(effects)) {
+            let is_large =
+                effects_of(next, shard).is_some_and(|effects| context.is_large_entry(effects));
+            let residency = if store.shards.may_have_cold_values && !is_large {
+                load_values(context, store, shard, replica)
+            } else {
+                Residency::Unneeded
+            };
+            is_waiting = residency == Residency::Loading;
+            if is_waiting {
+                break;
+            } else if is_large || residency >= Residency::Cold {
                 self.large_entry_shards.push(shard.0);
                 break;
             }
@@ -170,8 +183,15 @@ impl Replicas {
             store.released[position] = replica.applied.0;
         }
         let has_more = replica.pending.front().is_some_and(|entry| entry.index <= released);
-        if has_more && store.shards.holds(position) {
+        if has_more && !is_waiting && store.shards.holds(position) {
             context.housekeeping.set_backlog(true);
+        }
+    }
+
+    /// Call when an obstacle to applying entries has gone.
+    pub(crate) fn wake_if_pending(&mut self, shard: u16) {
+        if self.get(shard).is_some_and(|replica| !replica.pending.is_empty()) {
+            self.wake(shard);
         }
     }
 
@@ -196,6 +216,38 @@ impl Replicas {
         shard.resume_after(index.0);
         store.released[usize::from(shard.id())] = index.0;
     }
+}
+
+/// Requests the cold values that the next entries edit, once. Returns the state of those of the first.
+/// If one has left memory again or is unreadable, a thread applies that entry.
+#[inline(never)]
+fn load_values(
+    context: &Context,
+    store: &mut Store,
+    shard: ShardId,
+    replica: &mut Replica,
+) -> Residency {
+    const ENTRIES_AHEAD_MAX: usize = 64;
+    const BYTES_AHEAD_MAX: usize = 1 << 20;
+    let (Some(data), Some(next)) = (store.shards.get_mut(shard.0.into()), replica.pending.front())
+    else {
+        return Residency::Unneeded;
+    };
+    let residency = |data: &Shard| {
+        effects_of(next, shard).map_or(Residency::Unneeded, |it| data.residency_for(it))
+    };
+    if next.index > replica.loaded_through {
+        let mut bytes = 0;
+        for entry in replica.pending.iter().take(ENTRIES_AHEAD_MAX) {
+            let effects = effects_of(entry, shard).unwrap_or_default();
+            if bytes > BYTES_AHEAD_MAX || context.is_large_entry(effects) {
+                break;
+            }
+            bytes += effects.len() + data.want_values_for(effects);
+            replica.loaded_through = entry.index;
+        }
+    }
+    residency(data)
 }
 
 fn send_envelope(

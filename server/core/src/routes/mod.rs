@@ -8,6 +8,7 @@
 
 pub(crate) mod choice;
 pub(crate) mod client_move;
+pub(crate) mod cold;
 pub mod delegation;
 pub mod fan_out;
 pub(crate) mod follower_read;

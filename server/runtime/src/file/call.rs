@@ -32,6 +32,12 @@ pub enum FileCall {
         offset: u64,
         registered: Option<u16>,
     },
+    Read {
+        file: RawFd,
+        bytes: *mut u8,
+        len: u32,
+        offset: u64,
+    },
     Allocate {
         file: RawFd,
         size_bytes: u64,
@@ -96,6 +102,9 @@ impl FileCall {
             FileCall::Allocate { file, size_bytes } => {
                 opcode::Fallocate::new(types::Fd(file), size_bytes).build()
             }
+            FileCall::Read { file, bytes, len, offset } => {
+                opcode::Read::new(types::Fd(file), bytes, len).offset(offset).build()
+            }
             FileCall::Sync { file } => opcode::Fsync::new(types::Fd(file)).build(),
             FileCall::SyncData { file } => {
                 let flags = types::FsyncFlags::DATASYNC;
@@ -128,6 +137,9 @@ impl FileCall {
                 }
                 FileCall::Allocate { file, size_bytes } => {
                     libc::fallocate(file, 0, 0, size_bytes as i64).into()
+                }
+                FileCall::Read { file, bytes, len, offset } => {
+                    libc::pread(file, bytes.cast(), len as usize, offset as i64) as i64
                 }
                 FileCall::Sync { file } => libc::fsync(file).into(),
                 FileCall::SyncData { file } => libc::fdatasync(file).into(),

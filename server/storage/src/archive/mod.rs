@@ -132,6 +132,14 @@ pub fn run(step: &mut ArchiveStep) {
     }
 }
 
+/// Looks for copies of unreadable values. Blocks.
+pub fn search(request: &mut base::directory::values::ArchiveSearch) {
+    runtime::placement::move_to_background();
+    let store = open_for_node(&request.settings, &request.encryption, &request.directory, false);
+    request.result = store
+        .and_then(|store| archive::values::find_values(&*store, &request.keys, random_hasher()));
+}
+
 /// For shards outside a server.
 pub fn random_hasher() -> Hasher64 {
     Hasher64::new([0, 1, 2, 3].map(|seed| RandomState::new().hash_one(seed)))

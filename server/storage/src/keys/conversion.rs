@@ -55,7 +55,11 @@ pub fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartErr
 /// Checks free space first, since the conversion is irreversible.
 pub fn check_space(directory: &Path) -> Result<(), StartError> {
     let folder = directory.join(DIRECTORY);
-    let largest = list_files(&folder)?.into_iter().map(|(_, bytes)| bytes).max();
+    let largest = list_files(&folder)?
+        .into_iter()
+        .chain(list_files(&directory.join(crate::values::DIRECTORY))?)
+        .map(|(_, bytes)| bytes)
+        .max();
     let mut needs = Vec::from_iter(largest.map(|bytes| (folder, bytes)));
     for core in core_directories(directory)? {
         let bytes = list_files(&core)?.into_iter().map(|(_, bytes)| bytes).sum();
@@ -102,6 +106,7 @@ pub fn encrypt_directory(
         let path = folder.join(name);
         encrypt_checkpoint(&path, &keyring).map_err(|error| interrupted(&path, error))?;
     }
+    crate::values::open(directory, &keyring)?.encrypt_files()?;
     Ok(if folder.exists() { sync(&folder) } else { Ok(()) }?)
 }
 

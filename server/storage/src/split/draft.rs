@@ -75,11 +75,17 @@ pub fn write_checkpoints(
     let key_count: u64 = contents.iter().flat_map(|contents| contents.keys).sum();
     let data_bytes: u64 = old.held().map(|shard| shard.data_bytes() as u64).sum();
     let progress = Progress::begin("split", data_bytes);
+    let has_references = old.held().any(|shard| shard.has_value_files());
     let key_bytes = data_bytes / key_count.max(1);
     for first in (0..count).step_by(SPLIT_SHARDS_AT_ONCE) {
         let wanted = first..count.min(first + SPLIT_SHARDS_AT_ONCE);
         let begin = |shard: usize| {
-            NewCheckpoint::new(&folder, identity, (shard, group.as_ref()), &contents[shard])
+            NewCheckpoint::new(
+                &folder,
+                identity,
+                (shard, group.as_ref()),
+                (&contents[shard], has_references),
+            )
         };
         let mut files: Vec<_> = wanted.clone().map(begin).collect();
         let (mut packer, mut reported_keys) = (Packer::of_range(count, wanted.clone()), 0);
@@ -156,7 +162,7 @@ impl NewCheckpoint {
         folder: &Path,
         identity: &Identity,
         (shard, group): (usize, Option<&GroupMetadata>),
-        contents: &Contents,
+        (contents, has_references): (&Contents, bool),
     ) -> NewCheckpoint {
         let (Identity { cluster, node, .. }, shard) = (identity, ShardId(shard as u16));
         let file_identity = CheckpointIdentity {
@@ -167,8 +173,12 @@ impl NewCheckpoint {
             term: Term(1),
             stamp: shard.0.into(),
         };
-        let writer =
-            CheckpointWriter::new(file_identity, group, &contents.encode(), &identity.keyring);
+        let writer = CheckpointWriter::with_references(
+            file_identity,
+            group,
+            (&contents.encode(), has_references),
+            &identity.keyring,
+        );
         NewCheckpoint { path: folder.join(file_name(shard, INDEX)), writer }
     }
 

@@ -117,7 +117,7 @@ impl Split<'_> {
         // A leader completes the archive before it decides on a split.
         let complete = archive.filter(|_| members.is_some());
         let parent = draft::parent(self.identity, &old.shards, complete) + "\n";
-        let (draft, before) = (self.directory.join(DRAFT), Summary::of(&old.shards));
+        let (draft, before) = (self.directory.join(DRAFT), Summary::read(&old.shards)?);
         disk.run(Step::MakeFolder(draft.clone()))?;
         draft::write_checkpoints(disk, &draft, &identity, members, old.shards)?;
         on_freed();
@@ -128,8 +128,10 @@ impl Split<'_> {
         disk.run(Step::Sync(draft.clone()))?;
         disk.run(Step::Sync(self.directory.into()))?;
         let hasher = Hasher64::new(Cluster::hash_seeds(identity.cluster));
-        let new = recover_directory(&draft, &identity, self.settings, hasher)?;
-        match Summary::of(&new.shards) == before {
+        // The new checkpoints refer to the same value files.
+        let settings = crate::values::attach(self.settings, self.directory, &identity.keyring)?;
+        let new = recover_directory(&draft, &identity, &settings, hasher)?;
+        match Summary::read(&new.shards)? == before {
             true => Ok((identity, new)),
             false => Err("the new shards were read back, and differ from the old ones".into()),
         }

@@ -1,7 +1,7 @@
 //! A digest of all data, independent of the shard count, used to verify a split.
 
 use engine::keyspace::Shards;
-use engine::keyspace::digest::{Digest, digest_of_database};
+use engine::keyspace::digest::{Digest, try_digest_of_database};
 use engine::limits::DATABASE_COUNT;
 use engine::system::Records;
 
@@ -13,12 +13,20 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Reads every key.
+    /// # Panics
+    /// If a cold value cannot be read.
     pub fn of(shards: &Shards) -> Summary {
+        Summary::read(shards).expect("all values are readable")
+    }
+
+    /// Reads every key and value.
+    pub(crate) fn read(shards: &Shards) -> Result<Summary, String> {
         let mut digests = [Digest::default(); DATABASE_COUNT];
         for shard in shards.held() {
-            (0..).zip(&mut digests).for_each(|(db, sum)| *sum ^= digest_of_database(shard, db));
+            for (db, sum) in (0..).zip(&mut digests) {
+                *sum ^= try_digest_of_database(shard, db)?;
+            }
         }
-        Summary { digests, system: shards.get(0).map(|first| first.system.records().clone()) }
+        Ok(Summary { digests, system: shards.get(0).map(|first| first.system.records().clone()) })
     }
 }

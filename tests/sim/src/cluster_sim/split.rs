@@ -149,7 +149,8 @@ pub(super) fn split_node(
         .map_err(|error| error.to_string())?;
     for (name, bytes) in new.0 {
         if name.ends_with(".log") {
-            old = Disk::default();
+            let values = std::mem::take(&mut old).values;
+            old.values = values;
             old.log(0).insert(1, bytes.into());
             continue;
         }

@@ -91,6 +91,7 @@ pub enum InFlight {
     LookUp(Box<LookUpOrder>),
     /// The mutex lets threads share an idle `Disk`.
     Large(Mutex<LargeWork>),
+    Values(Mutex<Box<base::directory::values::ValueWork>>),
     Archive(Box<ArchiveStep>),
     Standby(Mutex<Box<server::storage::orders::StandbyStep>>),
     PrepareGrowth(Box<Preparation>),
@@ -116,6 +117,7 @@ pub struct Disk {
     pub files: Files,
     pub damaged: Vec<String>,
     pub(crate) journal: Journal,
+    pub(crate) values: engine::tier::memory::MemoryVolume,
 }
 
 /// What became of an operation's data when the power was cut.
@@ -189,7 +191,8 @@ impl Disk {
     fn snapshot(&self) -> Disk {
         let (mut logs, mut journal) = (self.logs.clone(), self.journal.clone());
         journal.replay(&mut logs);
-        Disk { logs, journal, newest: self.newest(), files: self.files.clone(), ..Disk::default() }
+        let (files, values) = (self.files.clone(), self.values.snapshot());
+        Disk { logs, journal, values, newest: self.newest(), files, ..Disk::default() }
     }
 
     pub fn set_full(&self, full: bool) {
@@ -241,6 +244,7 @@ impl Disk {
                 unreachable!("keys rotate without a command")
             }
             StorageOperation::RunLarge(work) => InFlight::Large(Mutex::new(work)),
+            StorageOperation::Values(work) => InFlight::Values(work.into()),
             StorageOperation::LookUp(request) => InFlight::LookUp(request),
             StorageOperation::PrepareGrowth(request) => InFlight::PrepareGrowth(request),
         };
@@ -276,6 +280,7 @@ impl Disk {
             | InFlight::Archive(_)
             | InFlight::Standby(_)
             | InFlight::Large(_)
+            | InFlight::Values(_)
             | InFlight::LookUp(_) => {}
         }
         ended
@@ -338,6 +343,7 @@ impl Disk {
     /// Whether the operation may find the disk full.
     pub fn takes_space(&self, core: u16, operation: u64) -> bool {
         self.is_preparation(core, operation)
+            || matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Values(_)))
             || matches!(
                 self.in_flight.get(&(core, operation)),
                 Some(InFlight::Checkpoint(operation))
@@ -500,6 +506,7 @@ impl Disk {
                 | InFlight::Archive(_)
                 | InFlight::Standby(_)
                 | InFlight::Large(_)
+                | InFlight::Values(_)
                 | InFlight::LookUp(_) => {}
                 InFlight::Checkpoint(operation) => {
                     if damage != Damage::Lost {

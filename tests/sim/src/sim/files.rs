@@ -139,6 +139,9 @@ impl Files {
     /// Some bytes of a checkpoint's file.
     pub fn piece(&self, request: &PieceOrder) -> Result<Piece, String> {
         let bytes = &self.by_name.get(&request.name).ok_or("no such file")?.bytes;
+        if request.values.is_some() {
+            return request.read_resolved(|| Ok(Box::new(Reading(bytes.clone()))), PIECE_BYTES);
+        }
         request.read(Reading(bytes), PIECE_BYTES).map_err(|error| error.to_string())
     }
 

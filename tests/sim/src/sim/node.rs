@@ -281,6 +281,7 @@ impl Node {
         (clock, peers, credential): (TurnClock, Known, Option<Credential>),
     ) -> Result<(Vec<SimCore>, Option<Keys>), String> {
         let hasher = Hasher64::new(std::array::from_fn(|_| rng.next_u64()));
+        let config = &crate::tiering::configure(config, disk, rng)?;
         let recovered = recover_disk(config, disk, hasher)?;
         let (identity, seed, mut config) =
             (identity_of(config).log(0), rng.next_u64(), config.clone());
@@ -359,6 +360,7 @@ impl Node {
         let unix_us = (EPOCH_MS + self.wall_ahead_ms) * 1000 + (now_ns / 1000) as i64;
         let now = Now { unix_ms: EPOCH_MS + since_ms, unix_us, mono_ns: now_ns };
         self.holders.count_core(&sim_core.core, -1);
+        self.disk.values.state().forbids_io = true;
         sim_core.core.begin_turn(now, &vec![self.mesh_waiting; cores]);
         for input in &sim_core.inputs {
             if let QueuedInput::Ended(conn) = input {
@@ -382,6 +384,7 @@ impl Node {
         }
         let mut outputs = Vec::new();
         let wake = sim_core.core.end_turn(&mut outputs);
+        self.disk.values.state().forbids_io = false;
         let (defrag, shard) = &mut sim_core.defrag;
         *shard += usize::from(sim_core.core.defrag_step(defrag, *shard, 3));
         let is_running = !outputs.iter().any(|output| matches!(output, Output::Fail(_)));
@@ -477,6 +480,11 @@ fn to_completion(
             let mut work = work.into_inner().expect("nobody locks it");
             work.run();
             LogDone::RanLarge(work)
+        }
+        InFlight::Values(work) => {
+            let mut work = work.into_inner().expect("nobody locks it");
+            crate::tiering::run(&mut work, disk, hosts, result.is_err());
+            LogDone::Values(work)
         }
         InFlight::LookUp(request) => hosts.look_up(&request),
         InFlight::PrepareGrowth(preparation) => {

@@ -77,6 +77,7 @@ pub fn recover_disk_of(
 ) -> Result<Recovered, String> {
     let shards = disk.splits.last.as_ref().map_or(identity.shards, |split| split.point.shards);
     let identity = &Identity { shards, online_splits: disk.splits.clone(), ..identity.clone() };
+    let config = &crate::tiering::with_store(config, disk)?;
     let (shards, files, bases) = load_checkpoints(config, identity, disk, hasher)?;
     let (mut logs, mut tails) = (Vec::new(), Vec::<Tail>::new());
     for core in 0..disk.log_count() {

@@ -30,6 +30,7 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("Durability and disk", DISK),
     ("Encryption at rest", super::encryption_rows::ENCRYPTION),
     ("Memory", MEMORY),
+    ("Tiering", super::tiering_rows::TIERING),
     ("Defragmentation", super::defrag_rows::DEFRAG),
     ("Clusters", CLUSTERS),
     ("Cluster and Sentinel clients", DISCOVERY),

@@ -155,6 +155,15 @@ fn has_capacity(core: &mut Core, operation: Operation<'_>) -> bool {
                     && (!core.replication.may_expire_and_evict(&core.context)
                         || core.evict_if_needed())
                     && core.memory.has_capacity_for(bytes, parts)
+                    && !may_meet_cold_value(core, scatter)
         }
     }
+}
+
+/// A round's parts cannot wait. Its shards are reserved by now, so no value of theirs becomes cold.
+fn may_meet_cold_value(core: &Core, scatter: &Scatter) -> bool {
+    core.context.settings.tiering.store.as_ref().is_some_and(|store| store.may_have_cold_values())
+        && scatter.parts.iter().any(|it| {
+            engine::tier::needs_values(it.spec, scatter.args.get(it.args_ref.0, it.args_ref.1))
+        })
 }

@@ -108,6 +108,7 @@ pub struct OutgoingTransfer {
     offset: u64,
     last_attempt_ns: u64,
     last_progress_ns: u64,
+    stream: std::sync::Arc<std::sync::Mutex<Option<archive::values::Stream>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 //! file, which is read back and verified in full before it is renamed. A file corrupted on either
 //! node is transferred again after a backoff.
 
+use archive::values::UNKNOWN_SIZE;
 use base::directory::orders::{Piece, StorageOperation, VerifyOrder};
 use base::limits::{TRANSFER_SILENCE_NS, TRANSFER_YIELD_NS};
 use base::machine::io::{OsError, Output};
@@ -64,7 +65,7 @@ impl Replication {
             Some(receiving)
                 // Files from two nodes can match in shard and index and still differ in content.
                 if (receiving.shard, receiving.index) == (shard, index)
-                    && ((receiving.from, receiving.size, receiving.stamp) == (from, size, stamp)
+                    && ((receiving.from, receiving.stamp) == (from, stamp) && [size, UNKNOWN_SIZE].contains(&receiving.size)
                         || is_injected(Fault::PiecesMixed))
                     && receiving.step == Step::AwaitChunk =>
             {
@@ -73,7 +74,7 @@ impl Replication {
                     let offset = receiving.offset;
                     return send_progress(&mut self.links, from, shard, index, offset);
                 }
-                receiving.chunk = chunk;
+                (receiving.chunk, receiving.size) = (chunk, receiving.size.min(size));
                 receiving.step = Step::Write;
                 self.catch_up.submit_receive_step(context, );
             }

@@ -207,6 +207,7 @@ impl CatchUp {
             offset: 0,
             last_attempt_ns: now_ns,
             last_progress_ns: now_ns,
+            stream: Default::default(),
         };
         self.read_chunk(context, shard, &transfer);
         replica.transfers.push(transfer);
@@ -226,7 +227,18 @@ impl CatchUp {
         let OutgoingTransfer { to, index, offset, .. } = *transfer;
         let (name, directory) = (file_name(shard, index), context.config.dir.clone());
         let keyring = context.config.encryption.keyring.clone();
-        let request = Box::new(PieceOrder { shard, index, to, offset, name, directory, keyring });
+        let (values, stream) = (context.settings.tiering.store.clone(), transfer.stream.clone());
+        let request = Box::new(PieceOrder {
+            shard,
+            index,
+            to,
+            offset,
+            name,
+            directory,
+            keyring,
+            values,
+            stream,
+        });
         self.queue_chunk_read(request);
     }
 }

@@ -318,7 +318,10 @@ pub(crate) fn rebuild_request(
         keyring: context.config.encryption.keyring.clone(),
         ..Identity::default()
     };
-    let (settings, hasher) = (context.settings.clone(), store.shards.hasher());
+    let (settings, hasher) = (
+        context.settings.clone().with_blocking(engine::tier::Blocking::ToReadAndWrite),
+        store.shards.hasher(),
+    );
     let directory = context.config.dir.clone();
     let supported_versions = context.config.applied;
     RebuildOrder {

@@ -96,19 +96,27 @@ pub(crate) fn send(
 impl Core {
     pub(crate) fn on_delegations(&mut self, delegations: Vec<Box<Delegation>>) {
         for delegation in delegations {
-            let shard = delegation.head.shard;
             if delegation.result.is_some() {
                 on_result(self, *delegation);
-            } else if !can_serve(self, &delegation.head) {
-                decline(&mut self.context, delegation);
-            } else if delegation.needed_shards.len() > 1 {
-                self.delegations.pooled.push(delegation);
-                self.scatters.is_active = true;
-            } else {
-                self.waiting.park(shard, QueuedWork::Delegated(delegation));
-                self.run_shard_queue(shard);
+            } else if !self.store.shards.may_have_cold_values {
+                self.accept_delegation(delegation);
+            } else if let Some(delegation) = super::cold::suspend_delegation(self, delegation) {
+                self.accept_delegation(delegation);
             }
             self.run_ready();
+        }
+    }
+
+    pub(crate) fn accept_delegation(&mut self, delegation: Box<Delegation>) {
+        let shard = delegation.head.shard;
+        if !can_serve(self, &delegation.head) {
+            decline(&mut self.context, delegation);
+        } else if delegation.needed_shards.len() > 1 {
+            self.delegations.pooled.push(delegation);
+            self.scatters.is_active = true;
+        } else {
+            self.waiting.park(shard, QueuedWork::Delegated(delegation));
+            self.run_shard_queue(shard);
         }
     }
 }

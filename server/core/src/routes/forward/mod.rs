@@ -218,6 +218,7 @@ impl Core {
         match self.run_operation(recipient, header.spec, args, &needed) {
             Outcome::Answered | Outcome::Rejected | Outcome::Shared(_) => {}
             Outcome::Blocked(_) => unreachable!("a command that may block is not forwarded"),
+            Outcome::Large if super::cold::snapshot::begin(self, from, header, args) => {}
             Outcome::Large => large::offload_forwarded(self, from, header, args),
         }
         self.waiting.forwards.recycle_buffer(reply);

@@ -276,7 +276,7 @@ pub(crate) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
         settings: Settings {
             is_in_script: long_job.job.run.is_some(),
             is_in_job: true,
-            ..core.context.settings.clone()
+            ..core.context.worker_settings()
         },
         db,
         scope: scope.filter(|_| spec.is_per_endpoint()).map(|(first, end)| first..end),
@@ -377,7 +377,7 @@ pub(super) fn undo_on_worker(core: &mut Core, long_job: &mut LongJob) {
     undo.hand = ShardHold::Holds { trip: trip_id, held, since_ns, is_announced: false };
     undo.is_on_thread = true;
     core.jobs.jobs.push_back(undo);
-    let settings = core.context.settings.clone();
+    let settings = core.context.worker_settings();
     core.context.run_on_worker(LargeWork::Undo(Box::new(LargeUndo {
         trip: trip_id,
         shards,
@@ -415,7 +415,7 @@ pub(super) fn apply_entries(core: &mut Core) {
             continue;
         }
         let shards = loan.into_worker(&core.store);
-        let settings = core.context.settings.clone();
+        let settings = core.context.worker_settings();
         let entry = LargeEntry { shard, index, effects, shards, settings, result: Ok(()) };
         core.context.run_on_worker(LargeWork::Entry(Box::new(entry)));
         core.replication.replicas.begin_large_entry();

@@ -20,6 +20,7 @@ use engine::limits::{REPLY_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::reply::{Protocol, Reply};
 use engine::settings::{ENTRY_TOO_LARGE, NO_MEMORY};
 use engine::system::SYSTEM_SHARD;
+use engine::tier::{COLD, UNREADABLE};
 use lua::{Host, Pace};
 use replication::buggify::{self, Point};
 
@@ -554,10 +555,13 @@ fn admit_script(context: &Context, flags: Flags, is_out_of_memory: bool) -> Comm
     }
 }
 
-/// A job fails whole if the log or the memory has no room for one of its commands.
+/// A job fails whole if the log or the memory has no room for one of its commands, or if a value
+/// cannot be read.
 fn fail_on_resource_error(reply: &[u8]) -> Result<(), Halt> {
     match reply.strip_prefix(b"-").filter(|text| {
-        [ENTRY_TOO_LARGE, NO_MEMORY].iter().any(|it| text.starts_with(it.as_bytes()))
+        [ENTRY_TOO_LARGE, NO_MEMORY, COLD, UNREADABLE]
+            .iter()
+            .any(|it| text.starts_with(it.as_bytes()))
     }) {
         Some(text) => Err(Halt::Failed(CommandError(text.trim_ascii_end().to_vec().into()))),
         None => Ok(()),

@@ -48,6 +48,7 @@ pub(crate) struct BatchPlan<'a> {
     /// The replies of unknown size that the client has room for.
     pub unsized_max: usize,
     orders_writes: bool,
+    may_be_cold: bool,
     /// Keys that may wake blocked clients. Those are served only after the batch has run, so later
     /// operations on these keys must wait. The first `earlier_waking_keys` belong to earlier
     /// operations.
@@ -75,6 +76,7 @@ impl<'a> BatchPlan<'a> {
             orders_writes,
             waking_keys,
             earlier_waking_keys: 0,
+            may_be_cold: core.store.shards.may_have_cold_values,
         };
         match &connection.transaction {
             None => plan.add(context, spec, args)?,
@@ -171,6 +173,7 @@ impl<'a> BatchPlan<'a> {
         totals.unsized_replies += if is_brief { 0 } else { key_layout.key_count };
         totals.may_be_large |=
             key_layout.merge == Merge::Unsplit && CostClass::of(spec, args) > CostClass::Small;
+        totals.may_be_large |= self.may_be_cold && engine::tier::needs_values(spec, args);
         let earlier = &self.waking_keys[..self.earlier_waking_keys];
         if totals.parts > SCATTER_PARTS_MAX
             || totals.bytes > scatter_bytes_max(context)

@@ -107,6 +107,9 @@ impl Core {
     pub(super) fn attach(&mut self, loan: Loan) -> ShardSet {
         let shards = loan.ids();
         self.store.end_loan(&self.context, loan);
+        if !self.cold.finished_reads.is_empty() {
+            crate::routes::cold::reads::install_finished(self);
+        }
         for &shard in shards.iter().filter(|shard| self.context.owns_shard((**shard).into())) {
             if let Some(replica) = self.replication.replicas.get_mut(shard) {
                 apply_cluster_version(&self.context, &mut self.store, shard, replica);

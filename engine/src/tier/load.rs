@@ -1,0 +1,270 @@
+//! Brings cold values back into memory: after a core's read, or by blocking on another thread.
+
+use super::read::{Read, read_sorted};
+use super::reference::{Flag, Slot};
+use super::state::Tier;
+use super::{Blocking, COLD, Residency, UNREADABLE};
+use crate::args::Args;
+use crate::checkpoint::record::Head;
+use crate::command::spec::CommandSpec;
+use crate::effect::decode::Effect;
+use crate::error::{CommandError, CommandResult};
+use crate::hash::Hasher64;
+use crate::keyspace::{Entry, Shard, Shards, Space, ValueRef};
+use crate::limits::{TIER_BATCH_BYTES, TIER_BATCH_VALUES};
+use crate::value::limits::EncodingLimits;
+
+impl Shard {
+    /// The reads that replay, an export, an index or a blocked client has asked for.
+    pub fn take_wanted_reads(&mut self) -> Vec<Read> {
+        let Some(mut reads) = self.tier.as_mut().map(|tier| std::mem::take(&mut tier.wanted))
+        else {
+            return Vec::new();
+        };
+        self.walker.iter_mut().for_each(|walker| reads.append(&mut walker.stored.wanted));
+        if self.indexes.is_some() {
+            reads.extend(
+                self.awaited_documents()
+                    .filter(|it| it.residency() == Residency::Cold)
+                    .filter_map(Entry::begin_load),
+            );
+        }
+        reads
+    }
+
+    pub(crate) fn want(&mut self, reads: Vec<Read>) {
+        if let Some(tier) = &mut self.tier {
+            tier.wanted.extend(reads);
+        }
+    }
+
+    /// Takes the result of a read. It is dropped if the key has changed since.
+    pub fn finish_read(&mut self, read: Read) {
+        self.with_tier(|shard, tier| shard.install(tier, read, false));
+    }
+
+    /// With `is_forced`, the value stays in memory even if nobody has asked for it.
+    pub(super) fn install(&mut self, tier: &mut Tier, read: Read, is_forced: bool) {
+        if let Some(walker) = &mut self.walker {
+            walker.on_read(&read);
+        }
+        let Read { key, reference, result, is_used } = read;
+        let Some((db, entry, slot)) =
+            self.find_slot(&key, |slot| slot.id() == Some(reference.id()))
+        else {
+            return;
+        };
+        let is_wanted = slot.set(Flag::Loading, false) || slot.has(Flag::Unreadable) || is_forced;
+        match result {
+            Ok(loaded) if entry.is_cold() && is_wanted => {
+                let (was_unreadable, slot) =
+                    (slot.has(Flag::Unreadable), Slot::new(reference, false));
+                slot.set(Flag::Fresh, !is_used);
+                self.make_resident(tier, db, loaded, Some(slot));
+                if was_unreadable {
+                    self.reindex(db, &key);
+                }
+            }
+            Ok(_) => {}
+            Err(_) if entry.is_cold() => {
+                slot.set(Flag::Unreadable, true);
+                tier.unreadable.insert(key);
+            }
+            Err(_) => {
+                self.relocate_value(db, &key, Entry::clear_slot);
+                tier.require_checkpoints();
+            }
+        }
+    }
+
+    pub(super) fn make_resident(
+        &mut self,
+        tier: &mut Tier,
+        db: u16,
+        loaded: Entry,
+        slot: Option<Slot>,
+    ) {
+        let key = smallvec::SmallVec::<[u8; 64]>::from_slice(loaded.key());
+        self.relocate_value(db, &key, |entry| entry.make_resident(loaded, slot));
+        tier.offload.loads += 1;
+        self.waiters.signal(db, &key);
+    }
+
+    /// Blocks. Returns the first error.
+    pub(crate) fn load_now(
+        &mut self,
+        mut reads: Vec<Read>,
+        limits: &EncodingLimits,
+    ) -> Result<(), String> {
+        reads.sort_unstable_by_key(|read| read.reference.id());
+        reads.dedup_by_key(|read| read.reference.id());
+        let (hasher, mut error) = (self.databases[0].table.hasher().clone(), None);
+        for batch in reads.chunks(TIER_BATCH_VALUES) {
+            self.with_tier(|shard, tier| {
+                let references = Vec::from_iter(batch.iter().map(|read| &read.reference));
+                read_sorted(&tier.store.clone(), &references, |at, content| {
+                    let mut read = Read::new(&batch[at].key, references[at].clone());
+                    read.result = content
+                        .and_then(|it| read.reference.entry_of(&read.key, &it, limits, &hasher));
+                    error = error.take().or(read.result.as_ref().err().cloned());
+                    shard.install(tier, read, true);
+                });
+            });
+        }
+        error.map_or(Ok(()), Err)
+    }
+
+    /// Visits all keys of a database. Blocks to read the cold values in file order; they stay cold.
+    pub fn for_each_value(
+        &self,
+        db: u16,
+        mut visit: impl FnMut(Head<'_>, ValueRef<'_>),
+    ) -> Result<(), String> {
+        let (table, mut cold) = (&self.database(db).table, Vec::new());
+        let mut visit = |entry: &Entry, holder: &Entry| {
+            holder.resident().map(|value| {
+                visit(Head { db, expires_at_ms: entry.expires_at_ms(), key: entry.key() }, value)
+            })
+        };
+        cold.extend(table.iter().filter(|entry| visit(entry, entry).is_none()));
+        cold.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.slot().and_then(Slot::id)));
+        while let Some(tier) = self.tier.as_ref().filter(|_| !cold.is_empty()) {
+            let (mut batch, mut bytes, mut result) = (Vec::new(), 0, Ok(()));
+            while bytes < TIER_BATCH_BYTES
+                && batch.len() < TIER_BATCH_VALUES
+                && let Some(entry) = cold.pop()
+            {
+                batch.extend(
+                    entry
+                        .slot()
+                        .and_then(Slot::reference)
+                        .inspect(|it| bytes += it.value_bytes())
+                        .map(|it| (entry, it)),
+                );
+            }
+            read_sorted(
+                &tier.store,
+                &Vec::from_iter(batch.iter().map(|it| &it.1)),
+                |at, content| {
+                    let (entry, reference) = &batch[at];
+                    match content.and_then(|it| {
+                        reference.entry_of(b"", &it, &EncodingLimits::default(), table.hasher())
+                    }) {
+                        Ok(loaded) => _ = visit(entry, &loaded),
+                        Err(error) => {
+                            reference.file().report_damage();
+                            result = Err(error)
+                        }
+                    }
+                },
+            );
+            result?;
+        }
+        Ok(())
+    }
+
+    /// Loads all cold values. Blocks.
+    pub fn load_all_values(&mut self, limits: &EncodingLimits) -> Result<(), String> {
+        let entries = self.entries().take_while(|_| self.may_have_cold_values());
+        self.load_now(entries.filter_map(|(_, entry)| entry.begin_read()).collect(), limits)
+    }
+
+    /// If the first effect edits a cold value, loads that and those of some further ones. Blocks.
+    pub(crate) fn load_for_effects<'a>(
+        &mut self,
+        effects: impl Iterator<Item = &'a Effect<'a>>,
+        limits: &EncodingLimits,
+    ) -> Result<(), String> {
+        let mut reads = effects.map(|effect| self.edited_entry(effect)?.begin_read());
+        let Some(Some(first)) = reads.next() else { return Ok(()) };
+        let mut bytes = 0;
+        let ahead = Vec::from_iter(reads.flatten().take_while(|read| {
+            bytes += read.reference.value_bytes();
+            bytes < TIER_BATCH_BYTES
+        }));
+        // An earlier effect may replace such a value, so an error counts only once it is needed.
+        _ = self.load_now(ahead, limits);
+        self.load_now(vec![first], limits)
+    }
+
+    /// Call after keys have changed tables. Blocked clients may now wait for cold values.
+    pub(crate) fn on_keys_moved(&mut self) {
+        self.with_tier(|shard, tier| {
+            tier.on_keys_moved();
+            shard.waiters.for_each(|db, key, _, _| {
+                let table = &shard.database(db).table;
+                let entry =
+                    table.get(table.hash(key), key).filter(|it| it.residency() == Residency::Cold);
+                tier.wanted.extend(entry.and_then(Entry::begin_load));
+            });
+        });
+    }
+}
+
+impl Shards {
+    /// Loads the values that a command needs. Blocks.
+    pub fn load_for_command(
+        &mut self,
+        db: u16,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        limits: &EncodingLimits,
+    ) -> CommandResult {
+        let mut reads = Vec::from_iter((0..self.count()).map(|_| Vec::new()));
+        self.needed_entries(db, spec, args, |entry| {
+            reads[self.shard_of(entry.key())].extend(entry.begin_read())
+        });
+        let loaded = self.held_mut().try_for_each(|shard| {
+            shard.load_now(std::mem::take(&mut reads[usize::from(shard.id())]), limits)
+        });
+        loaded.map_err(|_| CommandError::new(UNREADABLE))
+    }
+
+    /// Adds a key to database 0 of a scratch keyspace, without an effect.
+    pub fn insert_scratch(&mut self, entry: Entry) {
+        let (shard, hash) = self.of_key(entry.key());
+        shard.counts.clear();
+        shard.insert_entry(0, hash, entry);
+    }
+
+    /// Takes back the key of [`Shards::insert_scratch`].
+    pub fn remove_scratch(&mut self, key: &[u8]) -> Option<Entry> {
+        let (shard, hash) = self.of_key(key);
+        shard.remove_entry(0, hash, key)
+    }
+}
+
+impl Space<'_> {
+    /// Call before using the value of a key that the command's row does not declare, and before
+    /// any change. On a core it fails for a cold value, and the command runs again on a thread.
+    pub(crate) fn load(&mut self, key: &[u8]) -> CommandResult {
+        let entry = self.shards.may_have_cold_values.then(|| self.shards.entry(self.db(), key));
+        let Some(read) = entry.flatten().and_then(Entry::begin_read) else { return Ok(()) };
+        self.require_thread()?;
+        self.shards
+            .of_key(key)
+            .0
+            .load_now(vec![read], &self.settings.encoding)
+            .map_err(|_| CommandError::new(UNREADABLE))
+    }
+
+    /// As [`Space::load`], for a command that may read any value.
+    pub(crate) fn require_thread(&self) -> CommandResult {
+        let must_move = self.settings.tiering.blocking == Blocking::Never
+            && self.shards.held().any(Shard::may_have_cold_values);
+        if must_move { Err(CommandError::new(COLD)) } else { Ok(()) }
+    }
+}
+
+impl Entry {
+    /// Calls `visit` with the value. Blocks to read a cold one, which stays cold.
+    pub fn with_value<T>(&self, visit: impl FnOnce(ValueRef<'_>) -> T) -> Result<T, String> {
+        let cold = self.slot().filter(|_| self.is_cold()).and_then(Slot::reference);
+        let loaded = cold
+            .map(|it| {
+                it.read_entry(b"", &EncodingLimits::default(), &Hasher64::new([it.id().0; 4]))
+            })
+            .transpose()?;
+        Ok(visit(loaded.as_ref().unwrap_or(self).resident().expect("it has been loaded")))
+    }
+}

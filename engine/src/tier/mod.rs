@@ -1,0 +1,128 @@
+//! Value files, and values that are only on disk (ADR 96). `FORMAT.md` has the bytes.
+//!
+//! A value is *dirty* (only in memory), *clean* (also in a file) or *cold* (only in a file). Any
+//! change makes it dirty. Keys always stay in memory.
+//!
+//! Invariant: a reference exists only to a record that is on stable storage. Invariant: a function
+//! that is documented to block never runs on a core.
+//!
+//! - `store`: a node's files. `reference`: a record's address. `record`: its bytes.
+//! - `appender`: writes. `read`: reads. `task`: batches of both, for a thread.
+//! - `state`: a shard's part. `needs`: the values that a command or an effect requires.
+//! - `load`: cold values return. `offload`: values leave. `upkeep`: cleaning and scrubbing.
+//! - `repair`: unreadable values.
+
+mod appender;
+mod load;
+#[cfg(any(test, feature = "testing"))]
+pub mod memory;
+mod needs;
+mod offload;
+mod read;
+mod record;
+mod reference;
+mod repair;
+mod state;
+mod store;
+mod task;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+
+use std::sync::Arc;
+
+pub use appender::Appender;
+pub use needs::{Residency, needs_values};
+pub use offload::can_store;
+pub use read::{Read, read_sorted};
+pub(crate) use reference::{Flag, Slot};
+pub use reference::{RecordId, Reference};
+pub(crate) use state::Tier;
+pub use store::{Ciphers, PAGE_BYTES, RawFile, RecordCipher, Usage, ValueFile, ValueStore, Volume};
+pub use task::{Task, TaskReport};
+
+/// The error of a command that meets a cold value where it cannot wait. The server normally runs
+/// the command again instead.
+pub const COLD: &str = "TRYAGAIN the value is on disk, and cannot be loaded now";
+pub const UNREADABLE: &str =
+    "IOERR the value cannot be read from disk. The server's log has the cause";
+
+/// The cluster version from which checkpoints may refer to value files.
+pub(crate) const REFERENCES_VERSION: u16 = 9;
+
+#[cfg(any(test, feature = "testing"))]
+thread_local! {
+    /// A deliberate bug for the simulator: a value that changes in place keeps its reference.
+    pub static KEEPS_REFERENCES: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// The setting `tiering`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mode {
+    #[default]
+    No,
+    /// Values leave memory near `maxmemory`.
+    Yes,
+    /// Values leave memory after each use.
+    Always,
+}
+
+impl Mode {
+    pub const ALL: [(&str, Mode); 3] =
+        [("no", Mode::No), ("yes", Mode::Yes), ("always", Mode::Always)];
+
+    pub fn name(self) -> &'static str {
+        Mode::ALL[self as usize].0
+    }
+}
+
+/// What the thread that holds a shard may do with value files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Blocking {
+    /// It is a core.
+    Never,
+    /// It works for a core.
+    ToRead,
+    /// It loads or replays a shard, which must stay within its share of `maxmemory`.
+    #[default]
+    ToReadAndWrite,
+}
+
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Tiering {
+    /// `None` without a data directory.
+    pub store: Option<Arc<ValueStore>>,
+    pub mode: Mode,
+    pub has_incremental_checkpoints: bool,
+    /// A value that takes less memory is never written to a value file.
+    pub value_bytes_min: usize,
+    /// The time in which all records are verified once; 0 for never.
+    pub scrub_period_s: u64,
+    /// A shard's first files grow to this size. Tests lower it.
+    pub file_bytes_min: u64,
+    pub blocking: Blocking,
+}
+
+impl Default for Tiering {
+    fn default() -> Tiering {
+        Tiering {
+            store: None,
+            mode: Mode::No,
+            has_incremental_checkpoints: false,
+            value_bytes_min: 256,
+            scrub_period_s: 24 * 3600,
+            file_bytes_min: 16 << 20,
+            blocking: Blocking::default(),
+        }
+    }
+}
+
+impl Tiering {
+    /// The store, if values are to be written to it.
+    pub fn writable_store(&self) -> Option<&Arc<ValueStore>> {
+        self.store.as_ref().filter(|_| self.mode != Mode::No || self.has_incremental_checkpoints)
+    }
+}

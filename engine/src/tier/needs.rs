@@ -1,0 +1,159 @@
+//! The values that must be in memory before a command runs, or an effect is applied.
+
+use super::read::Read;
+use super::reference::Flag;
+use crate::args::Args;
+use crate::command::keys::key_positions;
+use crate::command::spec::CommandSpec;
+use crate::effect::decode::{Change, Decoder, Effect};
+use crate::keyspace::{Entry, Shard, Shards};
+
+/// The state of some values. That of several is the greatest of theirs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Residency {
+    /// The key is missing, or its value is not needed.
+    Unneeded,
+    InMemory,
+    Cold,
+    /// Cold, with a read in progress.
+    Loading,
+    Unreadable,
+}
+
+/// Whether a command may use the values of its keys. That is assumed unless it is listed here.
+pub fn needs_values(spec: &CommandSpec, args: Args<'_>) -> bool {
+    match spec.full_name {
+        "get" => true,
+        "set" => args
+            .iter_from(3)
+            .any(|option| matches!(option.first(), Some(b'g' | b'G' | b'i' | b'I'))),
+        "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "del" | "unlink" | "exists"
+        | "touch" | "type" => false,
+        "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" | "restore" | "watch" => false,
+        "ttl" | "pttl" | "expiretime" | "pexpiretime" | "memory|usage" | "object|idletime"
+        | "object|freq" => false,
+        _ => spec.names_keys(),
+    }
+}
+
+pub(crate) fn edits_value(change: &Change<'_>) -> bool {
+    use Change::*;
+    !matches!(
+        change,
+        SetString(_)
+            | SetStringExpiring { .. }
+            | SetStringKeep(_)
+            | Put { .. }
+            | Delete
+            | Expire { .. }
+            | Persist
+            | FlushDatabase
+            | SwapDatabases { .. }
+            | System(_)
+            | Cut { .. }
+    )
+}
+
+impl Entry {
+    pub fn residency(&self) -> Residency {
+        match self.slot().filter(|_| self.is_cold()) {
+            None => Residency::InMemory,
+            Some(slot) if slot.has(Flag::Unreadable) => Residency::Unreadable,
+            Some(slot) if slot.has(Flag::Loading) => Residency::Loading,
+            Some(_) => Residency::Cold,
+        }
+    }
+
+    /// The read that brings a cold value back. The caller must pass it to [`Shard::finish_read`].
+    pub fn begin_load(&self) -> Option<Read> {
+        self.begin_read()
+            .inspect(|_| self.slot().into_iter().for_each(|slot| _ = slot.set(Flag::Loading, true)))
+    }
+
+    /// The read of a cold value that is to stay cold.
+    pub fn begin_read(&self) -> Option<Read> {
+        Some(Read::new(self.key(), self.slot().filter(|_| self.is_cold())?.reference()?))
+    }
+
+    /// Ends the protection of a value that has just been loaded. Returns whether it was one.
+    #[inline]
+    pub fn mark_used(&self) -> bool {
+        self.slot().is_some_and(|slot| slot.set(Flag::Fresh, false))
+    }
+}
+
+impl Shards {
+    /// Visits the entries whose values a command needs, as far as their shards are held.
+    #[inline]
+    pub fn needed_entries<'a>(
+        &'a self,
+        db: u16,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        mut visit: impl FnMut(&'a Entry),
+    ) -> Residency {
+        let mut residency = Residency::Unneeded;
+        if needs_values(spec, args) {
+            for entry in key_positions(spec, args)
+                .iter()
+                .flatten()
+                .filter_map(|at| self.entry(db, args.at(*at as usize)))
+            {
+                residency = residency.max(entry.residency());
+                visit(entry);
+            }
+        }
+        residency
+    }
+
+    /// A key of a held shard, even if it has expired. It counts as no access.
+    #[inline]
+    pub fn entry(&self, db: u16, key: &[u8]) -> Option<&Entry> {
+        let place = self.locate(key);
+        self.get(place.shard.into())?.databases.get(usize::from(db))?.table.get(place.hash, key)
+    }
+}
+
+impl Shard {
+    /// The state of the values that a log entry edits. After a SWAPDB in it, any may be cold.
+    pub fn residency_for(&self, payload: &[u8]) -> Residency {
+        let mut residency = Residency::Unneeded;
+        for effect in Decoder::new(payload).map_while(Result::ok) {
+            match self.edited_entry(&effect).map(Entry::residency) {
+                Some(Residency::Loading) => return Residency::Loading,
+                Some(found) => residency = residency.max(found),
+                None if matches!(effect.change, Change::SwapDatabases { .. }) => {
+                    return Residency::Cold;
+                }
+                None => {}
+            }
+        }
+        residency
+    }
+
+    /// Asks for the cold values that a log entry edits, and keeps the others in memory for a while.
+    /// Returns the size of the former.
+    pub fn want_values_for(&mut self, payload: &[u8]) -> usize {
+        let entries = Decoder::new(payload)
+            .map_while(Result::ok)
+            .filter_map(|effect| self.edited_entry(&effect));
+        let entries = entries
+            .inspect(|it| it.slot().into_iter().for_each(|slot| _ = slot.set(Flag::Fresh, true)));
+        let reads = Vec::from_iter(
+            entries.filter(|it| it.residency() == Residency::Cold).filter_map(Entry::begin_load),
+        );
+        let bytes = reads.iter().map(|read| read.reference.value_bytes()).sum();
+        self.want(reads);
+        bytes
+    }
+
+    pub(super) fn edited_entry(&self, effect: &Effect<'_>) -> Option<&Entry> {
+        let table = &self
+            .databases
+            .get(usize::from(effect.db))
+            .filter(|_| edits_value(&effect.change))?
+            .table;
+        table.get(table.hash(effect.key), effect.key)
+    }
+}

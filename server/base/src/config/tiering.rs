@@ -1,0 +1,32 @@
+//! The conditions for switching tiering on and off.
+
+use engine::tier::Mode;
+
+use super::{Config, Durability};
+
+impl Config {
+    /// Fails if the settings of tiering do not fit the server, whose data takes `used_bytes` of
+    /// memory. `system_bytes` is the memory of its machine, or 0.
+    pub fn check_tiering(&self, used_bytes: u64, system_bytes: u64) -> Result<(), String> {
+        let tiering = &self.tiering;
+        if self.durability == Durability::None
+            && (tiering.mode != Mode::No || tiering.has_incremental_checkpoints)
+        {
+            return Err("tiering and incremental-checkpoints need a data directory, and durability none has none".into());
+        }
+        let cold_bytes = tiering.store.as_ref().map_or(0, |store| store.usage().cold_bytes);
+        let limit_bytes =
+            if self.maxmemory_bytes > 0 { self.maxmemory_bytes } else { system_bytes };
+        if tiering.mode != Mode::No
+            || cold_bytes == 0
+            || !(1..used_bytes + cold_bytes).contains(&limit_bytes)
+        {
+            return Ok(());
+        }
+        let [needed, limit] =
+            [used_bytes + cold_bytes, limit_bytes].map(|bytes| bytes.div_ceil(1 << 20));
+        Err(format!(
+            "without tiering the data needs {needed} MiB of memory, and the limit is {limit} MiB. Keep `tiering yes`, raise maxmemory, or delete keys"
+        ))
+    }
+}

@@ -1,0 +1,194 @@
+//! Exchanges with other nodes: a leader's samples of hot keys, and copies of unreadable values.
+//! The archive is the second source of those. Any message may be lost.
+//!
+//! ```text
+//! message := 0 key …  (hot keys)  |  1 key …  (asks for copies)  |  2 key image  (a copy)
+//! key     := db:u16 length:u16 bytes
+//! ```
+
+use std::collections::BTreeMap;
+
+use base::directory::values::{ArchiveSearch, ValueWork};
+use engine::image;
+use engine::keyspace::access::Usage;
+use engine::keyspace::{Entry, Space};
+use engine::tier::Residency;
+use replication::group::NodeId;
+use replication::ids::ShardId;
+use replication::version::Version;
+
+use super::state::Waiter;
+use crate::core::Core;
+use crate::mesh::kinds::COLD_VALUES;
+
+const HOT_KEYS: u8 = 0;
+const REQUEST: u8 = 1;
+const COPY: u8 = 2;
+
+/// A core's samples in one tick: about 3,000 keys a second.
+const SAMPLE_BYTES: usize = 8 << 10;
+/// A node with this many pending reads starts none for other nodes.
+const PENDING_READS_MAX: usize = 1024;
+/// The values of one request to the peers, and of one search of the archive: number and size.
+const REQUEST_MAX: (usize, usize) = (512, 2 << 20);
+const SEARCH_MAX: (usize, usize) = (16 << 10, 32 << 20);
+const REPAIR_PERIOD_NS: u64 = 1_000_000_000;
+/// A search reads the shard's whole backup, so the peers go first, and failures back off.
+const SEARCH_DELAY_NS: (u64, u64) = (3_000_000_000, 3600 * 1_000_000_000);
+
+pub(super) fn send_hot_keys(core: &mut Core) {
+    let mut messages = BTreeMap::new();
+    for (db, key) in std::mem::take(&mut core.cold.hot_keys) {
+        put_key(
+            messages
+                .entry(core.store.shards.shard_of(&key) as u16)
+                .or_insert_with(|| vec![HOT_KEYS]),
+            db,
+            &key,
+        );
+    }
+    messages.retain(|shard, _| core.replication.replicas.is_executing(*shard));
+    messages.into_iter().for_each(|(shard, message)| broadcast(core, shard, message));
+    core.cold.sample_budget_bytes =
+        if core.replication.replicas.is_grouped() { SAMPLE_BYTES } else { 0 };
+}
+
+/// Reads some unreadable values again, and asks for copies of them.
+pub(super) fn repair(core: &mut Core, id: u16) {
+    let Core { context, store, cold, .. } = core;
+    let (Some(shard), schedule) =
+        (store.shards.get_mut(id.into()), cold.shards.entry(id).or_default())
+    else {
+        return;
+    };
+    let (now_ns, count) = (context.now.mono_ns, shard.unreadable_count());
+    let has_progress = count < std::mem::replace(&mut schedule.unreadable_count, count);
+    schedule.archive_search.take_if(|_| has_progress);
+    if count == 0 || now_ns < schedule.next_repair_ns && !has_progress {
+        return;
+    }
+    schedule.next_repair_ns = now_ns + REPAIR_PERIOD_NS;
+    let previous = schedule.last_repair_key.take();
+    let (due_ns, delay_ns) =
+        schedule.archive_search.get_or_insert((now_ns + SEARCH_DELAY_NS.0, SEARCH_DELAY_NS.0));
+    if context.config.archive.is_on()
+        && now_ns >= *due_ns
+        && !std::mem::replace(&mut cold.is_searching_archive, true)
+    {
+        *delay_ns = (*delay_ns * 4).min(SEARCH_DELAY_NS.1);
+        *due_ns = now_ns + *delay_ns;
+        let keys = shard
+            .unreadable_values(previous.as_deref(), SEARCH_MAX)
+            .into_iter()
+            .map(|(_, read)| read.key)
+            .collect();
+        context.start_value_work(ValueWork::Search(Box::new(ArchiveSearch::new(
+            keys,
+            &context.config,
+        ))));
+    }
+    let (reads, mut request) =
+        (shard.unreadable_values(previous.as_deref(), REQUEST_MAX), vec![REQUEST]);
+    schedule.last_repair_key = reads.last().map(|(_, read)| read.key.clone());
+    for (db, read) in reads {
+        put_key(&mut request, db, &read.key);
+        cold.enqueue(read, None);
+    }
+    broadcast(core, id, request);
+}
+
+pub(super) fn on_archive_searched(core: &mut Core, search: ArchiveSearch) {
+    core.cold.is_searching_archive = false;
+    match search.result {
+        Ok(copies) => copies.iter().for_each(|(key, image)| accept_copy(core, key, image)),
+        Err(error) => tracing::warn!("cannot repair unreadable values from the archive: {error}"),
+    }
+}
+
+pub(crate) fn on_message(core: &mut Core, from: NodeId, message: &[u8]) {
+    let Some((&kind, mut rest)) = message.split_first() else { return };
+    while let Some((db, key)) = take_key(&mut rest) {
+        let may_read = core.cold.pending.len() < PENDING_READS_MAX;
+        let entry =
+            core.store.shards.entry(db, key).filter(|it| {
+                it.residency() != Residency::Unreadable && (may_read || !it.is_cold())
+            });
+        match (kind, entry) {
+            (COPY, _) => return accept_copy(core, key, rest),
+            (HOT_KEYS, Some(entry)) if core.cold.wake_ns.is_some() => {
+                entry.begin_load().into_iter().for_each(|read| core.cold.enqueue(read, None));
+                let Core { context, store, .. } = core;
+                let mut space =
+                    Space::new(&mut store.shards, &context.settings, db, context.now.unix_ms);
+                space.keeps_expired = true;
+                space.set_usage(key, Usage::IdleSeconds(0));
+            }
+            (REQUEST, Some(entry)) => match (entry.begin_read(), copy_of(entry)) {
+                (Some(read), _) => _ = core.cold.enqueue_for(Waiter::Peer(from), vec![read]),
+                (None, copy) => send(core, from, key, copy),
+            },
+            _ => {}
+        }
+    }
+}
+
+pub(super) fn send_copy(core: &mut Core, to: NodeId, entry: &Entry) {
+    send(core, to, entry.key(), copy_of(entry));
+}
+
+/// `None` for a value that no file can hold, so that it cannot be the wanted one.
+fn copy_of(entry: &Entry) -> Option<Vec<u8>> {
+    let (value, mut message) =
+        (entry.resident().filter(|it| engine::tier::can_store(*it))?, vec![COPY]);
+    put_key(&mut message, 0, entry.key());
+    image::write(value, &mut message);
+    message.push(COLD_VALUES);
+    Some(message)
+}
+
+fn send(core: &mut Core, to: NodeId, key: &[u8], message: Option<Vec<u8>>) {
+    let shard = ShardId(core.store.shards.shard_of(key) as u16);
+    message
+        .into_iter()
+        .for_each(|it| _ = core.replication.links.send_pieces(to, shard, &[it.into()]));
+}
+
+fn accept_copy(Core { context, store, cold, waiting, .. }: &mut Core, key: &[u8], image: &[u8]) {
+    let id = store.shards.shard_of(key);
+    if store
+        .shards
+        .get_mut(id)
+        .is_some_and(|shard| shard.repair_value(key, image, &context.settings.encoding))
+    {
+        cold.stats.repaired += 1;
+        waiting.wake_keys(&store.shards, &[id as u16]);
+    }
+}
+
+fn broadcast(Core { context, replication, .. }: &mut Core, shard: u16, mut message: Vec<u8>) {
+    let Some(replica) =
+        replication.replicas.get(shard).filter(|it| it.group.version() >= Version::VALUE_FILES)
+    else {
+        return;
+    };
+    let members = replica.group.members();
+    message.push(COLD_VALUES);
+    for node in
+        members.voters.iter().chain(&members.learners).filter(|it| it.0 != context.node.node)
+    {
+        replication.links.send(*node, ShardId(shard), &message);
+    }
+}
+
+/// Neither samples nor the keys of cold values are longer than 64 KiB.
+fn put_key(out: &mut Vec<u8>, db: u16, key: &[u8]) {
+    out.extend([db, key.len() as u16].map(u16::to_le_bytes).as_flattened());
+    out.extend_from_slice(key);
+}
+
+fn take_key<'a>(rest: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
+    let ([db_low, db_high, low, high], after) = rest.split_first_chunk()?;
+    let (key, after) = after.split_at_checked(u16::from_le_bytes([*low, *high]).into())?;
+    *rest = after;
+    Some((u16::from_le_bytes([*db_low, *db_high]), key))
+}

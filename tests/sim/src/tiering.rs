@@ -1,0 +1,92 @@
+//! Simulated nodes with value files. At most starts every value becomes cold after each use. At the
+//! others a node keeps its values in memory, and loads those that it finds on disk.
+//!
+//! Reads take as long as other disk operations, and one in eight fails up to three times.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use archive::values::{ValueCiphers, find_values};
+use base::directory::values::ValueWork;
+use engine::hash::Hasher64;
+use engine::rng::Rng;
+use engine::tier::{Mode, ValueStore};
+use server::config::Config;
+use server::storage::checkpoints::CheckpointDirectory;
+
+use crate::sim::disk::Disk;
+use crate::sim::hosts::Hosts;
+
+thread_local! {
+    static IS_ENABLED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Applies to the nodes that `run` starts.
+pub fn enabled_if<T>(is_enabled: bool, run: impl FnOnce() -> T) -> T {
+    let before = IS_ENABLED.replace(is_enabled);
+    let result = run();
+    IS_ENABLED.set(before);
+    result
+}
+
+/// The settings of a node's next start.
+pub(crate) fn configure(config: &Config, disk: &Disk, rng: &mut Rng) -> Result<Config, String> {
+    let mut config = config.clone();
+    let tiering = &mut config.tiering;
+    if IS_ENABLED.get() {
+        tiering.mode = if rng.below(5) > 0 { Mode::Always } else { Mode::No };
+        (tiering.has_incremental_checkpoints, tiering.scrub_period_s) =
+            (rng.below(2) == 0, rng.below(4));
+        (tiering.value_bytes_min, tiering.file_bytes_min) = (0, 16 << (10 + rng.below(5)));
+    }
+    if IS_ENABLED.get() || tiering.mode != Mode::No {
+        let seed = rng.next_u64().wrapping_add(disk.operations() << 32);
+        config.tiering.store = Some(open(&config, disk, seed)?);
+    }
+    Ok(config)
+}
+
+/// The settings for reading a disk outside its node.
+pub(crate) fn with_store(config: &Config, disk: &Disk) -> Result<Config, String> {
+    let mut result = config.clone();
+    if config.tiering.store.is_none() {
+        (result.tiering.store, result.tiering.mode) = (Some(open(config, disk, 0)?), Mode::No);
+    }
+    Ok(result)
+}
+
+fn open(config: &Config, disk: &Disk, seed: u64) -> Result<Arc<ValueStore>, String> {
+    ValueStore::open(
+        Box::new(disk.values.clone()),
+        Box::new(ValueCiphers(config.encryption.keyring.clone())),
+        seed,
+    )
+}
+
+/// Does what the server's ring and threads do.
+pub(crate) fn run(work: &mut ValueWork, disk: &Disk, hosts: &Hosts, has_failed: bool) {
+    let mut rng = Rng::new(disk.operations());
+    let fails = has_failed || IS_ENABLED.get() && rng.below(8) == 0;
+    disk.values.state().failing_reads = if fails { 1 + rng.below(2) as usize } else { 0 };
+    let was_full = disk.values.state().is_full;
+    disk.values.state().is_full |= has_failed;
+    match work {
+        ValueWork::Read(it) if fails && !it.is_retry => {
+            it.read.complete(Err("injected".into()), &it.limits, &it.hasher)
+        }
+        ValueWork::Read(it) => it.read.run(&it.limits, &it.hasher),
+        ValueWork::Task(task) => task.run(),
+        ValueWork::Collect(it) => {
+            it.result = it.collector.run(
+                (&it.store, &it.keyring),
+                || Ok(disk.files.list()),
+                |name| disk.files.open(name),
+            )
+        }
+        ValueWork::Search(it) => {
+            it.result = find_values(hosts.store(), &it.keys, Hasher64::new([1; 4]))
+        }
+    }
+    let mut state = disk.values.state();
+    (state.failing_reads, state.is_full) = (0, was_full);
+}
