@@ -75,10 +75,54 @@ groups:
         expr: >-
           quoring_memory_led_used_bytes > 0.9 * (quoring_memory_led_max_bytes > 0)
           and on (job, instance) quoring_server_info{maxmemory_policy="noeviction"}
+          unless on (job, instance) quoring_tiering_enabled == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses over 90 % of maxmemory. Writes get -OOM at 100 %."
+      - alert: QuoringTieredMemoryFull
+        expr: >-
+          quoring_memory_used_bytes - quoring_memory_log_bytes > 0.99 * (quoring_memory_max_bytes > 0)
+          and quoring_tiering_enabled == 1
+          and on (job, instance) quoring_server_info{maxmemory_policy="noeviction"}
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 99 % of maxmemory despite tiering. Writes wait for the disk, or get -OOM."
+      - alert: QuoringTieringUneven
+        expr: >-
+          quoring_tiering_enabled == 0
+          and on (job) (quoring_tiered_cold_values > 0 and quoring_tiering_enabled == 1)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has tiering off, while other nodes have cold values. It may run out of memory."
+      - alert: QuoringValuesUnreadable
+        expr: quoring_tiered_unreadable_values > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has values that it can neither read nor repair. Their commands get -IOERR."
+      - alert: QuoringValueWritesFail
+        expr: increase(quoring_tiered_write_errors_total[5m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write value files. Look at its log and its disk."
+      - alert: QuoringColdReadsSlow
+        expr: rate(quoring_tiered_read_microseconds_total[5m]) / rate(quoring_tiered_reads_total[5m]) > 10000
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} takes over 10 ms on average to read a cold value."
+      - alert: QuoringGarbageNotCleaned
+        expr: >-
+          quoring_tiered_garbage_bytes > 0.6 * quoring_tiered_file_bytes
+          and quoring_tiered_garbage_bytes > 2^30 + 2^24 * quoring_shards
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has over 60 % of garbage in its value files. Cleaning needs free disk space and checkpoints."
       - alert: QuoringProcessTooLarge
         expr: quoring_memory_resident_bytes > 0.9 * quoring_memory_system_bytes
         for: 5m

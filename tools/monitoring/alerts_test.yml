@@ -79,3 +79,60 @@ tests:
           - { labels: '{alertname="QuoringStandbyBehind",job="a"}', value: 1 }
           - { labels: '{alertname="QuoringStandbyStalled",job="a"}', value: 1 }
           - { labels: '{alertname="QuoringSealed",job="b"}', value: 1 }
+  - name: memory at 97 % is normal with tiering
+    interval: 1m
+    input_series:
+      - { series: 'quoring_server_info{job="well",maxmemory_policy="noeviction"}', values: 1x70 }
+      - { series: 'quoring_tiering_enabled{job="well"}', values: 1x70 }
+      - { series: 'quoring_memory_led_used_bytes{job="well"}', values: 97x70 }
+      - { series: 'quoring_memory_led_max_bytes{job="well"}', values: 100x70 }
+      - { series: 'quoring_memory_used_bytes{job="well"}', values: 106x70 }
+      - { series: 'quoring_memory_log_bytes{job="well"}', values: 9x70 }
+      - { series: 'quoring_memory_max_bytes{job="well"}', values: 100x70 }
+      - { series: 'quoring_server_info{job="full",maxmemory_policy="noeviction"}', values: 1x70 }
+      - { series: 'quoring_tiering_enabled{job="full"}', values: 1x70 }
+      - { series: 'quoring_memory_used_bytes{job="full"}', values: 109x70 }
+      - { series: 'quoring_memory_log_bytes{job="full"}', values: 9x70 }
+      - { series: 'quoring_memory_max_bytes{job="full"}', values: 100x70 }
+      - { series: 'quoring_server_info{job="plain",maxmemory_policy="noeviction"}', values: 1x70 }
+      - { series: 'quoring_tiering_enabled{job="plain"}', values: 0x70 }
+      - { series: 'quoring_memory_led_used_bytes{job="plain"}', values: 97x70 }
+      - { series: 'quoring_memory_led_max_bytes{job="plain"}', values: 100x70 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="QuoringTieredMemoryFull",job="full"}', value: 1 }
+          - { labels: '{alertname="QuoringMemoryNearlyFull",job="plain"}', value: 1 }
+  - name: value files fail, and one node lacks tiering
+    interval: 1m
+    input_series:
+      - { series: 'quoring_tiered_unreadable_values{job="a"}', values: 1x70 }
+      - { series: 'quoring_tiered_unreadable_values{job="well"}', values: 0x70 }
+      - { series: 'quoring_tiered_write_errors_total{job="a"}', values: 0+1x70 }
+      - { series: 'quoring_tiered_write_errors_total{job="well"}', values: 3x70 }
+      - { series: 'quoring_tiered_reads_total{job="a"}', values: 0+10x70 }
+      - { series: 'quoring_tiered_reads_total{job="well"}', values: 0+10x70 }
+      - { series: 'quoring_tiered_read_microseconds_total{job="a"}', values: 0+200000x70 }
+      - { series: 'quoring_tiered_read_microseconds_total{job="well"}', values: 0+2000x70 }
+      - { series: 'quoring_tiered_file_bytes{job="a"}', values: 9e9x70 }
+      - { series: 'quoring_tiered_file_bytes{job="well"}', values: 9e9x70 }
+      - { series: 'quoring_tiered_garbage_bytes{job="a"}', values: 6e9x70 }
+      - { series: 'quoring_tiered_garbage_bytes{job="well"}', values: 4e9x70 }
+      - { series: 'quoring_shards{job="a"}', values: 4x70 }
+      - { series: 'quoring_shards{job="well"}', values: 4x70 }
+      - { series: 'quoring_tiered_cold_values{job="a"}', values: 5x70 }
+      - { series: 'quoring_tiered_cold_values{job="well"}', values: 0x70 }
+      - { series: 'quoring_tiering_enabled{job="a"}', values: 1x70 }
+      - { series: 'quoring_tiering_enabled{job="well"}', values: 1x70 }
+      - { series: 'quoring_tiering_enabled{job="a",instance="2"}', values: 0x70 }
+      - { series: 'quoring_tiering_enabled{job="well",instance="2"}', values: 0x70 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="QuoringValuesUnreadable",job="a"}', value: 1 }
+          - { labels: '{alertname="QuoringValueWritesFail",job="a"}', value: 1 }
+          - { labels: '{alertname="QuoringColdReadsSlow",job="a"}', value: 1 }
+          - { labels: '{alertname="QuoringGarbageNotCleaned",job="a"}', value: 1 }
+          - { labels: '{alertname="QuoringTieringUneven",job="a"}', value: 1 }

@@ -31,6 +31,8 @@ fn metrics_count_all_cores_and_show_no_secret() {
         assert!(matches!(client.read().unwrap(), Value::Error(_)));
         let parts = [
             "\nquoring_ready 1\n",
+            "\nquoring_tiering_enabled 0\n",
+            "\n# TYPE quoring_tiered_reads_total counter\n",
             "\nquoring_keys{db=\"0\"} 20\n",
             "\nquoring_connected_clients 1\n",
             "\nquoring_command_calls_total{command=\"set\"} 20\n",
@@ -43,6 +45,7 @@ fn metrics_count_all_cores_and_show_no_secret() {
         ];
         let page = await_page(&port, "/metrics", &parts).unwrap();
         assert!(!page.contains("hidden"), "{page}");
+        assert!(!page.contains("field=\"tiered_"), "a field lacks its row in names.rs: {page}");
         let mut series = BTreeSet::new();
         for line in page.lines().filter(|line| !line.starts_with('#')) {
             let (name, value) = line.rsplit_once(' ').unwrap();

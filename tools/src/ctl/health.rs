@@ -15,6 +15,9 @@ pub enum Problem {
     WritesRefused,
     CheckpointsFail,
     RestartWouldFail,
+    ValuesUnreadable,
+    ValueWritesFailed,
+    TieringUneven,
     NearlyOutOfMemory,
     NearlyOutOfDisk,
     NearlyOutOfConnections,
@@ -53,19 +56,18 @@ impl Problem {
         use Problem::*;
         match self {
             NotServing | WritesRefused | CheckpointsFail | RestartWouldFail | RehearsalFailed
-            | ArchiveFails | ArchiveAwaitsBase | ArchiveBehind | StandbyUnhealthy => {
-                Severity::Failure
-            }
+            | ArchiveFails | ArchiveAwaitsBase | ArchiveBehind | StandbyUnhealthy
+            | ValuesUnreadable => Severity::Failure,
             NearlyOutOfMemory
             | NearlyOutOfDisk
             | NearlyOutOfConnections
             | UnfitToLead
+            | TieringUneven
             | CertificateExpires
             | TokenRotationUnfinished
             | SourceIsReplica => Severity::Warning,
-            NoArchive | ArchiveHasGaps | ReadOnly | StartedWithOldToken | CoresWithoutShards => {
-                Severity::Notice
-            }
+            NoArchive | ArchiveHasGaps | ReadOnly | StartedWithOldToken | CoresWithoutShards
+            | ValueWritesFailed => Severity::Notice,
         }
     }
 }
@@ -93,7 +95,8 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
     }
     let is_failing = !["", "ok"].contains(&text("rdb_last_bgsave_status"));
     add(is_failing, Problem::CheckpointsFail, "check its disk and its log");
-    let is_full = is_near("used_memory_led", "maxmemory_led") && !info.evicts();
+    let is_full =
+        is_near("used_memory_led", "maxmemory_led") && !info.evicts() && !info.has_tiering();
     add(
         is_full,
         Problem::NearlyOutOfMemory,
@@ -124,7 +127,40 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
     let has_failed = text("archive_rehearsal_status") == "failed";
     add(has_failed, Problem::RehearsalFailed, text("archive_rehearsal_error"));
     all.extend(cores_without_shards(info));
+    all.extend(tiering_findings(info));
     all
+}
+
+fn tiering_findings(info: &Info) -> impl Iterator<Item = Finding> {
+    let number = |name| info.number(name).unwrap_or(0);
+    // Tiering keeps the memory of all shards, led or not, at 97 % of the limit.
+    let used = number("used_memory").saturating_sub(number("mem_aof_buffer"));
+    let is_full = (1..used).contains(&(number("maxmemory") / 100 * 99));
+    let full = (is_full && info.has_tiering() && !info.evicts()).then(|| {
+        let detail = "memory is 99 % full despite tiering: raise maxmemory, or check the disk";
+        finding(Problem::NearlyOutOfMemory, detail)
+    });
+    let counted = [
+        ("tiered_unreadable_entries", Problem::ValuesUnreadable, "UNREADABLE values"),
+        ("tiered_write_errors", Problem::ValueWritesFailed, "failed writes since the start"),
+    ];
+    let counted = counted.map(|(name, problem, what)| {
+        let detail = format!("{what}: {}; check the disk and the server's log", number(name));
+        (number(name) > 0).then(|| finding(problem, detail))
+    });
+    counted.into_iter().flatten().chain(full)
+}
+
+/// Finds nodes that must hold in memory what others have moved to disk.
+pub fn uneven_tiering<'a>(nodes: impl Iterator<Item = (u64, &'a Info)>) -> Option<Finding> {
+    let (on, off): (Vec<_>, Vec<_>) = nodes.partition(|(_, info)| info.has_tiering());
+    let (cold, _) = on.iter().find(|(_, info)| info.has_cold_values())?;
+    let off = off.iter().map(|(node, _)| format!("node {node}")).reduce(|a, b| a + ", " + &b)?;
+    let detail = format!(
+        "node {cold} has cold values, and tiering is off at {off}. The data may not fit into \
+         memory there: set tiering yes"
+    );
+    Some(finding(Problem::TieringUneven, detail))
 }
 
 fn cores_without_shards(info: &Info) -> Option<Finding> {
@@ -162,11 +198,13 @@ pub fn write_refusal(info: &Info) -> Option<Finding> {
         return refused("BUSY: a long script holds up reads and writes; SCRIPT KILL ends it");
     }
     let evicts = info.text("maxmemory_policy").ok() != Some("noeviction");
-    let [used, max] = match info.is_spread() {
+    let [used, max] = match info.is_spread() || info.has_tiering() {
         true => ["used_memory_led", "maxmemory_led"].map(number),
         false => ["used_memory", "maxmemory"].map(number),
     };
-    if max > 0 && used > max && !evicts {
+    // With tiering, writes over the limit normally only wait for the disk.
+    let may_refuse = !info.has_tiering() || info.text("errorstat_OOM").is_ok();
+    if max > 0 && used > max && !evicts && may_refuse {
         return refused("REFUSED: maxmemory is reached; deletions are taken");
     }
     match info.text("writes_refused").ok()? {
@@ -253,6 +291,13 @@ mod tests {
 
     #[test]
     fn each_fault_is_found_by_its_fields() {
+        let tiered = |used: u64, more: &str| {
+            format!(
+                "tiering_enabled:1 maxmemory_policy:noeviction maxmemory:100 maxmemory_led:100 \
+                 used_memory_led:{used} mem_aof_buffer:9 used_memory:{} {more}",
+                used + 9
+            )
+        };
         for (fields, expected) in [
             ("busy_shards:0", &[][..]),
             ("busy_shards:2", &[WritesRefused]),
@@ -261,6 +306,11 @@ mod tests {
             ("quoring_restart_obstacle:encryption_key", &[RestartWouldFail]),
             ("disk_available_bytes:5 used_memory_dataset:6", &[NearlyOutOfDisk]),
             ("quoring_started_with_old_token:1", &[StartedWithOldToken]),
+            (&tiered(97, "errorstat_OOM:count=1"), &[]),
+            (&tiered(101, ""), &[NearlyOutOfMemory]),
+            (&tiered(101, "errorstat_OOM:count=1"), &[WritesRefused, NearlyOutOfMemory]),
+            ("tiered_unreadable_entries:1", &[ValuesUnreadable]),
+            ("tiered_write_errors:1", &[ValueWritesFailed]),
             ("cores:4 shards:4", &[]),
             ("cores:16 shards:4", &[CoresWithoutShards]),
             ("archive_status:", &[NoArchive]),
@@ -273,6 +323,19 @@ mod tests {
             let mut problems: Vec<_> = found.iter().map(|it| it.problem).collect();
             problems.dedup();
             assert_eq!(problems, expected, "{fields}");
+        }
+    }
+
+    #[test]
+    fn tiering_is_uneven_only_beside_cold_values() {
+        let check = |nodes: [(u8, u8); 2]| {
+            let text =
+                nodes.map(|(on, cold)| format!("tiering_enabled:{on}\ntiered_entries:{cold}"));
+            uneven_tiering((1..).zip(&text.map(|it| Info::parse(&it)))).map(|it| it.detail)
+        };
+        assert!(check([(1, 5), (0, 0)]).unwrap().contains("off at node 2."));
+        for nodes in [[(1, 0), (0, 0)], [(1, 5), (1, 0)], [(0, 5), (0, 0)]] {
+            assert_eq!(check(nodes), None);
         }
     }
 }

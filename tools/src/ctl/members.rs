@@ -1,12 +1,16 @@
 //! Finds the client address of each member, for commands that contact all nodes.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::client::Server;
+use super::client::{Link, Server};
+use super::parallel;
 use super::shards::placement::{field, number};
 use super::status::Info;
+
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args, Clone, Default)]
 pub struct Addresses {
@@ -40,6 +44,24 @@ impl Addresses {
             }
         }
         members
+    }
+
+    /// Connects to all members in a NODES reply of `seed` at once, and fetches their INFO.
+    pub(super) fn survey(
+        &self,
+        (seed, at_seed): (&Server, &Info),
+        nodes: &str,
+    ) -> BTreeMap<u64, Result<(Link, Info)>> {
+        let open = |node, server: Option<Server>| {
+            let server = server.context("its client address is unknown")?;
+            let mut link = Link::open_within(&server, SURVEY_TIMEOUT)?;
+            let info = Info::parse(&link.ask(&["INFO"])?.text()?);
+            check_identity(&info, node, at_seed.text("master_replid")?)?;
+            Ok((link, info))
+        };
+        let members = self.resolve(seed, node_of(at_seed), nodes);
+        let threads = members.len();
+        parallel::map(members.into_iter(), threads, |(node, it)| (node, open(node, it))).collect()
     }
 
     /// The addresses on the command line.

@@ -1,5 +1,7 @@
 //! `quoring-ctl status`: a read-only health summary of a running server, from its INFO.
 
+pub(super) mod tiers;
+
 use std::collections::HashMap;
 use std::io::Write;
 
@@ -9,11 +11,15 @@ use super::client::command;
 pub use super::client::{Server, read_reply};
 use super::cluster;
 use super::health::{self, Finding, Problem, Severity};
+use super::members::Addresses;
 
 /// Prints the status. Returns false if there is a failure, or a cluster setting is unmet.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
     let info = fetch_info(server)?;
     let is_healthy = report(&format!("{}:{}", server.host, server.port), &info, out)?;
+    if let Some(finding) = compare_tiering(server, &Info::parse(&info)) {
+        writeln!(out, "{:<17} {}", "WARNING", finding.detail)?;
+    }
     let are_settings_met =
         !info.contains("quoring_settings_shared:1") || super::nodes::print_settings(server, out)?;
     Ok(is_healthy && are_settings_met)
@@ -35,7 +41,8 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     let state = cluster::standing(&info.fields);
     let cluster_lines = state.iter().flat_map(|state| state.lines.clone());
     let not_ready = info.fields.get("quoring_waits_for").map(|why| ("NOT READY", why.clone()));
-    for (name, value) in lines(&info)?.into_iter().chain(cluster_lines).chain(not_ready.clone()) {
+    let node_lines = lines(&info)?.into_iter().chain(tiers::describe(&info).into_iter().flatten());
+    for (name, value) in node_lines.chain(cluster_lines).chain(not_ready.clone()) {
         writeln!(out, "{name:<17} {value}")?;
     }
     print_archive(&info, out)?;
@@ -45,6 +52,7 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
             Problem::ReadOnly | Problem::StandbyUnhealthy => "standby",
             Problem::TokenRotationUnfinished | Problem::StartedWithOldToken => "token",
             Problem::CoresWithoutShards => "idle cores",
+            Problem::ValuesUnreadable | Problem::ValueWritesFailed => "value files",
             Problem::UnfitToLead => "UNFIT TO LEAD",
             Problem::RestartWouldFail => "NEXT RESTART",
             _ if problem.severity() == Severity::Warning => "WARNING",
@@ -54,6 +62,14 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
         writeln!(out, "{label:<17} {detail}")?;
     }
     Ok(findings.iter().all(|it| it.problem.severity() != Severity::Failure))
+}
+
+/// Contacts the other members only if this one has cold values. Skips those that do not answer.
+fn compare_tiering(server: &Server, info: &Info) -> Option<Finding> {
+    info.text("quoring_node").ok().filter(|_| info.has_cold_values())?;
+    let nodes = command(server, &["NODES", "LIST"]).ok()?;
+    let all = Addresses::default().survey((server, info), &nodes);
+    health::uneven_tiering(all.iter().filter_map(|(node, it)| Some((*node, &it.as_ref().ok()?.1))))
 }
 
 fn print_archive(info: &Info, out: &mut impl Write) -> Result<()> {
@@ -199,6 +215,14 @@ impl Info {
     /// Whether each shard has a leader of its own.
     pub fn is_spread(&self) -> bool {
         cluster::is_spread(&self.fields)
+    }
+
+    pub fn has_tiering(&self) -> bool {
+        self.number("tiering_enabled").ok() == Some(1)
+    }
+
+    pub fn has_cold_values(&self) -> bool {
+        self.number("tiered_entries").is_ok_and(|count| count > 0)
     }
 
     pub fn evicts(&self) -> bool {

@@ -196,6 +196,8 @@ impl Health {
                 Problem::WritesRefused => ("takes no writes", "status"),
                 Problem::CheckpointsFail => ("cannot write checkpoints", "status"),
                 Problem::RestartWouldFail => ("could not start again", "status"),
+                Problem::ValuesUnreadable => ("cannot read some values", "status"),
+                Problem::ValueWritesFailed => ("has failed to write values", "status"),
                 Problem::NearlyOutOfMemory => ("is nearly out of memory", "status"),
                 Problem::NearlyOutOfDisk => ("is nearly out of disk space", "status"),
                 Problem::NearlyOutOfConnections => ("is nearly out of connections", "status"),
@@ -208,9 +210,12 @@ impl Health {
                 // The findings on shards and members explain a missing leader.
                 _ => continue,
             };
-            let is_critical = finding.problem == Problem::RestartWouldFail
-                || finding.problem == Problem::WritesRefused && leads;
-            let level = if is_critical { Bad } else { Warn };
+            let level = match finding.problem {
+                Problem::RestartWouldFail => Bad,
+                Problem::WritesRefused | Problem::ValuesUnreadable if leads => Bad,
+                problem if problem.severity() == Severity::Notice => Note,
+                _ => Warn,
+            };
             self.add(level, &format!("Node {id} {what}"), &finding.detail, action, at);
         }
     }
@@ -218,7 +223,8 @@ impl Health {
     fn check_database(&mut self, nodes: &Nodes, has_leaders: bool, at: &str) {
         let Some(info) = nodes.source_info() else { return };
         self.standby = health::standby_state(info).map(|it| it.detail);
-        for finding in health::database_findings(info) {
+        let uneven = health::uneven_tiering(nodes.infos());
+        for finding in health::database_findings(info).into_iter().chain(uneven) {
             let (title, action) = match finding.problem {
                 Problem::NoArchive => ("There is no continuous backup", EXPORT),
                 Problem::ArchiveFails if has_leaders => ("The archive is failing", "status"),
@@ -230,6 +236,7 @@ impl Health {
                 Problem::ReadOnly | Problem::StandbyUnhealthy => {
                     ("This database is read-only", "status")
                 }
+                Problem::TieringUneven => ("Tiering is off on some nodes", "nodes"),
                 Problem::SourceIsReplica => ("The standby follows a copy", "status"),
                 _ => continue,
             };

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::nodes::{Nodes, Peer, subfield};
 use crate::ctl::client::Server;
 use crate::ctl::shards::placement::{Shard, field, number};
-use crate::ctl::status::Info;
+use crate::ctl::status::{Info, tiers};
 
 #[derive(Default, Serialize)]
 pub struct Snapshot {
@@ -41,6 +41,7 @@ pub struct NodeView {
     pub led: usize,
     pub held: usize,
     pub figures: Option<NodeStats>,
+    pub tiers: Option<[(&'static str, String); 5]>,
 }
 
 #[derive(Serialize)]
@@ -150,6 +151,7 @@ impl NodeView {
             error: peer.error.clone(),
             lag: line.and_then(|line| number(line, "lag")),
             figures: peer.info.as_ref().map(NodeStats::new),
+            tiers: peer.info.as_ref().and_then(tiers::describe),
             ..NodeView::default()
         }
     }
