@@ -1,14 +1,15 @@
-"""Compares reader.py with a server: from the log alone, from checkpoints, and from increments."""
+"""Compares the readers with a server: from its log, checkpoints, increments and value files."""
 
 import socket
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import directory
 import reader
 import redis
 
@@ -35,6 +36,7 @@ redis.call('EXPIRE', 'long:list', 9000)
 redis.call('XGROUP', 'CREATE', 'long:stream', 'g', 0)
 redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 'long:stream', '>')
 """
+COMMANDS = Path(__file__).with_name("commands.txt").read_text().splitlines()
 LIBRARY = "#!lua name=a\nredis.register_function('f', function() end)"
 
 
@@ -47,7 +49,7 @@ def wait(is_reached: Callable[[], object]) -> None:
     sys.exit("the server took more than a minute")
 
 
-def check(client: redis.Redis, archive: Path) -> None:
+def check_archive(client: redis.Redis, archive: Path) -> None:
     def run(*lines: str) -> None:
         for line in lines:
             client.execute_command(*line.split())
@@ -61,9 +63,8 @@ def check(client: redis.Redis, archive: Path) -> None:
     def await_bases(count: int) -> None:
         wait(lambda: client.incr("clock") and client.info("archive")["archive_bases"] >= count)
 
-    commands = Path(__file__).with_name("commands.txt").read_text().splitlines()
     await_bases(1)
-    run(*commands, "ACL SETUSER a on")
+    run(*COMMANDS, "ACL SETUSER a on")
     run("XADD old 1 f v", "XCFGSET old IDMP-DURATION 8000", "XADD old IDMP p a * f v")
     client.function_delete(client.function_load(LIBRARY))
     client.eval(LARGE, 0)
@@ -75,32 +76,54 @@ def check(client: redis.Redis, archive: Path) -> None:
     wait(lambda: client.xinfo_stream("old")["iids-tracked"] == 0)
     run("XADD old IDMP p b * f v", "XCFGSET old IDMP-DURATION 9000")
     compare("checkpoints")
-    run("SWAPDB 0 3", *commands, "CONFIG SET archive-base-every 100ms")
+    run("SWAPDB 0 3", *COMMANDS, "CONFIG SET archive-base-every 100ms")
     await_bases(4)
     compare("increments")
     run("CONFIG SET archive-base-every 1h", "NODES SPLIT 6")
     wait(lambda: b"shards=6" in client.execute_command("NODES", "SPLIT"))
-    run("SWAPDB 0 4", "FLUSHDB", *commands)
+    run("SWAPDB 0 4", "FLUSHDB", *COMMANDS)
     compare("split")
     assert reader.restore(archive, "split", which_base=0) == reader.restore(archive, "split")
-    # An entry that has only a cut is not archived.
-    known = {"effect": {*reader.EFFECTS} - {58}, "edit": reader.EDITS, "record": reader.RECORDS}
-    for name, kinds in (known | {"type in pieces": reader.IMAGES}).items():
-        assert not (missed := {*kinds} - reader.met[name]), f"no {name} was of {missed}"
-    print("the reader gets the server's digests")
+
+
+def check_value_files(client: redis.Redis, data: Path) -> None:
+    wait(lambda: client.set("ready", 1))
+    for line in COMMANDS:
+        client.execute_command(*line.split())
+    client.eval(LARGE, 0)
+    # The second checkpoint refers to old and new records.
+    for _ in range(2):
+        client.append("compressible", "ab" * 500)
+        wait(lambda: not client.info("persistence")["rdb_bgsave_in_progress"])
+        client.save()
+        found, expected = directory.read(data), client.execute_command("DEBUG", "DIGEST")
+        assert found == expected.decode(), f"value files: {found}, and the server has {expected}"
+
+
+@contextmanager
+def serve(flags: str) -> Iterator[tuple[redis.Redis, Path]]:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    flags += f" --port {port} --dir data --cores 2 --log-segment-bytes 4mb"
+    command = [Path(sys.argv[1]).resolve(), *flags.split(), "--enable-debug-command", "yes"]
+    with tempfile.TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder) as server:
+        try:
+            yield redis.Redis("127.0.0.1", port, socket_timeout=60), Path(folder)
+        finally:
+            server.kill()
 
 
 def main() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    flags = f"--port {port} --dir data --cores 2 --log-segment-bytes 4mb"
-    flags += " --archive archive --archive-every 100ms --enable-debug-command yes"
-    command = [Path(sys.argv[1]).resolve(), *flags.split()]
-    with tempfile.TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder) as server:
-        try:
-            check(redis.Redis("127.0.0.1", port, socket_timeout=60), Path(folder, "archive"))
-        finally:
-            server.kill()
+    with serve("--archive archive --archive-every 100ms") as (client, folder):
+        check_archive(client, folder / "archive")
+    with serve("--incremental-checkpoints yes --tiering-min-value-bytes 64") as (client, folder):
+        check_value_files(client, folder / "data")
+    # An entry that has only a cut is not archived.
+    known = {"effect": {*reader.EFFECTS} - {58}, "edit": reader.EDITS, "record": reader.RECORDS}
+    known |= {"stored type": {*reader.IMAGES} - {6, 7}, "compression": {0, 1}}
+    for name, kinds in (known | {"type in pieces": reader.IMAGES}).items():
+        assert not (missed := {*kinds} - reader.met[name]), f"no {name} was of {missed}"
+    print("the reader gets the server's digests")
 
 
 if __name__ == "__main__":

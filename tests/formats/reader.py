@@ -10,7 +10,7 @@ import json
 import struct
 import sys
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import reduce
 from operator import xor
@@ -38,7 +38,7 @@ EDITS = {
     1: "ibb", 2: "v", 3: "b", 4: "iiv", 5: "biv", 6: "b", 7: "bbvvb", 8: "bb", 9: "bb", 10: "b",
     11: "vvvv", 12: "bbi", 13: "v", 14: "bb",
 }
-RECORDS = {8: "vBv", 9: "vvvb", 10: "v", 11: "vbb", 12: "v"} | dict.fromkeys(IMAGES, "b")
+RECORDS = {8: "vBv", 9: "vvvb", 10: "v", 11: "vbb", 12: "v", 14: "b"} | dict.fromkeys(IMAGES, "b")
 
 # The kinds that were read, by which a test knows its reach.
 met: dict[str, set[int]] = defaultdict(set)
@@ -242,14 +242,17 @@ class Shard:
         self.databases: dict[int, dict[bytes, Value]] = defaultdict(dict)
         self.unfinished: dict[int, Any] = {}
 
-    def load(self, block: Input) -> None:
+    def load(self, block: Input, resolve: Callable[[bytes, int], Value] | None = None) -> None:
         for (head,) in block.rows("B"):
             met["record"].add(kind := head & 127)
-            if kind in (*IMAGES, 8):
+            if kind in (*IMAGES, 8, 14):
                 db, at, key = block.one("v"), block.one("q") if head & 128 else -1, block.one("b")
             match kind, *block.take(RECORDS[kind]):
                 case _, content if kind in IMAGES:
                     self.databases[db][key] = image(kind, Input(content), at)
+                case 14, reference:
+                    assert resolve, "an archive refers to a value file"
+                    self.databases[db][key] = resolve(reference, at)
                 case 8, id, kind, _:
                     met["type in pieces"].add(kind)
                     self.unfinished[id] = [db, at, key, kind]
@@ -345,6 +348,10 @@ def restore(archive: Path, mark: str | None = None, which_base: int = -1) -> str
             elif kind == 1 and shard.index < index <= indexes[number]:
                 shard.apply(data)
             shard.index = max(shard.index, index)
+    return digest_of_shards(shards)
+
+
+def digest_of_shards(shards: list[Shard]) -> str:
     digests = (
         digest(struct.pack("<H", db), key, struct.pack("<q", value.at), value.digest())
         for shard in shards
