@@ -30,9 +30,6 @@ BATCHES_IN_FLIGHT = 4
 FREE_BYTES_MIN = 2 << 30
 # fio takes at most 4,096 characters of file names.
 FIO_FILES_MAX = 40
-# A value that quoring-bench writes ends with random digits, because its pool of values is small.
-STAMP_BYTES = 12
-UPDATE = f"SET <key> <value><{10 ** (STAMP_BYTES - 1)}-{10**STAMP_BYTES - 1}>"
 
 
 @dataclass
@@ -119,14 +116,14 @@ class Rig:
         self, server: Server, key_count: int, seconds: float, flags: str, read_percent: int = 100
     ) -> Figures:
         """Runs GET and SET on the first keys. Any error or missing key ends the benchmark."""
-        mix = {"GET <key>": read_percent, UPDATE: 100 - read_percent}
+        mix = {"GET <key>": read_percent, "SET <key> <random>": 100 - read_percent}
         parts = [f'[[operation]]\ncommand = "{a}"\nweight = {b}\n' for a, b in mix.items() if b]
         with tempfile.TemporaryDirectory() as name:
             workload, results = Path(name, "mix.toml"), Path(name, "results.csv")
             workload.write_text("".join(parts))
             words = [self.options.programs / "quoring-bench", "-q", "-w", workload, *flags.split()]
             words += ["--at", f"127.0.0.1:{server.port}", "--prefix", "key:", "--keys", key_count]
-            words += ["--value-size", self.value_bytes - STAMP_BYTES, "--csv", results]
+            words += ["--value-size", self.value_bytes, "--csv", results]
             # A repeated seed would ask for the keys that the previous load left in memory.
             words += ["--seed", random.getrandbits(63), "-d", f"{seconds:f}", "--warm-up", 0]
             subprocess.check_output(list(map(str, words)), timeout=seconds + TIMEOUT_S)

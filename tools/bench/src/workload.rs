@@ -398,6 +398,19 @@ mod tests {
     }
 
     #[test]
+    fn random_values_have_their_size_and_all_bytes() {
+        let (workload, size) = (&workload("--keys 1").unwrap(), Size((9_999, 9_999)));
+        let [first, second] = [1, 2].map(|seed| {
+            let filling = Filling { workload, pool: &[], key: 0, length: 0, seed, size };
+            let mut word = Vec::new();
+            Template::parse("ECHO <random>").unwrap().write_routing(&filling, &mut word);
+            word
+        });
+        assert!(first.len() == 9_999 && first != second);
+        assert!((0..=255).all(|byte| first.contains(&byte)));
+    }
+
+    #[test]
     fn wrong_and_idle_settings_are_refused() {
         for (flags, part) in [
             ("--keys 1.5", "a count is"),

@@ -46,6 +46,7 @@ enum Piece {
     Number,
     Length,
     Value,
+    RandomBytes,
     Range((u64, u64)),
 }
 
@@ -145,6 +146,13 @@ impl Filling<'_> {
                     self.write_key(self.workload.keys.draw(random, self.workload.key_count), word);
                 }
                 Piece::Value => word.extend_from_slice(self.value(random)),
+                Piece::RandomBytes => {
+                    let end = word.len() + random.within(self.size.0) as usize;
+                    while word.len() < end {
+                        word.extend_from_slice(&random.next().to_le_bytes());
+                    }
+                    word.truncate(end);
+                }
                 Piece::Number => word.extend(digits.format(self.key).bytes()),
                 Piece::Length => word.extend(digits.format(self.length).bytes()),
                 Piece::Range(range) => word.extend(digits.format(random.within(*range)).bytes()),
@@ -200,10 +208,11 @@ fn pieces(word: &str) -> Result<Vec<Piece>> {
             ("number", _) => Piece::Number,
             ("length", _) => Piece::Length,
             ("value", _) => Piece::Value,
+            ("random", _) => Piece::RandomBytes,
             (_, Some(range)) if range.0 <= range.1 => Piece::Range(range),
             _ => bail!(
-                "<{name}> is none of <key>, <other>, <value>, <record>, <number>, <length>, \
-                 <script-NAME> of a script, or a range such as <1-100>"
+                "<{name}> is none of <key>, <other>, <value>, <random>, <record>, <number>, \
+                 <length>, <script-NAME> of a script, or a range such as <1-100>"
             ),
         });
         rest = more;
