@@ -3,14 +3,18 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use archive::standby::promotion::Status;
 
 use super::client::{Server, command};
+use super::members::Addresses;
 use super::nodes::tell;
 use super::operator::confirm;
+use super::status::Info;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
+/// A request that has not appeared by then was lost in a restart or failover.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -21,13 +25,21 @@ pub struct Options {
     /// Time to wait for every node to finish the split
     #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
     wait: u64,
+    #[command(flatten)]
+    addresses: Addresses,
 }
 
 /// Returns false on timeout.
 pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let count = options.shards;
     let poll = || command(server, &["NODES", "SPLIT"]);
-    if !poll()?.starts_with(&format!("shards={count} ")) {
+    let has_count = |state: &str| state.starts_with(&format!("shards={count} "));
+    let (before, info) = (poll()?, Info::parse(&command(server, &["INFO"])?));
+    // A detached server has a Raft log, but no peer port.
+    let has_raft = info.text("quoring_node").is_ok();
+    let is_member = has_raft && info.text("quoring_link_protection").ok() != Some("none");
+    let subject = if is_member { "cluster" } else { "server" };
+    if !has_count(&before) {
         let is_standby = command(server, &["STANDBY", "STATUS"])
             .ok()
             .and_then(|it| serde_json::from_str::<Status>(&it).ok())
@@ -42,15 +54,28 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             false => why,
         })?;
     }
-    let (began, mut was_requested, mut shown) = (Instant::now(), false, None);
+    // Without Raft, a server shows the request at once, and forgets it at a restart.
+    let (began, mut was_requested, mut shown) = (Instant::now(), !has_raft, None);
     loop {
         // The node may be down or loading.
         let reply = poll();
         let state = reply.as_deref().unwrap_or_default();
         if let Some(why) = state.split_once(" split=given-up why=").map(|(_, why)| why.trim_end()) {
-            bail!("the split was aborted, and the cluster serves as before: {why}");
+            bail!("the split was aborted, and the {subject} serves as before: {why}");
+        }
+        was_requested |= state.contains(" split=asked ") || began.elapsed() > REQUEST_TIMEOUT;
+        if was_requested && !has_count(state) && state.contains(" split=none") {
+            bail!("the split was aborted, or another one was made: see the logs of the {subject}");
         }
         let progress = match &reply {
+            Ok(state) if has_count(state) && !state.contains(" checkpoints=pending") => {
+                let Some(Err(why)) = is_member.then(|| check_members(options, server, &info))
+                else {
+                    writeln!(out, "the {subject} has {count} shards")?;
+                    return Ok(true);
+                };
+                Some(format!("waiting: {why:#}"))
+            }
             Ok(state) => describe_progress(state),
             Err(_) => Some(format!("waiting for {}, which does not answer", server.address())),
         };
@@ -58,18 +83,6 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             writeln!(out, "{line}")?;
             out.flush()?;
             shown = progress;
-        }
-        was_requested |= state.contains(" split=asked ");
-        let is_split = state.starts_with(&format!("shards={count} "));
-        if was_requested && !is_split && state.contains(" split=none") {
-            bail!("the split was aborted, or another one was made: see the logs of the nodes");
-        }
-        if is_split
-            && !state.contains(" checkpoints=pending")
-            && let Some(subject) = if_all_are_up(server)
-        {
-            writeln!(out, "the {subject} has {count} shards")?;
-            return Ok(true);
         }
         if began.elapsed().as_secs() >= options.wait {
             let node_list = reply.and_then(|_| command(server, &["NODES"]));
@@ -102,14 +115,21 @@ fn describe_progress(state: &str) -> Option<String> {
     })
 }
 
-/// What to call the database, once all its nodes are up. Restarted nodes link only if their shard
-/// counts match.
-fn if_all_are_up(server: &Server) -> Option<&'static str> {
-    let nodes = command(server, &["NODES"]).ok()?;
-    if nodes.starts_with("no cluster") {
-        return Some("server");
-    }
+/// Fails until every node is linked, has switched, and has checkpoints of its new shards.
+fn check_members(options: &Options, seed: &Server, at_seed: &Info) -> Result<()> {
+    let nodes = command(seed, &["NODES"])?;
+    ensure!(nodes.contains(" leads=yes "), "no node leads");
     let mut lines = nodes.lines().filter(|line| line.starts_with("node="));
-    (nodes.contains(" leads=yes ") && lines.all(|line| line.contains(" link=up ")))
-        .then_some("cluster")
+    ensure!(lines.all(|line| line.contains(" link=up ")), "a node is down");
+    for (node, reply) in options.addresses.survey((seed, at_seed), &nodes) {
+        let (mut link, info) =
+            reply.with_context(|| format!("node {node} cannot be asked (see --node-at)"))?;
+        let has_switched = info.number("shards")? == u64::from(options.shards);
+        ensure!(has_switched, "node {node} has not switched");
+        // Otherwise a follower forwards the query to its leader.
+        link.ask(&["READONLY"])?;
+        let state = link.ask(&["NODES", "SPLIT"])?.text()?;
+        ensure!(!state.contains(" checkpoints=pending"), "node {node} is writing its checkpoints");
+    }
+    Ok(())
 }
