@@ -88,7 +88,8 @@ impl<'a> Replay<'a> {
                     let (count, image) = (self.shards.count(), &self.plan.images[shard_id]);
                     // Tables are presized from this value, so bound it by the parts' size.
                     let bytes = image.payload_bytes.min((body.len() * image.parts.len()) as u64);
-                    self.loader = Some(Loader::new(shard, count, hasher, limits, contents, bytes));
+                    let loader = Loader::new(shard, count, hasher, limits, contents, bytes);
+                    self.loader = Some(loader.with_value_files(self.settings));
                     self.indexes[child] = index;
                 }
                 _ => return Err("a checkpoint is out of place".into()),
@@ -123,6 +124,10 @@ impl<'a> Replay<'a> {
     }
 
     fn apply(&mut self, entries: &[(usize, &[u8])]) -> Result<()> {
+        if self.settings.tiering.store.is_some() {
+            // Deleted values do not count towards the memory limit.
+            self.shards.held_mut().for_each(|shard| _ = shard.free_slice(usize::MAX));
+        }
         apply_batch(&mut self.shards, self.settings, entries)
             .map_err(|(_, error)| error.to_string())
     }

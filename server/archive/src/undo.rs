@@ -45,15 +45,19 @@ impl Undo {
     }
 
     /// Applies the body of the next log object.
-    pub fn apply_object(&mut self, mut body: &[u8]) -> Result<()> {
-        let settings = Settings::default();
+    pub fn apply_object(&mut self, body: &[u8]) -> Result<()> {
+        self.apply_object_within(body, &Settings::default())
+    }
+
+    /// As [`Undo::apply_object`], with the memory limit and the value files of `settings`.
+    pub fn apply_object_within(&mut self, mut body: &[u8], settings: &Settings) -> Result<()> {
         while !body.is_empty() {
             let Record { kind, shard, index, bytes } =
                 Record::take(&mut body).ok_or("a record is malformed")?;
             if (kind, shard) == (Kind::Entry, self.shard) && index > self.index {
                 self.index = index;
                 for effect in Decoder::new(bytes) {
-                    self.on_effect(effect.map_err(|error| error.to_string())?, &settings)?;
+                    self.on_effect(effect.map_err(|error| error.to_string())?, settings)?;
                 }
             }
         }

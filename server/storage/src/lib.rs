@@ -5,6 +5,7 @@
 //! - [`identity`], [`origin`], [`known_peers`]: the owner of the directory. [`keys`]: its keys.
 //! - [`recovery`]: loads [`checkpoints`] from [`checkpoint_files`], then log [`segments`] through
 //!   [`readers`], [`replay`] and [`appliers`]. [`newest`]: detects missing files.
+//! - [`values`]: the value files of tiering.
 //! - [`journal`]: completes the logs from the file in which cores share a write.
 //! - [`rebuild`], [`rebuild_files`]: reload one shard while the server runs.
 //! - [`repair`], [`offline`]: offline changes by `quoring-ctl`. [`progress`]: log lines. [`error`].

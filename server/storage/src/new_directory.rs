@@ -6,11 +6,13 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use base::config::encryption::Encryption;
 use base::limits::SEGMENT_BYTES_LEAST;
 use engine::checkpoint::Contents;
 use engine::checkpoint::output::Output;
+use engine::tier::ValueStore;
 use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation};
 use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
@@ -21,6 +23,7 @@ use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
 use super::identity::{Identity, new_directory_id, random};
 use super::segments::create_first_segment;
+use super::values;
 
 /// One line naming the data's source, which the next archive records.
 pub(super) const PARENT_FILE: &str = "restored-from";
@@ -70,12 +73,31 @@ impl NewDirectory {
             }
             fs::create_dir(folder)?;
         }
+        new.remove_values()?;
         new.keyring = super::keys::begin(path, encryption)?;
         Ok(new)
     }
 
     pub fn is_encrypted(&self) -> bool {
         self.keyring.is_on()
+    }
+
+    /// The store for values that the checkpoints are to refer to.
+    pub fn open_values(&self) -> Result<Arc<ValueStore>, String> {
+        values::open(&self.path, &self.keyring)
+    }
+
+    pub fn has_values(&self) -> bool {
+        self.path.join(values::DIRECTORY).exists()
+    }
+
+    /// Removes the value files of a failed attempt.
+    pub fn remove_values(&self) -> io::Result<()> {
+        if self.has_values() {
+            fs::remove_dir_all(self.path.join(values::DIRECTORY))
+        } else {
+            Ok(())
+        }
     }
 
     /// Scratch space that a retry can reuse. Removed on completion.
@@ -96,8 +118,12 @@ impl NewDirectory {
             term,
             stamp: shard.0.into(),
         };
-        let mut writer =
-            CheckpointWriter::new(identity, None, &Contents { keys }.encode(), &self.keyring);
+        let mut writer = CheckpointWriter::with_references(
+            identity,
+            None,
+            (&Contents { keys }.encode(), self.has_values()),
+            &self.keyring,
+        );
         let mut file = None;
         for (_, mut blocks) in parts {
             blocks.seal();

@@ -80,6 +80,8 @@ pub fn repair(
 ) -> Result<Repaired, RepairError> {
     let lock = DataLock::acquire(directory).map_err(StartError::from)?;
     let identity = Identity { keyring, ..Identity::load(directory).map_err(StartError::from)? };
+    // Otherwise their checkpoints would count as damaged, and be removed.
+    crate::values::check::require_files(directory, &identity.keyring)?;
     let cores = core_directories(directory)?;
     let truncated = find_truncated(&cores)?;
     let done = truncated.iter().try_for_each(|file| file.resize(file.expected_bytes));

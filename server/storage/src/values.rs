@@ -1,5 +1,10 @@
 //! The value files of a data directory (ADR 96). They bypass the page cache, so that `maxmemory`
 //! stays the only cache. Everything here blocks.
+//!
+//! - [`check`]: finds missing and damaged files. [`scratch`]: temporary files for tools.
+
+pub mod check;
+pub mod scratch;
 
 use std::fs::{self, File};
 use std::io;
@@ -31,11 +36,7 @@ struct DirectFile(File);
 
 /// Opens the value files of a data directory.
 pub fn open(directory: &Path, keyring: &Keyring) -> Result<Arc<ValueStore>, String> {
-    ValueStore::open(
-        Box::new(Folder(directory.join(DIRECTORY))),
-        Box::new(ValueCiphers(keyring.clone())),
-        random()? as u64,
-    )
+    open_volume(Folder(directory.join(DIRECTORY)), keyring)
 }
 
 /// The settings with the directory's value files, unless they have a store already.
@@ -48,6 +49,13 @@ pub fn attach(
     settings.tiering.store =
         Some(settings.tiering.store.take().map_or_else(|| open(directory, keyring), Ok)?);
     Ok(settings)
+}
+
+fn open_volume(
+    volume: impl Volume + 'static,
+    keyring: &Keyring,
+) -> Result<Arc<ValueStore>, String> {
+    ValueStore::open(Box::new(volume), Box::new(ValueCiphers(keyring.clone())), random()? as u64)
 }
 
 impl Folder {

@@ -41,6 +41,7 @@ mod splits;
 mod starts;
 mod strangers;
 mod streams;
+mod tiering_tools;
 mod tls;
 mod tokens;
 mod transcripts;

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use base::config::archive::parse_duration;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tools::ctl::archive::location::Location;
 use tools::ctl::encryption::KeyFlags;
 use tools::ctl::server_flags::ServerFlags;
@@ -369,8 +370,13 @@ enum ArchiveAction {
     List(Location),
     /// Like list, plus the base backups and the latest restore point
     Describe(Location),
-    /// Check every object, and restore the latest point in memory
-    Verify(Location),
+    /// Check every object, and restore the latest point as a test
+    Verify {
+        #[command(flatten)]
+        location: Location,
+        #[command(flatten)]
+        memory: tools::ctl::memory::MemoryFlags,
+    },
     /// Create a named restore point, and wait until it is archived
     Mark {
         #[command(flatten)]
@@ -399,7 +405,7 @@ impl ArchiveAction {
         match self {
             Self::List(location) => archive::list(&location.open()?.1, out),
             Self::Describe(location) => archive::describe(&location.open()?.1, out),
-            Self::Verify(location) => archive::verify(&location, out),
+            Self::Verify { location, memory } => archive::verify_within(&location, &memory, out),
             Self::Mark { location, name, at } => {
                 archive::orders::mark(&location, &name, &at.server()?, out)
             }
@@ -461,6 +467,9 @@ impl Action {
 
 fn main() -> ExitCode {
     let flags = Flags::from_arg_matches(&command().get_matches()).unwrap_or_else(|it| it.exit());
+    // Each value file stays open.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let mut out = BufWriter::new(std::io::stdout().lock());
     let only_prints = flags.action.only_prints();
     let result = run(flags.action, &mut out).and_then(|is_healthy| match out.flush() {

@@ -23,8 +23,10 @@ use base::config::archive::duration_text;
 use engine::limits::DATABASE_COUNT;
 use fetcher::Fetcher;
 use location::Location;
-use storage::archive::Hold;
+use storage::archive::{Hold, random_hasher};
 use time::utc;
+
+use super::memory::MemoryFlags;
 
 /// Expiry appends a log object, and must retry if the server takes that object's name first.
 const EXPIRE_ATTEMPTS: usize = 10;
@@ -92,7 +94,16 @@ pub(super) fn print_flush(flush: &Flush, out: &mut impl Write) -> Result<()> {
 
 /// Reads every object, and restores the newest cut (restore point) in memory.
 pub fn verify(location: &Location, out: &mut impl Write) -> Result<bool> {
-    let (store, catalogue) = location.open()?;
+    verify_within(location, &MemoryFlags::default(), out)
+}
+
+/// As [`verify`], within a memory limit.
+pub fn verify_within(
+    location: &Location,
+    memory: &MemoryFlags,
+    out: &mut impl Write,
+) -> Result<bool> {
+    let ((store, catalogue), settings) = (location.open()?, memory.settings(None)?);
     let is_restorable = list(&catalogue, out)?;
     let Some(oldest) = catalogue.bases.first() else { return Ok(false) };
     let (_hold, mut parts, mut errors) = (hold(&store, oldest), BTreeSet::new(), Vec::new());
@@ -104,12 +115,13 @@ pub fn verify(location: &Location, out: &mut impl Write) -> Result<bool> {
     }
     let names = parts.into_iter().chain((oldest.first_object..=catalogue.object).map(log_name));
     let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
-    fetcher.read("reading", names, |objects| {
+    fetcher.read_within(&settings, "reading", names, |objects| {
         errors.extend(objects.into_iter().filter_map(Result::err));
         Ok(())
     })?;
     let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Latest).map_err(Error::msg);
-    match plan.and_then(|plan| plan.map_or(Ok(Vec::new()), |plan| fetcher.restore(&plan))) {
+    let restore = |plan| fetcher.restore_within(&settings, &plan, &random_hasher());
+    match plan.and_then(|plan| plan.map_or(Ok(Vec::new()), restore)) {
         Ok(shards) => writeln!(
             out,
             "the newest cut restores with {} keys",

@@ -46,9 +46,11 @@ pub fn finish(
     let written = parallel::map(shards.into_iter().zip(0..), parallel::processors(), write);
     written.collect::<Result<(), _>>().with_context(|| format!("cannot write to {path}"))?;
     let key = if directory.is_encrypted() { " --encryption-key …" } else { "" };
+    let tiering = if directory.has_values() { " --tiering yes --maxmemory …" } else { "" };
     directory.finish(count, parent).map_err(|error| anyhow!("{path}: {error}"))?;
     if is_root_owned {
         writeln!(out, "The files are root's. For a server of another user: chown -R USER: {path}")?;
     }
-    Ok(writeln!(out, "{path} has {keys} keys in {count} shards. Start: quoring --dir {path}{key}")?)
+    let start = format!("quoring --dir {path}{key}{tiering}");
+    Ok(writeln!(out, "{path} has {keys} keys in {count} shards. Start: {start}")?)
 }

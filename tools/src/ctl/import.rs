@@ -65,6 +65,9 @@ pub struct Options {
     more_files: Vec<PathBuf>,
     #[command(flatten)]
     destination: Destination,
+    /// With --dir: write values to value files, and keep only keys and small values in memory
+    #[arg(long, value_name = "BYTES", value_parser = super::memory::parse_limit)]
+    maxmemory: Option<u64>,
     /// Only check the file; no server is needed
     #[arg(long)]
     check: bool,
@@ -123,7 +126,7 @@ struct Transfer {
 
 /// Imports the file. Returns false if it is refused; then nothing was sent.
 pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let paths: Vec<_> = [&options.file].into_iter().chain(&options.more_files).collect();
+    let paths: Vec<_> = options.paths().collect();
     if paths.iter().any(|path| aof::is_aof(path)) {
         ensure!(paths.len() == 1, "an AOF is imported alone; name its directory or manifest");
         return aof::import(options, server, out);
@@ -131,6 +134,16 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     if let Some(path) = &options.destination.dir {
         return offline::import(options, &mut options.stores.open(&options.file)?, path, out);
     }
+    import_sources(options, options.paths().map(|path| options.stores.open(path)), server, out)
+}
+
+/// Imports RDB files into a server. `opened` has one for each path of the options.
+pub(super) fn import_sources(
+    options: &Options,
+    opened: impl IntoIterator<Item = Result<Source>>,
+    server: &Server,
+    out: &mut impl Write,
+) -> Result<bool> {
     if !options.check {
         let may_have_keys = options.replace || options.resume;
         ensure!(
@@ -140,8 +153,8 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     }
     let (mut sources, mut total) = (Vec::new(), FileSummary::default());
     let mut support = Support::of((!options.check).then_some(server))?;
-    for path in paths {
-        let (mut source, mut summary) = (options.stores.open(path)?, FileSummary::default());
+    for (path, source) in options.paths().zip(opened) {
+        let (mut source, mut summary) = (source?, FileSummary::default());
         let findings = check(&mut source, &mut summary, &mut support).map(|()| summary);
         let Some(summary) = options.accept_file(path, findings, out)? else { return Ok(false) };
         if options.check {
@@ -254,6 +267,10 @@ impl Options {
             existing,
             ..Options::default()
         }
+    }
+
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.file].into_iter().chain(&self.more_files)
     }
 
     /// Prints the findings. `None` if the file is rejected.

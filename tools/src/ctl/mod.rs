@@ -11,6 +11,7 @@
 //! - [`migrate`]: live migration from Redis or Valkey. [`mirror`]: the way back.
 //! - [`changes`]: the change feed.
 //! - [`archive`], [`restore`]: backups. [`destination`]: a new directory, built in [`parallel`].
+//! - [`memory`]: restores of more data than fits in memory.
 //! - [`undo_flush`]: reverts FLUSHALL. `unfinished`: markers of interrupted work.
 //! - [`owner`]: makes root write as the directory's owner. [`tls`]: TLS flags.
 //! - [`rescue`]: a login for an operator who is locked out. `access`: warnings of open servers.
@@ -40,6 +41,7 @@ mod indexes;
 pub mod log;
 pub mod masters;
 pub mod members;
+pub mod memory;
 pub mod migrate;
 pub mod mirror;
 pub mod nodes;

@@ -16,7 +16,7 @@ use engine::checkpoint::packer::Packer;
 use engine::command::glob::matches;
 use engine::keyspace::Shard;
 use engine::system::Section;
-use storage::archive::Directory;
+use storage::archive::{Directory, random_hasher};
 use storage::new_directory::NewDirectory;
 
 use super::archive::fetcher::Fetcher;
@@ -25,6 +25,7 @@ use super::archive::{hold, list, time};
 use super::client::Server;
 use super::destination::{self, Destination};
 use super::import::{self, Existing};
+use super::memory::MemoryFlags;
 use super::{parallel, unfinished};
 
 #[derive(clap::Args)]
@@ -66,6 +67,8 @@ pub struct Options {
     /// Rate limit in megabytes per second
     #[arg(long, value_name = "MB")]
     rate: Option<NonZeroU32>,
+    #[command(flatten)]
+    memory: MemoryFlags,
     /// Show what would be restored, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -119,8 +122,9 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         let cache: Arc<dyn ObjectStore> = Arc::new(cache);
         fetcher.cache = Some(keys.as_ref().map_or(Arc::clone(&cache), |keys| keys.around(cache)));
     }
-    let mut shards =
-        adjust_ttls(fetcher.restore(&plan)?, options.ttl, plan.cut.point.time_ms, out)?;
+    let (memory, settings) = (&options.memory, options.memory.settings(directory.as_ref())?);
+    let shards = fetcher.restore_within(&settings, &plan, &random_hasher())?;
+    let mut shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
     let Some((directory, path)) = directory.zip(path) else {
         if is_unformed {
             cluster::form(server, out)?;
@@ -133,23 +137,31 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         let keeps = options.all || options.only_missing;
         let existing = if keeps { Existing::Keep } else { Existing::Overwrite };
         let cut = plan.cut.point.number;
-        let delivery = Delivery { marker, cut, existing, is_encrypted: keys.is_some() };
+        let delivery = Delivery { marker, cut, existing, is_encrypted: keys.is_some(), memory };
         return send(options, &shards, &delivery, out);
     };
     remove_standby_role(&mut shards[0])?;
     let count = options.destination.shards.map_or(shards.len(), usize::from);
-    let packers = parallel::map(shards.into_iter(), parallel::processors(), |mut shard| {
-        let mut packer = Packer::new(count, shard.id());
-        packer.add_shard(&mut shard);
-        // Freeing each key would take a third of the time, and the process ends soon.
-        std::mem::forget(shard);
-        packer
-    });
+    let packers = pack(shards, count, settings.maxmemory_bytes > 0);
     let parent = format!("{} at {}", options.location.archive, time::utc(plan.cut.point.time_ms));
-    destination::finish(directory, path, packers.collect(), &parent, out)?;
+    destination::finish(directory, path, packers, &parent, out)?;
     writeln!(out, "These are new data: their --archive needs a new prefix.")?;
     writeln!(out, "{}", super::access::SETTINGS_NOTE)?;
     Ok(true)
+}
+
+fn pack(shards: Vec<Box<Shard>>, count: usize, saves_memory: bool) -> Vec<Packer> {
+    let threads = if saves_memory { 1 } else { parallel::processors() };
+    let packers = parallel::map(shards.into_iter(), threads, |mut shard| {
+        let mut packer = Packer::new(count, shard.id());
+        packer.add_shard(&mut shard);
+        if !saves_memory {
+            // Freeing each key would take a third of the time, and the process ends soon.
+            std::mem::forget(shard);
+        }
+        packer
+    });
+    packers.collect()
 }
 
 /// A restored database is a primary, whatever the original was.

@@ -12,6 +12,7 @@ use archive::flushes::Flush;
 use archive::plan::{Plan, Target};
 use archive::undo::Undo;
 use engine::keyspace::Shards;
+use engine::settings::Settings;
 use storage::archive::random_hasher;
 
 use super::archive::fetcher::Fetcher;
@@ -19,6 +20,7 @@ use super::archive::location::Location;
 use super::archive::{hold, orders, print_flush, time};
 use super::client::Server;
 use super::import::{self, Existing};
+use super::memory::MemoryFlags;
 use super::restore::delivery::{Delivery, list_keys};
 use super::{parallel, unfinished};
 
@@ -41,10 +43,13 @@ pub struct Options {
     /// List the keys by what the archive has so far, and write nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    memory: MemoryFlags,
 }
 
 /// Returns false if the archive has no such flush.
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let (memory, settings) = (&options.memory, &options.memory.settings(None)?);
     let has_keys = !options.dry_run && import::has_keys(server)?;
     await_archive_current(options, server, out)?;
     let marked_at = Instant::now();
@@ -81,19 +86,19 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         time::utc(before.cut.point.time_ms)
     );
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &before.base));
-    let shards = fetcher.restore_with(&before, &hasher)?;
+    let shards = fetcher.restore_within(settings, &before, &hasher)?;
     let records = shards[0].system.records().clone();
     let spans = before.cut.indexes.iter().copied().zip(after.cut.indexes);
     let begin = |(shard, span)| {
         Undo::new(Shards::new(before.cut.indexes.len(), hasher.clone()), shard, span)
     };
     let mut undos: Vec<Undo> = shards.into_iter().zip(spans).map(begin).collect();
-    replay(&fetcher, first_object_after(&fetcher, &before)?, &catalogue, &mut undos)?;
+    replay(&fetcher, settings, first_object_after(&fetcher, &before)?, &catalogue, &mut undos)?;
     if marked_at.elapsed() > MARK_AGE_MAX {
         await_archive_current(options, server, out)?;
         let previous = std::mem::replace(&mut catalogue, options.location.open()?.1);
         ensure!(previous.shards.len() == catalogue.shards.len(), "the shards were split meanwhile");
-        replay(&fetcher, previous.object + 1, &catalogue, &mut undos)?;
+        replay(&fetcher, settings, previous.object + 1, &catalogue, &mut undos)?;
     }
     if catalogue.ranges.iter().any(|it| it.end == End::Gap && it.last.number >= flush.after) {
         writeln!(out, "warning: the archive has a gap since. Keys deleted in it may come back")?;
@@ -104,8 +109,8 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         return list_keys(lost, out);
     }
     let (cut, is_encrypted) = (flush.before, keys.is_some());
-    let is_sent =
-        Delivery { marker, cut, existing: Existing::Keep, is_encrypted }.send(lost, None, out)?;
+    let delivery = Delivery { marker, cut, existing: Existing::Keep, is_encrypted, memory };
+    let is_sent = delivery.send(lost, None, out)?;
     if flush.has_database(0) && options.covers(0) {
         super::indexes::restore_except(&records, |name| undos[0].is_redefined(name), server, out)?;
     }
@@ -144,10 +149,19 @@ fn first_object_after(fetcher: &Fetcher, Plan { cut, base, .. }: &Plan) -> Resul
     Ok(base.first_object)
 }
 
-fn replay(fetcher: &Fetcher, first: u64, newest: &Catalogue, undos: &mut [Undo]) -> Result<()> {
-    fetcher.read("reading later writes", (first..=newest.object).map(log_name), |objects| {
+fn replay(
+    fetcher: &Fetcher,
+    settings: &Settings,
+    first: u64,
+    newest: &Catalogue,
+    undos: &mut [Undo],
+) -> Result<()> {
+    let names = (first..=newest.object).map(log_name);
+    fetcher.read_within(settings, "reading later writes", names, |objects| {
         let bodies = objects.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let apply = |undo: &mut Undo| bodies.iter().try_for_each(|body| undo.apply_object(body));
+        let apply = |undo: &mut Undo| {
+            bodies.iter().try_for_each(|body| undo.apply_object_within(body, settings))
+        };
         parallel::map(undos.iter_mut(), parallel::processors(), apply).collect()
     })
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Result, anyhow};
 use engine::effect::decode::Decoder;
+use replication::checkpoint::catalogue;
 use replication::ids::ShardId;
 use replication::log::segment::file_name;
 use replication::log::{Tail, recover};
@@ -21,6 +22,7 @@ use storage::recovery::may_be_torn;
 use storage::repair::Repaired;
 use storage::replay::Bases;
 use storage::segments::{SegmentFiles, core_directories};
+use storage::values::check::{find_damage, require_files};
 
 use super::encryption::KeyFlags;
 use super::owner::write_as_owner_of;
@@ -50,14 +52,15 @@ pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<b
             return Ok(false);
         }
     };
-    let checkpoints = match inspect_checkpoints(directory, &identity) {
+    let has_files = require_files(directory, &identity.keyring);
+    let checkpoints = match has_files.and_then(|()| inspect_checkpoints(directory, &identity)) {
         Ok(checkpoints) => checkpoints,
         Err(error) => {
             writeln!(out, "DAMAGED: {error}")?;
             return Ok(false);
         }
     };
-    let mut is_intact = report_checkpoints(&checkpoints, out)?;
+    let mut is_intact = report_checkpoints(directory, &identity, &checkpoints, out)?;
     if let Err(error) = storage::journal::check(directory) {
         writeln!(out, "DAMAGED: {error}")?;
         is_intact = false;
@@ -125,12 +128,24 @@ pub fn repair(
 }
 
 /// Reports the checkpoint that each shard would load. A corrupt one fails the check, although it
-/// only slows startup while the previous one exists.
-fn report_checkpoints(checkpoints: &[LoadedShard], out: &mut dyn Write) -> Result<bool> {
+/// only slows startup while the previous one exists. Reads the values that it refers to.
+fn report_checkpoints(
+    directory: &Path,
+    identity: &Identity,
+    checkpoints: &[LoadedShard],
+    out: &mut dyn Write,
+) -> Result<bool> {
     let mut is_intact = true;
     for (shard, LoadedShard { decision, .. }) in checkpoints.iter().enumerate() {
         if let Some(index) = decision.newest {
             writeln!(out, "shard {shard}: checkpoint at entry {}", index.0)?;
+            let name = catalogue::file_name(ShardId(shard as u16), index);
+            let damage = find_damage(directory, identity, &name);
+            for line in damage.unwrap_or_else(|error| vec![format!("{DIRECTORY}/{name}: {error}")])
+            {
+                writeln!(out, "        DAMAGED: {line}")?;
+                is_intact = false;
+            }
         }
         for (name, error) in &decision.damaged {
             writeln!(out, "        DAMAGED: {DIRECTORY}/{name}: {error}")?;

@@ -1,7 +1,8 @@
 //! A restore test: a child process restores each shard, and compares it with the node's own.
 //!
 //! The reference is a new checkpoint, written from memory and independent of the log. The child
-//! runs the server's binary with the same flags, and holds one shard at a time.
+//! runs the server's binary with the same flags, and holds one shard at a time. With tiering,
+//! that shard's values go to scratch files.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -12,23 +13,25 @@ use archive::catalogue::{Catalogue, End};
 use archive::node::{NodeFiles, OpenCheckpoint};
 use archive::plan::{Plan, Target};
 use archive::replay::Replay;
+use archive::values::ResolvingReader;
 use base::config::Config;
 use base::config::archive::{Archive, S3Settings};
-use engine::checkpoint::{Contents, Loader};
-use engine::hash::Hasher64;
+use engine::checkpoint::values::Values;
 use engine::keyspace::Shard;
-use engine::keyspace::digest::{Digest, digest_of_database};
+use engine::keyspace::digest::{Digest, digest_of_key, try_digest_of_database};
 use engine::limits::DATABASE_COUNT;
 use engine::settings::Settings;
 use engine::system::Records;
+use engine::tier::Mode;
 use replication::checkpoint::CheckpointReader;
-use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId};
+use runtime::disk::volume_of;
 use runtime::secrets::forbid_core_dumps;
 use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
 
 use super::{Files, Hold, open_for_node, random_hasher};
 use crate::keys::unlock;
+use crate::values::{self, scratch};
 
 /// Passed to the child: the index that each shard's checkpoint must reach. `u64::MAX` stands for a
 /// shard that the node does not hold.
@@ -41,6 +44,17 @@ const NO_BASE: &str = "the archive awaits a base";
 
 /// The seconds to wait for a checkpoint, and then for the archive to reach it.
 const WAIT_S_MAX: [u32; 2] = [3600, 900];
+
+/// The restored shard's share of `maxmemory`. It is fixed, since the child cannot see CONFIG SET.
+const SHARD_BYTES: u64 = 16 << 20;
+
+/// The findings in the node's own checkpoint of a shard.
+struct Local {
+    summary: (Digest, Records),
+    has_references: bool,
+    /// The size of its keys and values.
+    bytes: u64,
+}
 
 /// Runs the child process and waits for it.
 pub fn spawn(min_indexes: &[u64], archive: &Archive) -> Result<()> {
@@ -89,8 +103,7 @@ pub fn run(config: &Config, min_index: &str) -> Result<()> {
     });
     let mut plan = plan?.ok_or(NO_BASE)?;
     let _hold = Hold::take(&store, &plan.base)?;
-    let (settings, mut min_index) =
-        (Settings::default(), min_index.split(' ').flat_map(str::parse::<u64>));
+    let mut min_index = min_index.split(' ').flat_map(str::parse::<u64>);
     for (shard, image) in (0..).zip(plan.images.clone()) {
         let min_index = Index(min_index.next().unwrap_or(0).max(image.index));
         if min_index == Index(u64::MAX) {
@@ -99,6 +112,10 @@ pub fn run(config: &Config, min_index: &str) -> Result<()> {
         let local = poll_until(WAIT_S_MAX[0], || files.open_checkpoint(ShardId(shard), min_index))?;
         let (Index(index), file) =
             local.ok_or(format!("no checkpoint of shard {shard} was received"))?;
+        // This comes first, since the server removes the value files of old checkpoints.
+        let local = read_local(file, config)
+            .map_err(|error| format!("this node's checkpoint of shard {shard}: {error}"))?;
+        let Some(local) = local else { continue };
         let reaches = |newest: &Catalogue| {
             newest.shards.get(usize::from(shard)).is_some_and(|it| it.index >= index)
         };
@@ -112,17 +129,10 @@ pub fn run(config: &Config, min_index: &str) -> Result<()> {
             return Err("the archive got a gap during the rehearsal".into());
         }
         plan.cut.point.object = newest.object;
+        let settings = replay_settings(config, &local, plan.images.len())?;
         let mut replay = Replay::new(&plan, shard, &settings, random_hasher());
         replay.through = index;
-        let restored = summary(&*replay.run(&*store)?);
-        let local = load(
-            file,
-            &unlock(&config.dir, &config.encryption)?,
-            plan.images.len(),
-            random_hasher(),
-        )
-        .map_err(|error| format!("this node's checkpoint of shard {shard}: {error}"))?;
-        if local.is_some_and(|local| restored != summary(&local)) {
+        if summary(&*replay.run(&*store)?)? != local.summary {
             return Err(format!("shard {shard} is restored with other data than this node has"));
         }
     }
@@ -140,26 +150,40 @@ fn poll_until<T>(seconds: u32, mut poll: impl FnMut() -> Result<Option<T>>) -> R
 }
 
 /// `None` if the shard has moved away meanwhile.
-fn load(
-    file: OpenCheckpoint,
-    keyring: &Keyring,
-    shard_count: usize,
-    hasher: Hasher64,
-) -> std::result::Result<Option<Box<Shard>>, Box<dyn std::error::Error>> {
-    let mut reader = CheckpointReader::open(file, keyring)?;
-    let (metadata, limits) = (reader.summary(), Settings::default().encoding);
-    if metadata.group.members.is_vacant {
+fn read_local(file: OpenCheckpoint, config: &Config) -> Result<Option<Local>> {
+    let keyring = unlock(&config.dir, &config.encryption)?;
+    let reader = CheckpointReader::open(file, &keyring).map_err(|error| error.to_string())?;
+    if reader.summary().group.members.is_vacant {
         return Ok(None);
     }
-    let (shard, contents) = (metadata.identity.shard.0, Contents::decode(&metadata.contents)?);
-    let mut loader =
-        Loader::new(shard, shard_count, hasher, limits, contents, metadata.payload_bytes);
-    while let Some(block) = reader.next_payload()? {
-        loader.load(block)?;
+    let has_references = reader.summary().has_references();
+    let mut reader = ResolvingReader::new(reader, Some(&values::open(&config.dir, &keyring)?))?;
+    let (mut decoder, mut digest, mut bytes) = (Values::new(random_hasher()), Digest::default(), 0);
+    while let Some(block) = reader.next_block()? {
+        let read = decoder.read(block, |head, value| digest ^= digest_of_key(head, value));
+        read.ok_or("a block is malformed")?;
+        bytes += block.len() as u64;
     }
-    Ok(Some(loader.finish(0)?))
+    Ok(Some(Local { summary: (digest, decoder.system), has_references, bytes }))
 }
 
-fn summary(shard: &Shard) -> ([Digest; DATABASE_COUNT], Records) {
-    (std::array::from_fn(|db| digest_of_database(shard, db as u16)), shard.system.records().clone())
+fn replay_settings(config: &Config, local: &Local, shard_count: usize) -> Result<Settings> {
+    if config.tiering.mode == Mode::No && !local.has_references {
+        return Ok(Settings::default());
+    }
+    // A full volume would make the server refuse writes.
+    let needed_bytes = local.bytes + local.bytes / 4;
+    if volume_of(&config.dir).is_ok_and(|volume| volume.available_bytes < needed_bytes) {
+        let (mb, directory) = (needed_bytes.div_ceil(1_000_000), config.dir.display());
+        return Err(format!("the rehearsal needs {mb} MB of free space in {directory}"));
+    }
+    Ok(scratch::spilling_to(scratch::open(&config.dir)?, SHARD_BYTES * shard_count as u64))
+}
+
+fn summary(shard: &Shard) -> Result<(Digest, Records)> {
+    let mut digest = Digest::default();
+    for db in 0..DATABASE_COUNT as u16 {
+        digest ^= try_digest_of_database(shard, db)?;
+    }
+    Ok((digest, shard.system.records().clone()))
 }

@@ -79,7 +79,9 @@ pub fn begin(directory: &Path, settings: &Encryption) -> Result<Keyring, String>
 /// Creates the keys for a new node's first `node.toml`. A directory with data keeps its keys, which
 /// startup validates later.
 pub fn begin_node(directory: &Path, settings: &Encryption) -> Result<Keyring, String> {
-    let has_data = ["core-0", DIRECTORY].iter().any(|name| directory.join(name).exists());
+    let has_data = ["core-0", DIRECTORY, crate::values::DIRECTORY]
+        .iter()
+        .any(|name| directory.join(name).exists());
     if has_data { Ok(Keyring::default()) } else { begin(directory, settings) }
 }
 
@@ -96,6 +98,11 @@ pub fn unlock(directory: &Path, settings: &Encryption) -> Result<Keyring, String
             directory.display()
         )),
     }
+}
+
+/// A keyring whose only key is never stored.
+pub(crate) fn ephemeral() -> Result<Keyring, String> {
+    Ok(Keyring::new(random_bytes()?, [new_key()?]))
 }
 
 /// Executes ENCRYPTION ROTATE or REWRAP.

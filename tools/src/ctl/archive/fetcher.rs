@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result};
+use archive::limits::OBJECT_BYTES;
 use archive::object;
 use archive::plan::Plan;
 use archive::replay::Replay;
@@ -19,6 +20,8 @@ use crate::ctl::parallel;
 
 /// Concurrent requests. Full-size objects then use 256 MiB.
 const REQUESTS_MAX: usize = 16;
+/// A request holds its object encrypted, compressed and expanded.
+const REQUEST_BYTES: usize = 3 * OBJECT_BYTES;
 const ATTEMPTS: u32 = 5;
 
 pub struct Fetcher {
@@ -34,15 +37,24 @@ impl Fetcher {
     }
 
     pub fn restore_with(&self, plan: &Plan, hasher: &Hasher64) -> Result<Vec<Box<Shard>>> {
-        let settings = Settings::default();
-        let new = |shard| Replay::new(plan, shard, &settings, hasher.clone());
+        self.restore_within(&Settings::default(), plan, hasher)
+    }
+
+    /// Keeps to the memory limit of `settings`, so values may be cold.
+    pub(crate) fn restore_within(
+        &self,
+        settings: &Settings,
+        plan: &Plan,
+        hasher: &Hasher64,
+    ) -> Result<Vec<Box<Shard>>> {
+        let new = |shard| Replay::new(plan, shard, settings, hasher.clone());
         let mut replays: Vec<_> = (0..plan.images.len() as u16).map(new).collect();
         // Interleave the shards' parts, so that each batch has work for every thread.
         let mut parts: Vec<_> =
             plan.images.iter().flat_map(|image| image.parts.iter().enumerate()).collect();
         parts.sort_unstable();
         let names = parts.into_iter().map(|(_, name)| name.clone()).chain(plan.log_objects());
-        self.read("restoring", names, |objects| {
+        self.read_within(settings, "restoring", names, |objects| {
             let bodies = objects.into_iter().collect::<Result<Vec<_>, _>>()?;
             let apply =
                 |replay: &mut Replay<'_>| bodies.iter().try_for_each(|body| replay.take(body));
@@ -56,13 +68,28 @@ impl Fetcher {
     pub fn read(
         &self,
         activity: &'static str,
+        names: impl Iterator<Item = String>,
+        on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
+    ) -> Result<()> {
+        self.read_within(&Settings::default(), activity, names, on_batch)
+    }
+
+    /// As [`Fetcher::read`], in batches that fit the memory limit of `settings`.
+    pub(crate) fn read_within(
+        &self,
+        settings: &Settings,
+        activity: &'static str,
         mut names: impl Iterator<Item = String>,
         mut on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
     ) -> Result<()> {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} objects {eta}")?;
         let bar =
             ProgressBar::new(names.size_hint().0 as u64).with_style(style).with_message(activity);
-        let concurrency = if self.megabytes_per_second.is_some() { 1 } else { REQUESTS_MAX };
+        let concurrency = match settings.maxmemory_bytes as usize {
+            _ if self.megabytes_per_second.is_some() => 1,
+            0 => REQUESTS_MAX,
+            bytes => (bytes / REQUEST_BYTES).clamp(1, REQUESTS_MAX),
+        };
         loop {
             let next: Vec<String> = names.by_ref().take(concurrency).collect();
             if next.is_empty() {

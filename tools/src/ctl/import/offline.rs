@@ -4,13 +4,14 @@ use std::cell::Cell;
 use std::io::Write;
 use std::path::Path;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Error, Result, anyhow, ensure};
 use engine::checkpoint::packer::Packer;
 use engine::checkpoint::record::Head;
 use engine::rdb::input::Input;
 use engine::rdb::{self, file::Record};
 use engine::settings::Settings;
 use engine::system::Section;
+use engine::tier::Appender;
 use lua::functions::record_of;
 use storage::archive::random_hasher;
 
@@ -19,7 +20,7 @@ use super::support::Support;
 use super::{FileSummary, Options};
 use crate::ctl::{destination, parallel};
 
-/// Returns false if the file is refused; then no directory was made.
+/// Returns false if the file is refused; then there is no directory, or an unfinished one.
 pub fn import(
     options: &Options,
     source: &mut Source,
@@ -29,15 +30,25 @@ pub fn import(
     storage::new_directory::NewDirectory::check(path).map_err(|error| anyhow!("{error}"))?;
     let mut packer =
         Packer::new(options.destination.shards.map_or_else(parallel::processors, usize::from), 0);
-    if options.accept(pack(source, &mut packer), out)?.is_none() {
-        return Ok(false);
+    let begin = || destination::begin(path, &options.key);
+    // Value files need the directory before the file is checked.
+    let directory = options.maxmemory.map(|_| begin()).transpose()?;
+    let store = directory.as_ref().map(|it| it.open_values()).transpose().map_err(Error::msg)?;
+    let accepted = options.accept(pack(source, &mut packer, store.map(Appender::new)), out);
+    if !matches!(accepted, Ok(Some(_))) {
+        directory.iter().try_for_each(|it| it.remove_values())?;
+        return accepted.map(|_| false);
     }
-    let parent = options.file.display().to_string();
-    destination::finish(destination::begin(path, &options.key)?, path, vec![packer], &parent, out)
-        .map(|()| true)
+    let (directory, parent) =
+        (directory.map_or_else(begin, Ok)?, options.file.display().to_string());
+    destination::finish(directory, path, vec![packer], &parent, out).map(|()| true)
 }
 
-fn pack(source: &mut Source, packer: &mut Packer) -> Result<FileSummary> {
+fn pack(
+    source: &mut Source,
+    packer: &mut Packer,
+    mut appender: Option<Appender>,
+) -> Result<FileSummary> {
     let (settings, hashers) = (Settings::default(), [random_hasher(), random_hasher()]);
     let (mut summary, mut key_hashes, mut libraries) =
         (FileSummary::default(), Vec::new(), Vec::new());
@@ -58,13 +69,19 @@ fn pack(source: &mut Source, packer: &mut Packer) -> Result<FileSummary> {
                     u128::from(hashers[0].hash(name)) << 64
                         | u128::from(hashers[1].hash(name) ^ entry.database),
                 );
-                packer.add_value(head, value, &hashers[0]);
+                match &mut appender {
+                    Some(appender) => packer
+                        .add_tiered_value(head, value, &hashers[0], (&settings.tiering, appender))
+                        .map_err(Error::msg)?,
+                    None => packer.add_value(head, value, &hashers[0]),
+                }
             }
             (_, Record::Functions(source), _) => libraries.push(source.to_vec()),
             _ => {}
         }
         Ok(())
     })?;
+    appender.as_mut().map(Appender::flush).transpose().map_err(Error::msg)?;
     key_hashes.sort_unstable();
     ensure!(key_hashes.windows(2).all(|pair| pair[0] != pair[1]), "duplicate key in the file");
     let mut system = support.shard;

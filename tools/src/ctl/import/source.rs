@@ -1,17 +1,18 @@
 //! An RDB file, read through a window that grows to hold its largest record.
 
 use std::fs::File;
-use std::io::{Read, Seek};
-use std::os::unix::fs::FileExt;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::str::FromStr;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use engine::rdb::file::{self, Record};
 use engine::rdb::input::Input;
 use engine::rdb::walk::{skip_packed, walk};
 use engine::rdb::{self, CHECKSUM, Encoding, RdbError};
 use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::ctl::memory::DataFile;
 
 const READ_BYTES: u64 = 1 << 20;
 const END_MARK_BYTES: usize = 40;
@@ -45,7 +46,7 @@ pub struct Entry<'a> {
 
 /// Stays open between the passes, in case the path is replaced.
 pub struct Source {
-    file: File,
+    file: DataFile,
     len: u64,
     /// Commands may follow the snapshot, as in an AOF.
     has_commands: bool,
@@ -59,7 +60,11 @@ impl Source {
     }
 
     pub fn of_file(file: File) -> Result<Source> {
-        Ok(Source { len: file.metadata()?.len(), file, has_commands: false, snapshot_len: 0 })
+        Source::of(DataFile::Plain(file))
+    }
+
+    pub(in crate::ctl) fn of(file: DataFile) -> Result<Source> {
+        Ok(Source { len: file.size_bytes()?, file, has_commands: false, snapshot_len: 0 })
     }
 
     pub fn with_commands(self) -> Source {
@@ -82,11 +87,19 @@ impl Source {
 
     /// Extends a window that starts at `offset`. False at the file's end as of opening.
     pub fn read_behind(&self, offset: u64, window: &mut Vec<u8>) -> Result<bool> {
+        self.extend(offset, window, READ_BYTES.max(window.len() as u64))
+    }
+
+    fn extend(&self, offset: u64, window: &mut Vec<u8>, bytes_max: u64) -> Result<bool> {
         let buffered = window.len() as u64;
-        let more = self.len.saturating_sub(offset + buffered).min(READ_BYTES.max(buffered));
+        let more = self.len.saturating_sub(offset + buffered).min(bytes_max);
         window.resize((buffered + more) as usize, 0);
-        self.file.read_exact_at(&mut window[buffered as usize..], offset + buffered)?;
-        Ok(more > 0)
+        match self.file.read_exact_at(&mut window[buffered as usize..], offset + buffered) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                bail!("the file became shorter")
+            }
+            read => Ok(read.map(|()| more > 0)?),
+        }
     }
 
     /// Whether only the EOF mark of a diskless transfer follows, which `redis-cli --rdb -` keeps.
@@ -111,9 +124,7 @@ impl Source {
     ) -> Result<u64> {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {bytes}/{total_bytes} {eta}")?;
         let bar = ProgressBar::new(self.len).with_style(style).with_message(activity);
-        let (mut window, mut digest) = (Vec::new(), CHECKSUM.digest());
-        self.file.rewind()?;
-        (&self.file).take(READ_BYTES).read_to_end(&mut window)?;
+        let (mut window, mut digest) = (self.first_bytes()?, CHECKSUM.digest());
         let mut input = Input::new(&window, 0);
         let version =
             file::header(&mut input).map_err(|error| Unreadable { offset: 0, error, key: None })?;
@@ -138,8 +149,7 @@ impl Source {
                 Err(RdbError::Truncated { missing_bytes }) if missing_bytes <= unread => {
                     digest.update(window.drain(..at).as_slice());
                     let more = READ_BYTES + missing_bytes.max(window.len() as u64);
-                    let read = (&self.file).take(more).read_to_end(&mut window)?;
-                    ensure!(read > 0, "the file became shorter");
+                    ensure!(self.extend(offset, &mut window, more)?, "the file became shorter");
                     (window_offset, at) = (offset, 0);
                     bar.set_position(offset);
                     continue;

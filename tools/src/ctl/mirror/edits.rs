@@ -7,6 +7,7 @@ use engine::number::format_double;
 use engine::rdb::Format;
 use engine::value::stream::{Delivery, Edit, Id, Ids, Sequence, Stream};
 
+use super::shadow::value_of;
 use super::target::Target;
 
 /// Its methods return `None` if no command is exact. The caller must then rewrite the key.
@@ -24,7 +25,7 @@ impl Editor<'_> {
         let (before, support) = (self.before?, &self.target.support);
         require(support.may_write(self.db, self.key))?;
         require(!before.expires_at_ms().is_some_and(|at_ms| self.target.may_expire(at_ms)))?;
-        match (change, before.value()) {
+        match (change, value_of(before)) {
             (Change::Append(tail), _) => self.run("APPEND @ ?", &[tail]),
             (Change::Patch { offset, bytes: bytes @ [_, ..] }, _) => {
                 self.run(&format!("SETRANGE @ {offset} ?"), &[bytes])

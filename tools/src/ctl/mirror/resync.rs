@@ -11,7 +11,7 @@ use engine::rdb::input::Input;
 use engine::rdb::walk::{Item, walk};
 use engine::value::stream::{Delivery, Edit, Sequence, pack};
 
-use super::shadow::Shadow;
+use super::shadow::{Shadow, value_of};
 use super::target::Target;
 use crate::ctl::client::{Value, encode};
 
@@ -30,7 +30,7 @@ pub fn run(shadow: &mut Shadow, target: &mut Target) -> Result<u64> {
     for (db, entry) in shadow.entries() {
         if target.support.should_copy(db, entry)? {
             batch.push((db, entry));
-            bytes += entry.memory_bytes().max(entry.value().plain_bytes());
+            bytes += entry.memory_bytes().max(value_of(entry).plain_bytes());
         }
         if batch.len() == BATCH_KEYS_MAX || bytes > BATCH_BYTES_MAX {
             count += repair(&std::mem::take(&mut batch), target)?;
@@ -76,7 +76,7 @@ fn repair(batch: &[(u16, &Entry)], target: &mut Target) -> Result<u64> {
         target.link.read()?.checked()?;
         for (db, entry) in keys {
             let (at_ms, payload) = (target.link.read()?.number()?, target.link.read()?.checked()?);
-            let expected = || rdb::dump_as(target.support.format, entry.value());
+            let expected = || rdb::dump_as(target.support.format, value_of(entry));
             if at_ms != entry.expires_at_ms().unwrap_or(-1)
                 || !matches!(payload, Value::Text(payload) if are_equal(&expected(), &payload))
             {
@@ -86,7 +86,7 @@ fn repair(batch: &[(u16, &Entry)], target: &mut Target) -> Result<u64> {
     }
     let mut count = 0;
     for (db, entry) in different {
-        let field_ms = match entry.value() {
+        let field_ms = match value_of(entry) {
             ValueRef::ExpiringHash(hash) => hash.earliest().map(|(_, at_ms)| at_ms),
             _ => None,
         };

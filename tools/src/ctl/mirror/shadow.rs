@@ -11,7 +11,7 @@ use archive::reader;
 use engine::effect::apply::apply_effects;
 use engine::effect::decode::{Change, Decoder, Effect};
 use engine::hash::Hasher64;
-use engine::keyspace::{Entry, Shard, Shards, Space};
+use engine::keyspace::{Entry, Shard, Shards, Space, ValueRef};
 use engine::limits::DATABASE_COUNT;
 use engine::settings::Settings;
 use engine::system::library::Library;
@@ -34,6 +34,10 @@ pub struct Shadow {
     are_libraries_dirty: bool,
     /// A random list element, which clients cannot have stored.
     placeholder: String,
+}
+
+pub fn value_of(entry: &Entry) -> ValueRef<'_> {
+    entry.resident().expect("a mirror has no value files")
 }
 
 impl Shadow {

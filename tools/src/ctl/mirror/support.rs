@@ -8,6 +8,7 @@ use engine::limits::DATABASE_COUNT;
 use engine::rdb::Format;
 use engine::types::{bloom, json, suggestions};
 
+use super::shadow::value_of;
 use super::target::MARKER;
 use crate::ctl::client::{Link, PASSWORD_REQUIRED, Refusal, Value};
 use crate::ctl::status::Info;
@@ -76,7 +77,7 @@ impl Support {
     /// Whether the key is copied. Fails if data would be lost without `--skip-unsupported`.
     pub fn should_copy(&mut self, db: u16, entry: &Entry) -> Result<bool> {
         let is_covered = self.may_write(db, entry.key());
-        let (feature, is_copied) = match entry.value() {
+        let (feature, is_copied) = match value_of(entry) {
             _ if db >= self.database_count => ("more databases", false),
             ValueRef::Extension(it) if it.is(&json::TYPE) && !self.has_json => ("JSON", false),
             ValueRef::Extension(it) if it.is(&bloom::TYPE) && !self.has_bloom => {

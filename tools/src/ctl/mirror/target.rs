@@ -15,6 +15,7 @@ use engine::keyspace::Entry;
 use engine::rdb::{self, Format};
 use serde::{Deserialize, Serialize};
 
+use super::shadow::value_of;
 use super::support::Support;
 use crate::ctl::client::{Link, Server, UNEXPECTED, Value, encode, read_value};
 use crate::ctl::import::commands::{Key, Outlet};
@@ -140,7 +141,7 @@ impl Target {
     pub fn write(&mut self, db: u16, name: &[u8], entry: Option<&Entry>) -> Result<()> {
         match entry {
             Some(entry) if self.support.should_copy(db, entry)? => {
-                let payload = rdb::dump_as(self.support.format, entry.value());
+                let payload = rdb::dump_as(self.support.format, value_of(entry));
                 let (encoding, value) = rdb::unseal(&payload).expect("it was just sealed");
                 let key = Key { name, expires_at_ms: entry.expires_at_ms(), encoding, value };
                 key.send(0, &mut InDatabase(self, db))?;

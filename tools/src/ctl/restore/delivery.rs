@@ -1,20 +1,19 @@
 //! Sends restored keys to a running server, which holds a marker until all have arrived.
 
-use std::fs::File;
 use std::io::{BufWriter, Write};
-use std::os::fd::AsRawFd;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Error, Result, anyhow};
 use engine::checkpoint::Contents;
 use engine::checkpoint::record::Head;
 use engine::keyspace::Entry;
 use engine::rdb::Format;
 use engine::rdb::writer::FileWriter;
 use engine::system::Records;
-use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::ctl::archive::time;
+use crate::ctl::import::source::Source;
 use crate::ctl::import::{self, Existing};
+use crate::ctl::memory::MemoryFlags;
 use crate::ctl::unfinished::{self, is_internal_key};
 
 pub(in crate::ctl) struct Delivery<'a> {
@@ -22,8 +21,9 @@ pub(in crate::ctl) struct Delivery<'a> {
     /// The number of the restore point.
     pub cut: u64,
     pub existing: Existing,
-    /// The archive is encrypted, so no key may reach a disk.
+    /// The archive is encrypted, so no plaintext may reach a disk.
     pub is_encrypted: bool,
+    pub memory: &'a MemoryFlags,
 }
 
 impl Delivery<'_> {
@@ -34,33 +34,21 @@ impl Delivery<'_> {
         libraries: Option<&Records>,
         out: &mut impl Write,
     ) -> Result<bool> {
-        let mut file = BufWriter::new(match self.is_encrypted {
-            true => File::from(memfd_create("restored keys", MemfdFlags::CLOEXEC)?),
-            false => tempfile::tempfile()?,
-        });
-        let now_ms = time::now_ms();
-        let mut writer = FileWriter::new(Format::Redis88, now_ms, Contents::default());
-        libraries.into_iter().for_each(|records| writer.add_libraries(records));
-        for (db, entry) in keys {
-            let (key, expires_at_ms) = (entry.key(), entry.expires_at_ms());
-            // Skip expired keys: restoring one would only delete a live key of the same name at the
-            // server.
-            if !is_internal_key(key) && expires_at_ms.is_none_or(|at_ms| at_ms > now_ms) {
-                writer.add(Head { db, expires_at_ms, key }, entry.value());
-                file.write_all(&writer.take())?;
-            }
-        }
-        file.write_all(&writer.finish())?;
-        file.flush()?;
-        let path = format!("/proc/self/fd/{}", file.get_ref().as_raw_fd());
+        let mut file = self.memory.temporary_file(self.is_encrypted)?;
+        write_rdb(keys, libraries, BufWriter::new(file.writer()))
+            .context("cannot write the keys to a temporary file")?;
         let progress_dir = tempfile::tempdir()?;
         // Large values are normally built under a staging key and then renamed. A user who may not
         // write this tool's keys overwrites in place instead.
         let is_marked = self.marker.begin(self.cut)?;
         let existing = Some(self.existing).filter(|it| is_marked || *it == Existing::Keep);
-        let options =
-            import::Options::replacing(path.into(), progress_dir.path().join("progress"), existing);
-        let is_sent = import::import(&options, self.marker.server, out).map_err(|error| {
+        let options = import::Options::replacing(
+            "the restored keys".into(),
+            progress_dir.path().join("progress"),
+            existing,
+        );
+        let sent = import::import_sources(&options, [Source::of(file)], self.marker.server, out);
+        let is_sent = sent.map_err(|error| {
             anyhow!(
                 format!("{error:#}").replace(import::RESUME_HINT, "repeat the command to finish")
             )
@@ -79,4 +67,32 @@ pub fn list_keys<'e>(
 ) -> Result<bool> {
     keys.try_for_each(|(db, entry)| writeln!(out, "db{db} \"{}\"", entry.key().escape_ascii()))?;
     Ok(true)
+}
+
+fn write_rdb<'e>(
+    keys: impl Iterator<Item = (u16, &'e Entry)>,
+    libraries: Option<&Records>,
+    mut file: impl Write,
+) -> Result<()> {
+    let (now_ms, mut cold) = (time::now_ms(), Vec::new());
+    let mut writer = FileWriter::new(Format::Redis88, now_ms, Contents::default());
+    libraries.into_iter().for_each(|records| writer.add_libraries(records));
+    let mut add = |db, entry: &Entry| {
+        let head = Head { db, expires_at_ms: entry.expires_at_ms(), key: entry.key() };
+        entry.with_value(|value| writer.add(head, value)).map_err(Error::msg)?;
+        anyhow::Ok(file.write_all(&writer.take())?)
+    };
+    for (db, entry) in keys.filter(|(_, entry)| !is_internal_key(entry.key())) {
+        match entry.begin_read().map(|read| read.reference.id()) {
+            // Restoring an expired key would only delete a live key of the same name at the server.
+            _ if entry.expires_at_ms().is_some_and(|at_ms| at_ms <= now_ms) => {}
+            Some((file_id, offset)) => cold.push((file_id, offset, db, entry)),
+            None => add(db, entry)?,
+        }
+    }
+    // Each change of database costs the import a round trip.
+    cold.sort_unstable_by_key(|&(file_id, offset, db, _)| (db, file_id, offset));
+    cold.into_iter().try_for_each(|(.., db, entry)| add(db, entry))?;
+    file.write_all(&writer.finish())?;
+    Ok(file.flush()?)
 }

@@ -2,6 +2,7 @@
 //! archived state, while the others keep serving (ADR 79).
 
 use std::io::Write;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, bail, ensure};
@@ -12,8 +13,9 @@ use archive::store::ObjectStore;
 use base::directory::public_id;
 use base::limits::TRANSFER_PIECE_BYTES;
 use engine::checkpoint::packer::Packer;
+use engine::checkpoint::references::Resolver;
 use engine::keyspace::Shard;
-use engine::settings::Settings;
+use engine::tier::ValueStore;
 use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation, GroupMetadata};
 use replication::cipher::Keyring;
 use replication::group::{Members, NodeId};
@@ -26,6 +28,7 @@ use crate::ctl::archive::location::Location;
 use crate::ctl::archive::{hold, time};
 use crate::ctl::client::{Link, Server, UNEXPECTED, command};
 use crate::ctl::members::{Addresses, check_identity, node_of};
+use crate::ctl::memory::{DataFile, MemoryFlags};
 use crate::ctl::status::Info;
 
 /// Added to the highest known Raft term, to exceed any term that the lost nodes may have reached.
@@ -47,6 +50,8 @@ pub struct Options {
     patience: WaitFlags,
     #[command(flatten)]
     addresses: Addresses,
+    #[command(flatten)]
+    memory: MemoryFlags,
 }
 
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
@@ -77,8 +82,10 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     if has_no_gap {
         plan.cut.point.object = catalogue.object;
     }
-    let (mut change, settings) = (Change::new(server, options.patience, out), Settings::default());
+    let mut change = Change::new(server, options.patience, out);
     for &shard in &lost {
+        let (settings, mut file) =
+            (options.memory.settings(None)?, options.memory.temporary_file(true)?);
         let archived = catalogue.shards[usize::from(shard)].index;
         let children = (plan.cut.indexes.len() / plan.images.len()) as u16;
         let mut replay = Replay::new(&plan, shard / children, &settings, random_hasher());
@@ -110,7 +117,8 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
             term,
             stamp: index.0,
         };
-        upload(target, identity, &encode(identity, data, catalogue.shards.len()))?;
+        encode(identity, data, settings.tiering.store, file.writer())?;
+        upload(target, identity, &file)?;
     }
     await_replicas(change)
 }
@@ -242,49 +250,66 @@ fn agreed_position(nodes: &[(u64, Server)], shard: u16) -> Result<Option<(u64, u
     Ok(Some((term, index)))
 }
 
-/// An unencrypted checkpoint, which stays in memory. The node encrypts what it stores.
-fn encode(identity: CheckpointIdentity, mut data: Box<Shard>, shard_count: usize) -> Vec<u8> {
-    let mut packer = Packer::new(shard_count, data.id());
+/// Writes an unencrypted checkpoint that holds all values. The node encrypts what it stores.
+fn encode(
+    identity: CheckpointIdentity,
+    mut data: Box<Shard>,
+    store: Option<Arc<ValueStore>>,
+    file: &mut dyn Write,
+) -> Result<()> {
+    let mut packer = Packer::new(1, data.id());
     packer.add_shard(&mut data);
     drop(data);
-    let (contents, blocks) = &mut packer.shards[usize::from(identity.shard.0)];
+    let (contents, blocks) = &mut packer.shards[0];
     let group = GroupMetadata { members: Members::of_voters([NodeId(identity.node)]), ended: None };
     let mut writer =
         CheckpointWriter::new(identity, Some(&group), &contents.encode(), &Keyring::default());
-    let mut file = Vec::new();
-    let mut drain = |writer: &mut CheckpointWriter| {
+    let mut write = |writer: &mut CheckpointWriter, block: &[u8]| {
+        if !block.is_empty() {
+            writer.add_block(block);
+        }
         while let Some(operation) = writer.poll_operation() {
             if let FileOperation::Write { buffer, .. } = operation {
-                file.extend_from_slice(buffer.bytes());
+                file.write_all(buffer.bytes()).context("cannot write to a temporary file")?;
             }
             writer.on_done(Ok(()));
         }
+        anyhow::Ok(())
     };
     blocks.seal();
-    while let Some(block) = blocks.take() {
-        writer.add_block(&block);
-        drain(&mut writer);
+    // A size of 0 selects a single pass.
+    let mut resolver = store.map(|store| Resolver::new(store, 0));
+    while let Some(mut block) = blocks.take() {
+        if let Some(resolver) = &mut resolver {
+            resolver.add_block(&std::mem::take(&mut block), &mut block).map_err(Error::msg)?;
+        }
+        write(&mut writer, &block)?;
+    }
+    assert!(!resolver.as_mut().is_some_and(Resolver::end_pass), "there is a single pass");
+    while let Some(resolver) = &mut resolver {
+        let mut block = Vec::new();
+        resolver.resolve_block(&mut block).map_err(Error::msg)?;
+        if block.is_empty() {
+            break;
+        }
+        write(&mut writer, &block)?;
     }
     writer.end_blocks();
     writer.on_released();
-    drain(&mut writer);
-    file
+    write(&mut writer, &[])
 }
 
-fn upload(server: &Server, identity: CheckpointIdentity, file: &[u8]) -> Result<()> {
+fn upload(server: &Server, identity: CheckpointIdentity, file: &DataFile) -> Result<()> {
     let CheckpointIdentity { shard: ShardId(shard), term: Term(term), index: Index(index), .. } =
         identity;
-    let (mut link, mut next_offset) = (Link::open(server)?, Some(0));
+    let (mut link, mut next_offset, len) = (Link::open(server)?, Some(0), file.size_bytes()?);
     let (mut furthest, mut progressed_at) = (None, Instant::now());
     while progressed_at.elapsed() < STALL_MAX {
-        let rest = next_offset.and_then(|offset| file.get(offset..)).unwrap_or_default();
-        let head = format!(
-            "NODES RESTORE {shard} {term} {index} {} {}",
-            file.len(),
-            next_offset.unwrap_or(0)
-        );
-        let piece = &rest[..rest.len().min(TRANSFER_PIECE_BYTES)];
-        let args: Vec<&[u8]> = head.split(' ').map(str::as_bytes).chain([piece]).collect();
+        let (offset, rest) = next_offset.map_or((0, 0), |at| (at, len.saturating_sub(at)));
+        let head = format!("NODES RESTORE {shard} {term} {index} {len} {offset}");
+        let mut piece = vec![0; TRANSFER_PIECE_BYTES.min(rest as usize)];
+        file.read_exact_at(&mut piece, offset)?;
+        let args: Vec<&[u8]> = head.split(' ').map(str::as_bytes).chain([&piece[..]]).collect();
         next_offset = match link.ask(&args)?.text()?.as_str() {
             "installed" => return Ok(()),
             other => other.parse().ok(),
