@@ -37,6 +37,10 @@ SIMULATIONS = {
     "splits": "--seed 1 --seeds 20 --nodes 3 --splits",
     "splits with spread leaders": "--seed 1 --seeds 5 --nodes 4 --splits --spreads",
     "splits with a standby": "--seed 1 --seeds 4 --nodes 3 --splits --standby",
+    "tiering": "--seed 1 --seeds 150 --tiers",
+    "tiering in a cluster": "--seed 1 --seeds 8 --nodes 3 --tiers",
+    "tiering with splits": "--seed 1 --seeds 3 --nodes 4 --tiers --splits --spreads",
+    "tiering with a standby": "--seed 1 --seeds 2 --nodes 3 --tiers --standby",
     "healing": "--seed 1 --seeds 6 --nodes 3 --loses-node",
     "healing with spread leaders": "--seed 1 --seeds 6 --nodes 4 --loses-node --spreads",
     # These seeds have found bugs. A change of timing may lead them elsewhere.

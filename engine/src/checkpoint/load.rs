@@ -118,8 +118,8 @@ impl Loader {
         }
     }
 
-    /// Accepts references to the value files of these settings. With tiering, `load` also writes values
-    /// there, and blocks.
+    /// Accepts references to the value files of these settings. With tiering, `load` also writes
+    /// values there, and blocks.
     pub fn with_value_files(mut self, settings: &Settings) -> Loader {
         self.settings = settings.clone();
         self

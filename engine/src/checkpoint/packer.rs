@@ -67,8 +67,8 @@ impl Packer {
         self.shards[shard_index].1.put(|out| record::put_whole(out, kind, head, &self.scratch));
     }
 
-    /// As [`Packer::add_value`], but writes the value to a value file if tiering admits it. Blocks. The
-    /// caller flushes the appender at the end.
+    /// As [`Packer::add_value`], but writes the value to a value file if tiering admits it. Blocks.
+    /// The caller flushes the appender at the end.
     pub fn add_tiered_value(
         &mut self,
         head: Head<'_>,

@@ -19,6 +19,7 @@ use crate::limits::{
 use crate::reply::{Protocol, Reply};
 use crate::rng::Rng;
 use crate::settings::Settings;
+use crate::tier::{Mode, Task, Tiering};
 use crate::value::walk::Piece;
 
 const START_MS: i64 = 1_767_225_600_000;
@@ -30,6 +31,8 @@ struct World {
     rng: Rng,
     /// Entries of shard 0 since the checkpoint began.
     since: Vec<Vec<u8>>,
+    /// Work on value files that has not ended yet.
+    tasks: Vec<Task>,
 }
 
 fn shards(count: usize, seeds: [u64; 4]) -> Shards {
@@ -50,7 +53,14 @@ impl World {
         limits.zset_max_listpack_entries = 8;
         limits.list_max_listpack_size = 4;
         limits.stream_node_max_entries = 3;
-        World { shards, settings, now_ms: START_MS, rng: Rng::new(seed), since: Vec::new() }
+        World {
+            shards,
+            settings,
+            now_ms: START_MS,
+            rng: Rng::new(seed),
+            since: Vec::new(),
+            tasks: Vec::new(),
+        }
     }
 
     fn shard(&mut self) -> &mut Shard {
@@ -67,6 +77,12 @@ impl World {
         let args = OwnedArgs::from_words(words.iter().map(|word| word.as_bytes()));
         let spec = table::find_command(args.as_args()).unwrap();
         let Run::Engine(handler) = spec.run else { panic!("the server runs {}", words[0]) };
+        if self.settings.tiering.store.is_some() {
+            self.advance_tiering();
+            self.shards
+                .load_for_command(db, spec, args.as_args(), &self.settings.encoding)
+                .unwrap();
+        }
         let mut out = Vec::new();
         let mut call = Call {
             shared: None,
@@ -80,6 +96,27 @@ impl World {
         call::run(handler, false, &mut call);
         assert!(!out.starts_with(b"-ERR syntax"), "{line}");
         self.close_entries();
+    }
+
+    /// Tasks end some commands after they began. Tiering is switched off and on at times.
+    fn advance_tiering(&mut self) {
+        if self.below(200) == 0 {
+            self.settings.tiering.mode =
+                [Mode::No, Mode::Yes, Mode::Always][self.below(3) as usize];
+        }
+        self.shards.may_have_cold_values = true;
+        let shard = self.shards.get_mut(0).expect("the world holds all shards");
+        for mut task in self.tasks.extract_if(.., |_| self.rng.below(4) == 0) {
+            task.run();
+            shard.finish_task(task);
+        }
+        if self.rng.below(4) == 0 {
+            for mut read in shard.take_wanted_reads() {
+                read.run(&self.settings.encoding, &Hasher64::new([1; 4]));
+                shard.finish_read(read);
+            }
+            self.tasks.extend(shard.tiering_turn(&self.settings, self.now_ms));
+        }
     }
 
     fn close_entries(&mut self) {
@@ -250,7 +287,8 @@ fn load_all(world: &World, contents: &Contents, blocks: &[Vec<u8>], index: u64) 
     loaded.take(0);
     let bytes = blocks.iter().map(|block| block.len() as u64).sum();
     let (hasher, limits) = (loaded.hasher(), world.settings.encoding);
-    let mut loader = Loader::new(0, count, hasher, limits, contents.clone(), bytes);
+    let mut loader = Loader::new(0, count, hasher, limits, contents.clone(), bytes)
+        .with_value_files(&world.settings);
     for block in blocks {
         loader.load(block).expect("what was written is loaded");
     }
@@ -264,6 +302,9 @@ fn load_all(world: &World, contents: &Contents, blocks: &[Vec<u8>], index: u64) 
 fn schedule(seed: u64) {
     let shard_count = if seed.is_multiple_of(4) { 2 } else { 1 };
     let mut world = World::new(shard_count, seed);
+    if seed % 7 == 6 {
+        world.settings.tiering = Tiering::in_memory(&Default::default());
+    }
     let keys = [3, 12, 40][world.below(3) as usize];
     let spread = [5, 60, 400][world.below(3) as usize];
     if seed.is_multiple_of(16) {
@@ -346,7 +387,7 @@ fn any_schedule_gives_the_state_at_the_index() {
     let setting = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seeds = match setting("QUORING_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..setting("QUORING_SCHEDULES").unwrap_or(600),
+        None => 0..setting("QUORING_SCHEDULES").unwrap_or(700),
     };
     for seed in seeds {
         let run = std::panic::catch_unwind(|| schedule(seed));

@@ -10,6 +10,7 @@ use crate::keyspace::shard::Database;
 use crate::keyspace::{Entry, Shards, ValueRef};
 use crate::number::{parse_i64, parse_u64};
 use crate::slot::{first_slot_of, shard_of_slot};
+use crate::tier::Residency;
 
 /// MATCH, COUNT, TYPE, NOVALUES and NOSCORES of a scan.
 pub struct ScanOptions<'a> {
@@ -52,7 +53,11 @@ impl ScanOptions<'_> {
 
     /// Checked before expiry, so keys of other types are not lazily expired.
     pub(super) fn matches_entry(&self, entry: &Entry) -> bool {
-        let of_type = |name: &[u8]| type_of(Some(entry)).as_bytes().eq_ignore_ascii_case(name);
+        let of_type = |name: &[u8]| {
+            type_of(Some(entry)).as_bytes().eq_ignore_ascii_case(name)
+                || name.eq_ignore_ascii_case(b"unreadable")
+                    && entry.residency() == Residency::Unreadable
+        };
         self.matches(entry.key()) && self.type_name.is_none_or(of_type)
     }
 }

@@ -166,6 +166,18 @@ impl Fixture {
         if !spec.arity_fits(words.len()) {
             return None;
         }
+        if self.settings.tiering.store.is_some() {
+            self.shards.may_have_cold_values = true;
+            let loaded = self.shards.load_for_command(
+                self.db,
+                spec,
+                args.as_args(),
+                &self.settings.encoding,
+            );
+            if let Err(error) = loaded {
+                return Some([b"-", &*error.0, b"\r\n"].concat());
+            }
+        }
         let mut out = Vec::new();
         let mut call = Call {
             shared: None,
@@ -223,6 +235,7 @@ impl Fixture {
             shard.check_memory();
             let payload = shard.effects.payload().to_vec();
             shard.close_entry();
+            shard.run_tiering(&self.settings, self.now_ms, 2);
             if !payload.is_empty() {
                 apply(&mut self.followers, shard_index, &strictest(&self.settings), &payload)
                     .map_err(|error| format!("its effects cannot be applied: {error}"))?;
@@ -242,7 +255,7 @@ pub(crate) fn contents(shards: &Shards) -> Contents {
     for shard in shards.held() {
         for db in 0..DATABASE_COUNT as u16 {
             for entry in shard.database(db).table.iter() {
-                let value = describe(entry.try_value().unwrap());
+                let value = entry.with_value(describe).expect("every value can be read");
                 contents.insert((db, entry.key().to_vec()), (value, entry.expires_at_ms()));
             }
         }

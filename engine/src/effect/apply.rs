@@ -33,7 +33,12 @@ impl std::fmt::Display for ApplyError {
         match self {
             ApplyError::Decode(error) => error.fmt(f),
             ApplyError::Unreadable(cause) => {
-                write!(f, "it edits a value that is only on disk: {cause}")
+                write!(
+                    f,
+                    "it edits a value that is only on disk: {cause}. In a cluster, start this \
+                     node with an empty directory. Restore a standalone server, or start it with \
+                     --tiering-accept-loss yes to give up such values"
+                )
             }
             ApplyError::Mismatch { key, what } => {
                 write!(f, "effect on key '{}' does not fit the data: {what}", key.escape_ascii())
@@ -183,9 +188,12 @@ fn apply_first<'a>(
         && let Some(shard) = shards.get_mut(shard_index)
     {
         shard.offload_while_loading(settings, shard_count);
-        shard
-            .load_for_effects(effects.clone(), &settings.encoding)
-            .map_err(ApplyError::Unreadable)?;
+        if let Err(cause) = shard.load_for_effects(effects.clone(), settings, shard_count) {
+            let effect = effects.next().filter(|_| settings.tiering.accepts_loss);
+            return effect
+                .and_then(|it| shard.abandon_value(it))
+                .ok_or(ApplyError::Unreadable(cause));
+        }
         shards.may_have_cold_values |= shard.may_have_cold_values();
     }
     effects.next().map_or(Ok(()), |effect| apply_effect(shards, shard_index, settings, effect))

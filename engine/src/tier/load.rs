@@ -12,6 +12,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::hash::Hasher64;
 use crate::keyspace::{Entry, Shard, Shards, Space, ValueRef};
 use crate::limits::{TIER_BATCH_BYTES, TIER_BATCH_VALUES};
+use crate::settings::Settings;
 use crate::value::limits::EncodingLimits;
 
 impl Shard {
@@ -173,14 +174,20 @@ impl Shard {
     pub(crate) fn load_for_effects<'a>(
         &mut self,
         effects: impl Iterator<Item = &'a Effect<'a>>,
-        limits: &EncodingLimits,
+        settings: &Settings,
+        shard_count: usize,
     ) -> Result<(), String> {
+        // Otherwise offloading would drop the further ones before their use.
+        let (limits, room_bytes) = (
+            &settings.encoding,
+            self.loading_bytes_max(settings, shard_count).saturating_sub(self.data_bytes),
+        );
         let mut reads = effects.map(|effect| self.edited_entry(effect)?.begin_read());
         let Some(Some(first)) = reads.next() else { return Ok(()) };
         let mut bytes = 0;
         let ahead = Vec::from_iter(reads.flatten().take_while(|read| {
             bytes += read.reference.value_bytes();
-            bytes < TIER_BATCH_BYTES
+            bytes < TIER_BATCH_BYTES.min(room_bytes / 2)
         }));
         // An earlier effect may replace such a value, so an error counts only once it is needed.
         _ = self.load_now(ahead, limits);

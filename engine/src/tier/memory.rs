@@ -5,6 +5,9 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{Ciphers, RawFile, RecordCipher, Volume};
+use super::{Mode, Task, Tiering, ValueStore};
+use crate::keyspace::Shard;
+use crate::settings::Settings;
 
 /// Clones share their files.
 #[derive(Clone, Default)]
@@ -98,5 +101,38 @@ impl Ciphers for Plain {
 
     fn cipher(&self, _: u64, _: Option<&str>) -> Result<Option<Box<dyn RecordCipher>>, String> {
         Ok(None)
+    }
+}
+
+impl Tiering {
+    /// Every value goes to small files of `volume`.
+    pub fn in_memory(volume: &MemoryVolume) -> Tiering {
+        let store = ValueStore::open(Box::new(volume.clone()), Box::new(Plain), 1).ok();
+        let (mode, value_bytes_min, file_bytes_min) = (Mode::Always, 0, 64 << 10);
+        Tiering { store, mode, value_bytes_min, file_bytes_min, ..Tiering::default() }
+    }
+}
+
+impl Shard {
+    /// One slice of each kind of background work, as in a core's turn.
+    pub(crate) fn tiering_turn(&mut self, settings: &Settings, now_ms: i64) -> Vec<Task> {
+        self.enable_value_files(&settings.tiering);
+        let mut wanted_bytes = if settings.tiering.mode == Mode::No { 0 } else { usize::MAX };
+        self.offload_slice(settings, now_ms, &mut wanted_bytes, true);
+        self.review_value_files(settings, now_ms as u64, u64::MAX);
+        self.take_write_task(&settings.tiering, false)
+            .into_iter()
+            .chain(self.upkeep_slice().0)
+            .collect()
+    }
+
+    /// Runs turns whose tasks end at once. Two make the values of a small shard cold.
+    pub(crate) fn run_tiering(&mut self, settings: &Settings, now_ms: i64, turns: usize) {
+        for _ in 0..turns {
+            for mut task in self.tiering_turn(settings, now_ms) {
+                task.run();
+                self.finish_task(task);
+            }
+        }
     }
 }

@@ -103,6 +103,8 @@ pub struct Tiering {
     pub scrub_period_s: u64,
     /// A shard's first files grow to this size. Tests lower it.
     pub file_bytes_min: u64,
+    /// Replay gives up an unreadable value that the log edits, instead of failing.
+    pub accepts_loss: bool,
     pub blocking: Blocking,
 }
 
@@ -115,12 +117,18 @@ impl Default for Tiering {
             value_bytes_min: 256,
             scrub_period_s: 24 * 3600,
             file_bytes_min: 16 << 20,
+            accepts_loss: false,
             blocking: Blocking::default(),
         }
     }
 }
 
 impl Tiering {
+    /// Whether any shard of the node may have a cold value.
+    pub fn may_have_cold_values(&self) -> bool {
+        self.store.as_ref().is_some_and(|store| store.may_have_cold_values())
+    }
+
     /// The store, if values are to be written to it.
     pub fn writable_store(&self) -> Option<&Arc<ValueStore>> {
         self.store.as_ref().filter(|_| self.mode != Mode::No || self.has_incremental_checkpoints)

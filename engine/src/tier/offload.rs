@@ -205,13 +205,7 @@ impl Shard {
             }
         }
         if is_end {
-            let (bytes, count) = std::mem::take(&mut tier.offload.spared);
-            let is_exhausted =
-                count == 0 || !takes_all && bytes < self.data_bytes / EXHAUSTED_DIVISOR;
-            let remaining_bytes = self.data_bytes.saturating_sub(tier.offload.leaving_bytes);
-            let start = tier.offload.sweep_start.take().filter(|_| is_exhausted);
-            tier.offload.exhausted_at =
-                start.map(|(size, activity)| (size.min(remaining_bytes), activity));
+            tier.offload.end_sweep(self.data_bytes, takes_all);
         }
         is_end
     }
@@ -240,7 +234,8 @@ impl Shard {
         freed.into_iter().for_each(|old| self.garbage.add_entry(old));
     }
 
-    /// Whether the dirty values have been written since the first of these calls, which begins that.
+    /// Whether the dirty values have been written since the first of these calls, which begins
+    /// that.
     pub fn flush_values(&mut self) -> bool {
         let Some(Offload { flush, finished_ticket, .. }) =
             self.tier.as_mut().map(|it| &mut it.offload)
@@ -277,8 +272,8 @@ impl Shard {
                     selected.push((db, keys.push(entry.key())));
                 }
             });
-            // A segment is begun again after each batch, but only if its values are large. Otherwise
-            // clients could keep it dirty for ever.
+            // A segment is begun again after each batch, but only if its values are large.
+            // Otherwise clients could keep it dirty for ever.
             if tier.offload.batch.is_full() || tier.offload.batch.bytes > bytes_max {
                 return !tier.offload.batch.is_full();
             }
@@ -346,16 +341,19 @@ impl Shard {
         }
     }
 
-    /// Keeps a shard that is being loaded within half its share of `maxmemory`, or near the size of
-    /// its keys. Blocks. If the disk is full, the values stay in memory.
-    pub(crate) fn offload_while_loading(&mut self, settings: &Settings, shard_count: usize) {
-        let Some(share_bytes) = settings.loading_bytes_max().map(|bytes| bytes / shard_count)
-        else {
-            return;
-        };
-        let (tiering, before) = (&settings.tiering, self.data_bytes);
+    /// A shard that is being loaded may take half its share of `maxmemory`, or a little more than
+    /// its keys.
+    pub(super) fn loading_bytes_max(&self, settings: &Settings, shard_count: usize) -> usize {
         let floor_bytes = self.tier.as_ref().map_or(0, |tier| tier.offload.loading_floor_bytes);
-        if before <= share_bytes.max(floor_bytes + floor_bytes / 4) {
+        settings
+            .loading_bytes_max()
+            .map_or(usize::MAX, |bytes| (bytes / shard_count).max(floor_bytes + floor_bytes / 4))
+    }
+
+    /// Keeps a shard within that size. Blocks. If the disk is full, the values stay in memory.
+    pub(crate) fn offload_while_loading(&mut self, settings: &Settings, shard_count: usize) {
+        let (tiering, before) = (&settings.tiering, self.data_bytes);
+        if before <= self.loading_bytes_max(settings, shard_count) {
             return;
         }
         self.enable_value_files(tiering);
@@ -405,6 +403,14 @@ impl Offload {
     /// Values may leave again for reasons that no counter shows, such as a dropped index.
     pub fn forget_exhaustion(&mut self) {
         self.exhausted_at = None;
+    }
+
+    fn end_sweep(&mut self, data_bytes: usize, takes_all: bool) {
+        let (bytes, count) = std::mem::take(&mut self.spared);
+        let is_exhausted = count == 0 || !takes_all && bytes < data_bytes / EXHAUSTED_DIVISOR;
+        let remaining_bytes = data_bytes.saturating_sub(self.leaving_bytes);
+        let start = self.sweep_start.take().filter(|_| is_exhausted);
+        self.exhausted_at = start.map(|(size, activity)| (size.min(remaining_bytes), activity));
     }
 
     fn is_exhausted(&self, shard: &Shard, mode: Mode) -> bool {

@@ -8,7 +8,8 @@ use std::ops::Bound;
 use super::read::Read;
 use super::record;
 use super::reference::{Flag, Slot};
-use crate::keyspace::Shard;
+use crate::effect::decode::{Change, Effect};
+use crate::keyspace::{Entry, Shard};
 use crate::value::limits::EncodingLimits;
 
 impl Shard {
@@ -48,6 +49,25 @@ impl Shard {
             reads
         };
         self.with_tier(collect).unwrap_or_default()
+    }
+
+    /// Skips an edit of an unreadable value. Its record is outdated then, so the key gets a
+    /// reference that neither a read nor a copy can satisfy.
+    pub(crate) fn abandon_value(&mut self, effect: &Effect<'_>) -> Option<()> {
+        let (db, old) = (effect.db, self.edited_entry(effect)?);
+        let (mut reference, expires_at_ms) = (old.slot()?.reference()?, old.expires_at_ms());
+        (reference.len, reference.summary.digest) = (1, 0);
+        let key = if let Change::Rename { to } = effect.change { to } else { effect.key };
+        let [old_hash, hash] = [effect.key, key].map(|it| self.database(db).table.hash(it));
+        self.remove_entry(db, old_hash, effect.key);
+        self.remove_entry(db, hash, key);
+        self.with_tier(|shard, tier| {
+            let slot = tier.slot(reference, true);
+            slot.set(Flag::Unreadable, true);
+            shard.insert_entry(db, hash, Entry::cold(key, slot, expires_at_ms));
+            tier.unreadable.insert(key.into());
+            tier.require_checkpoints();
+        })
     }
 
     /// Returns whether `image` has replaced an unreadable value of this key. It may be corrupt.

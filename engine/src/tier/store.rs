@@ -111,6 +111,8 @@ impl ValueStore {
             match store.volume.open(&name) {
                 // A running server has removed it since.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                // It may stand in for a lost file, whose key is unknown.
+                Ok(_) if size_bytes == 0 => _ = store.insert(id, name, Box::new(EmptyFile), None),
                 raw => store.add(id, name, raw)?.size_bytes.store(size_bytes, Relaxed),
             }
         }
@@ -174,6 +176,16 @@ impl ValueStore {
         let raw = raw.map_err(|error| explain(error.to_string()))?;
         let cipher =
             self.ciphers.cipher(id, parse_name(&name).and_then(|it| it.1)).map_err(explain)?;
+        Ok(self.insert(id, name, raw, cipher))
+    }
+
+    fn insert(
+        &self,
+        id: u64,
+        name: String,
+        raw: Box<dyn RawFile>,
+        cipher: Option<Box<dyn RecordCipher>>,
+    ) -> Arc<ValueFile> {
         let (size_bytes, is_open, damage_reports, live_bytes, cold_count, cold_bytes) =
             Default::default();
         let file = Arc::new(ValueFile {
@@ -189,7 +201,7 @@ impl ValueStore {
             cold_bytes,
         });
         self.files().insert(id, Arc::clone(&file));
-        Ok(file)
+        file
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ValueFile>>> {
@@ -221,6 +233,18 @@ impl ValueStore {
                 .map_err(explain)?;
         }
         Ok(())
+    }
+}
+
+struct EmptyFile;
+
+impl RawFile for EmptyFile {
+    fn read(&self, _: u64, _: usize) -> io::Result<Vec<u8>> {
+        Err(io::Error::other("the file was empty at startup"))
+    }
+
+    fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Background work on a shard's value files: cleaning, scrubbing, and loading once tiering is off.
 //!
-//! Records have no keys. So each *pass* selects some files, sweeps the shard for the keys that refer
-//! to them, and has a thread read their records in file order.
+//! Records have no keys. So each *pass* selects some files, sweeps the shard for the keys that
+//! refer to them, and has a thread read their records in file order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

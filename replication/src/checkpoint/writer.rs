@@ -126,7 +126,8 @@ impl CheckpointWriter {
         CheckpointWriter::with_references(identity, group, (contents, false), keyring)
     }
 
-    /// With `has_references` the blocks may refer to value files, and earlier releases refuse the file.
+    /// With `has_references` the blocks may refer to value files, and earlier releases refuse the
+    /// file.
     pub fn with_references(
         identity: CheckpointIdentity,
         group: Option<&GroupMetadata>,

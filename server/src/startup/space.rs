@@ -73,7 +73,7 @@ pub fn fit_to_volume(config: &mut Config) -> Result<(), StartError> {
 /// Bytes already used by logs and checkpoints.
 fn directory_bytes(directory: &Path) -> Result<u64, StartError> {
     let mut folders = core_directories(directory)?;
-    folders.push(directory.join(DIRECTORY));
+    folders.extend([DIRECTORY, crate::storage::values::DIRECTORY].map(|it| directory.join(it)));
     let mut sum = 0;
     for folder in folders {
         sum += list_files(&folder)?.iter().map(|(_, bytes)| bytes).sum::<u64>();

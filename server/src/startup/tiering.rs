@@ -19,6 +19,14 @@ pub(super) fn recover(
 ) -> Result<Recovered, StartError> {
     config.tiering.store = Some(crate::storage::values::open(&config.dir, &identity.keyring)?);
     let (mut settings, system_bytes) = (config.engine_settings(), crate::process::system_bytes());
+    // The consent covers this recovery only.
+    if std::mem::take(&mut config.tiering.accepts_loss) && identity.is_member() {
+        return Err(
+            "tiering-accept-loss is for standalone servers. Start this node with an empty \
+                    directory"
+                .into(),
+        );
+    }
     if settings.maxmemory_bytes == 0 {
         // A cluster's limit is known only once its data is loaded.
         settings.maxmemory_bytes = system_bytes / 2;

@@ -233,7 +233,7 @@ pub fn inspect_checkpoints_but(
     };
     let progress = Progress::begin("checkpoints", newest_bytes(&names));
     let directory = Directory { path: &directory, progress: &progress };
-    let settings = &crate::values::check::validation_settings(data, &identity.keyring)?;
+    let settings = &crate::values::validation::settings(data, &identity.keyring)?;
     let loaded = load_all(&LoadPlan { settings, ..plan }, &directory, |it| it.shard = None)?;
     if load_children(data, &plan, None)?.is_none() {
         for (id, _) in (0..).zip(&loaded).filter(|(_, it)| it.decision.newest.is_none()) {

@@ -5,6 +5,7 @@
 
 pub mod check;
 pub mod scratch;
+pub(crate) mod validation;
 
 use std::fs::{self, File};
 use std::io;
@@ -17,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use archive::values::ValueCiphers;
 use base::directory::identity::random;
 use engine::settings::Settings;
-use engine::tier::{RawFile, ValueStore, Volume};
+use engine::tier::{Mode, RawFile, ValueStore, Volume};
 use replication::cipher::Keyring;
 use runtime::disk::{AlignedBytes, list_files};
 
@@ -49,6 +50,13 @@ pub fn attach(
     settings.tiering.store =
         Some(settings.tiering.store.take().map_or_else(|| open(directory, keyring), Ok)?);
     Ok(settings)
+}
+
+/// Settings under which loading and replay move values to `store` at half of `maxmemory_bytes`.
+pub fn spilling_to(store: Arc<ValueStore>, maxmemory_bytes: u64) -> Settings {
+    let mut settings = Settings { maxmemory_bytes, ..Settings::default() };
+    (settings.tiering.mode, settings.tiering.store) = (Mode::Yes, Some(store));
+    settings
 }
 
 fn open_volume(

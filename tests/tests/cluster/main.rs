@@ -32,6 +32,7 @@ mod spread;
 mod standby;
 mod streams;
 mod tasks;
+mod tiering;
 mod timeouts;
 mod tls;
 mod token_logins;

@@ -7,6 +7,7 @@ use engine::command::call::Run;
 use engine::command::spec::flag::WRITE;
 use engine::command::table;
 use engine::command::testing::Fixture;
+use engine::tier::{COLD, Tiering};
 use engine::types::ValueType;
 use tests::differential::generate::{families, seed_steps};
 use tests::differential::step::{Kind, Words, name, show};
@@ -78,6 +79,27 @@ fn undone_commands_leave_nothing() {
                 fixture.advance_ms(1);
             }
         }
+    }
+}
+
+/// A command that uses a value which its row does not declare would get `COLD`.
+#[test]
+fn commands_and_their_undoing_work_on_cold_values() {
+    for (seed, family) in (0..).zip(families()) {
+        let steps = seed_steps(seed, COMMANDS / 2, &[family.to_owned(), "generic".to_owned()]);
+        let mut fixture = Fixture::new(1 + (seed % 3) as usize);
+        fixture.settings.tiering = Tiering::in_memory(&Default::default());
+        for command in steps.iter().flat_map(|step| &step.commands) {
+            let words = [Vec::from_iter(command.iter().map(Vec::as_slice))];
+            let ran = fixture.try_undone(&words, 0).and_then(|()| fixture.try_words(&words[0]));
+            let ran = ran.unwrap_or_else(|error| panic!("seed {seed}, {}: {error}", show(command)));
+            assert!(
+                ran.is_none_or(|it| !String::from_utf8_lossy(&it.reply).contains(COLD)),
+                "{}",
+                show(command)
+            );
+        }
+        assert!(fixture.settings.tiering.store.is_some_and(|it| it.usage().file_bytes > 0));
     }
 }
 

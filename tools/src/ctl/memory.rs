@@ -46,7 +46,7 @@ impl MemoryFlags {
             None => scratch::open(&self.spool).map_err(|error| anyhow!("{error}; see --spool"))?,
         };
         // The other half is for archive objects and the output.
-        Ok(scratch::spilling_to(store, bytes / 2))
+        Ok(storage::values::spilling_to(store, bytes / 2))
     }
 
     /// An empty, unnamed file. With `is_secret`, no plaintext reaches a disk.

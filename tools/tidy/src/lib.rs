@@ -17,7 +17,9 @@ const LINE_CHARS_MAX: usize = 100;
 const OVER_LENGTH: &[(&str, &str, usize)] = &[
     ("server/runtime/src/threads.rs", "start", 78),
     // One line for each field.
-    ("server/base/src/config/mod.rs", "default", 74),
+    ("server/base/src/config/mod.rs", "default", 75),
+    ("server/core/src/connection/mod.rs", "new", 71),
+    ("server/core/src/core/turn.rs", "dispatch_message", 71),
 ];
 
 /// Files that may use `unsafe`; each says why.

@@ -1,7 +1,8 @@
 //! The part of a walk that concerns values in value files.
 //!
 //! A checkpoint writes their references. An export needs the values, so it has the cold ones read
-//! and writes each when it arrives. Records never change, so that is still the value of the snapshot.
+//! and writes each when it arrives. Records never change, so that is still the value of the
+//! snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,13 +1,14 @@
 //! The optional end of an entry's allocation, which refers to the value's record on disk.
 //!
-//! Invariant: every mutable access to a value empties the slot. A cold entry always has a reference.
+//! Invariant: every mutable access to a value empties the slot. A cold entry always has a
+//! reference.
 //!
 //! JUSTIFICATION: see the parent module. Keys without a record pay no byte for it.
 
 use std::alloc::dealloc;
 use std::mem::ManuallyDrop;
 
-use super::layout::{HAS_SLOT, payload_size};
+use super::layout::{HAS_SLOT, has_payload, payload_size};
 use super::{Entry, Kind, Value, ValueRef};
 use crate::command::scan::type_name;
 use crate::error::CommandError;
@@ -154,7 +155,9 @@ impl Entry {
         embedded: usize,
         slot: Slot,
     ) -> Entry {
-        let mut entry = Entry::allocate(kind, key, expires_at_ms, embedded + size_of::<Slot>());
+        // For an embedded string, `allocate` would take the slot for a part of its length.
+        let alike = if has_payload(kind) { kind } else { Kind::Cold };
+        let mut entry = Entry::allocate(alike, key, expires_at_ms, embedded + size_of::<Slot>());
         entry.set_kind_byte(if kind == Kind::Embedded { embedded as u8 } else { kind as u8 });
         entry.header_mut().key_len |= HAS_SLOT;
         // SAFETY: the allocation has room for the slot, at its aligned position.

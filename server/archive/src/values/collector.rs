@@ -44,7 +44,8 @@ impl Collector {
                 Err(_) if list()?.iter().all(|(present, _)| present != name) => {}
                 Err(error) => {
                     return Err(format!(
-                        "value files cannot be removed while the checkpoint {name} is unreadable: {error}"
+                        "value files cannot be removed while the checkpoint {name} is unreadable: \
+                         {error}"
                     ));
                 }
             }

@@ -12,7 +12,11 @@ impl Config {
         if self.durability == Durability::None
             && (tiering.mode != Mode::No || tiering.has_incremental_checkpoints)
         {
-            return Err("tiering and incremental-checkpoints need a data directory, and durability none has none".into());
+            return Err(
+                "tiering and incremental-checkpoints need a data directory, and durability \
+                        none has none"
+                    .into(),
+            );
         }
         let cold_bytes = tiering.store.as_ref().map_or(0, |store| store.usage().cold_bytes);
         let limit_bytes =
@@ -26,7 +30,8 @@ impl Config {
         let [needed, limit] =
             [used_bytes + cold_bytes, limit_bytes].map(|bytes| bytes.div_ceil(1 << 20));
         Err(format!(
-            "without tiering the data needs {needed} MiB of memory, and the limit is {limit} MiB. Keep `tiering yes`, raise maxmemory, or delete keys"
+            "without tiering the data needs {needed} MiB of memory, and the limit is {limit} MiB. \
+             Keep `tiering yes`, raise maxmemory, or delete keys"
         ))
     }
 }

@@ -60,8 +60,7 @@ pub(crate) fn next_step(
     if packed.is_none() && needs_values(migrations.by_client.get(&id), &options) {
         let is_cold =
             options.keys.clone().any(|at| space.peek(args.at(at)).is_some_and(|it| it.is_cold()));
-        if is_large(context, &space, &options, args) || is_cold && !context.lifecycle.is_draining()
-        {
+        if is_large(context, &space, &options, args) || is_cold {
             return Ok(MigrateStep::Large);
         }
         packed = Some(RestoreBatch::dump(&mut space, args));

@@ -147,8 +147,8 @@ pub struct Connection {
     /// Its script or transaction was rolled back because it needed another shard, and has not
     /// finished since.
     pub job_missed_shard: bool,
-    /// The number of the command that last waited for cold values, and how often it did.
-    pub(crate) load_attempts: (u64, u8),
+    /// How often the current command has waited for cold values.
+    pub(crate) load_attempts: u8,
     pub created_ns: u64,
     pub last_active_ns: u64,
     pub last_command: Option<&'static CommandSpec>,
@@ -223,7 +223,7 @@ impl Connection {
             queued_ns: None,
             no_scatter_until_ns: 0,
             job_missed_shard: false,
-            load_attempts: (0, 0),
+            load_attempts: 0,
             created_ns: now.mono_ns,
             last_active_ns: now.mono_ns,
             last_command: None,

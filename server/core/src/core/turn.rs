@@ -396,7 +396,7 @@ impl Core {
         match message {
             Message::Parcel(messages) => messages.into_iter().for_each(|it| self.on_message(it)),
             Message::Split(message) => split::on_step(self, message.0),
-            Message::Cold(message) => cold::on_message(self, message.0),
+            Message::Cold(message) => cold::drive::on_message(self, message.0),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => self.on_answers(answers),
             Message::Delegations(delegations) => self.on_delegations(delegations),

@@ -48,6 +48,7 @@ impl Core {
             connection.reply_mode = ReplyMode::On;
         }
         connection.commands_total += 1;
+        connection.load_attempts = 0;
         if connection.is_sentinel && !is_of_a_browser(args.at(0)) {
             return self.run_as_sentinel(connection, args);
         }

@@ -237,6 +237,25 @@ impl Core {
         outcome
     }
 
+    /// The error for a command that lacks disk space or memory, or is too large for the log.
+    #[inline(always)]
+    fn refusal(
+        &mut self,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        caller: Caller,
+    ) -> Option<CommandError> {
+        if spec.has(WRITE)
+            && !caller.is_admitted
+            && let Some(error) = self
+                .log_write_error(spec)
+                .or_else(|| caller.lacks_memory.then(|| CommandError::new(OUT_OF_MEMORY)))
+        {
+            return Some(error);
+        }
+        self.context.settings.entry.check_words(bytes_of_words(args)).err()
+    }
+
     /// Calls the handler in the command's spec, unless the command is refused.
     pub(crate) fn call_engine(
         &mut self,
@@ -247,19 +266,7 @@ impl Core {
     ) -> Outcome {
         let Run::Engine(handler) = spec.run else { return Outcome::Answered };
         let writes = spec.has(WRITE);
-        if writes
-            && !caller.is_admitted
-            && let Some(CommandError(error)) = self
-                .log_write_error(spec)
-                .or_else(|| caller.lacks_memory.then(|| CommandError::new(OUT_OF_MEMORY)))
-        {
-            self.context.count_rejected(spec, &error);
-            reply.error(error);
-            return Outcome::Rejected;
-        }
-        if let Err(CommandError(error)) =
-            self.context.settings.entry.check_words(bytes_of_words(args))
-        {
+        if let Some(CommandError(error)) = self.refusal(spec, args, caller) {
             self.context.count_rejected(spec, &error);
             reply.error(&error);
             return Outcome::Rejected;
@@ -300,11 +307,7 @@ impl Core {
         if call::run(handler, !writes, &mut call) {
             if call.bound.is_exceeded
                 || call.reply.last_error().starts_with(engine::tier::COLD.as_bytes())
-                    && cold::may_retry(
-                        &self.context.settings,
-                        self.context.lifecycle.is_draining(),
-                        caller,
-                    )
+                    && cold::may_retry(&self.context.settings, caller)
             {
                 call.reply.truncate(start);
                 return Outcome::Large;

@@ -269,8 +269,8 @@ pub struct MemoryReport {
     /// Shards that it leads. Others are not in `bytes`.
     pub led: u16,
     pub rank: engine::keyspace::eviction::Rank,
-    /// With tiering: the memory that is not in `bytes`, and whether the core can move no more values
-    /// to disk, and whether that is only temporary.
+    /// With tiering: the memory that is not in `bytes`, and whether the core can move no more
+    /// values to disk, and whether that is only temporary.
     pub uncounted_bytes: u64,
     pub is_offload_exhausted: bool,
     pub is_offload_blocked: bool,

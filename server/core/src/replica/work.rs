@@ -218,8 +218,8 @@ impl Replicas {
     }
 }
 
-/// Requests the cold values that the next entries edit, once. Returns the state of those of the first.
-/// If one has left memory again or is unreadable, a thread applies that entry.
+/// Requests the cold values that the next entries edit, once. Returns the state of those of the
+/// first. If one has left memory again or is unreadable, a thread applies that entry.
 #[inline(never)]
 fn load_values(
     context: &Context,

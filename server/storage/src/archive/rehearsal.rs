@@ -177,7 +177,7 @@ fn replay_settings(config: &Config, local: &Local, shard_count: usize) -> Result
         let (mb, directory) = (needed_bytes.div_ceil(1_000_000), config.dir.display());
         return Err(format!("the rehearsal needs {mb} MB of free space in {directory}"));
     }
-    Ok(scratch::spilling_to(scratch::open(&config.dir)?, SHARD_BYTES * shard_count as u64))
+    Ok(values::spilling_to(scratch::open(&config.dir)?, SHARD_BYTES * shard_count as u64))
 }
 
 fn summary(shard: &Shard) -> Result<(Digest, Records)> {

@@ -2,20 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
-use std::io;
 use std::path::Path;
 
 use engine::checkpoint::references::referenced_files;
 use engine::checkpoint::{Contents, Loader};
 use engine::settings::Settings;
-use engine::tier::{RawFile, Volume, read_sorted};
+use engine::tier::read_sorted;
 use replication::checkpoint::CheckpointReader;
 use replication::checkpoint::catalogue::parse_name;
 use replication::cipher::Keyring;
 use runtime::disk::list_files;
 
-use super::scratch::spilling_to;
-use super::{DIRECTORY, Folder, attach, open, open_volume};
+use super::{DIRECTORY, open};
 use crate::archive::random_hasher;
 use crate::checkpoint_files::{self, FileSource};
 use crate::error::StartError;
@@ -23,13 +21,6 @@ use crate::identity::Identity;
 
 /// The records that begin in one such part of a file are read together.
 const READ_BYTES: u32 = 2 << 20;
-/// The `maxmemory` of shards that are loaded only to validate their checkpoints.
-const VALIDATION_BYTES: u64 = 16 << 20;
-
-/// Has the folder's files, and discards what is written to new ones.
-struct Discarding(Folder);
-
-struct Sink;
 
 /// Fails with the names of the missing files that a checkpoint refers to, or of one that cannot be
 /// opened. Damage to the checkpoints themselves is left to the caller.
@@ -93,42 +84,4 @@ pub fn find_damage(
     }
     let describe = |(first, count)| format!("{first}. Unreadable values in this file: {count}");
     Ok(damage.into_values().map(describe).collect())
-}
-
-/// Settings for loading shards that are dropped unread. On a tiering node, a checkpoint from a peer
-/// holds more values than fit in memory.
-pub(crate) fn validation_settings(directory: &Path, keyring: &Keyring) -> Result<Settings, String> {
-    let folder = directory.join(DIRECTORY);
-    if !folder.exists() {
-        return attach(&Settings::default(), directory, keyring);
-    }
-    Ok(spilling_to(open_volume(Discarding(Folder(folder)), keyring)?, VALIDATION_BYTES))
-}
-
-impl Volume for Discarding {
-    fn list(&self) -> io::Result<Vec<(String, u64)>> {
-        self.0.list()
-    }
-
-    fn open(&self, name: &str) -> io::Result<Box<dyn RawFile>> {
-        self.0.open(name)
-    }
-
-    fn create(&self, _: &str) -> io::Result<Box<dyn RawFile>> {
-        Ok(Box::new(Sink))
-    }
-
-    fn remove(&self, _: &str) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl RawFile for Sink {
-    fn read(&self, _: u64, _: usize) -> io::Result<Vec<u8>> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
-        Ok(())
-    }
 }

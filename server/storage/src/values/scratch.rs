@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::directory::identity::random;
-use engine::settings::Settings;
-use engine::tier::{Mode, RawFile, ValueStore, Volume};
+use engine::tier::{RawFile, ValueStore, Volume};
 use replication::cipher::{Cipher, TAG_BYTES};
 
 use super::{DirectFile, open_volume};
@@ -34,13 +33,6 @@ struct Unnamed(PathBuf);
 pub fn open(folder: &Path) -> Result<Arc<ValueStore>, String> {
     create_unnamed(folder)?;
     open_volume(Unnamed(folder.into()), &ephemeral()?)
-}
-
-/// Settings under which loading and replay move values to `store` at half of `maxmemory_bytes`.
-pub fn spilling_to(store: Arc<ValueStore>, maxmemory_bytes: u64) -> Settings {
-    let mut settings = Settings { maxmemory_bytes, ..Settings::default() };
-    (settings.tiering.mode, settings.tiering.store) = (Mode::Yes, Some(store));
-    settings
 }
 
 impl ScratchFile {

@@ -44,6 +44,8 @@ mod bounds;
 #[cfg(test)]
 mod checker_tests;
 #[cfg(test)]
+mod cold_values;
+#[cfg(test)]
 mod log_bounds;
 #[cfg(test)]
 mod manual_node;

@@ -52,6 +52,7 @@ planted! {
     reserved_entry_closed ReservedEntryClosed 0 "entry is not in its transaction"
     stray_kept StrayKept 105 WRONG_DATA
     pooled_unfenced PooledUnfenced 209 WRONG_DATA
+    reference_kept ReferenceKept 0 WRONG_DATA
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.
@@ -76,6 +77,8 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let encrypts = fault == Fault::SaltsRepeated;
     let plan = Plan { clients, buggify, caches, streams, encrypts, ..plan_to_find(seed) };
     crate::ordering::disabled(|| {
-        try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
+        crate::tiering::enabled_if(fault == Fault::ReferenceKept, || {
+            try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
+        })
     })
 }

@@ -8,13 +8,13 @@ use super::node::QueuedInput;
 use server::config::Config;
 
 /// Sends commands in one piece. NEAR is a key of the clients' core, and FAR one of the other.
-fn send(driver: &mut ManualDriver, client: u32, commands: &str) {
+pub(super) fn send(driver: &mut ManualDriver, client: u32, commands: &str) {
     let commands = commands.replace("NEAR", &key(0, "key")).replace("FAR", &key(1, "key"));
     let encoded = commands.split("; ").flat_map(|it| encode(&it.split(' ').collect::<Vec<_>>()));
     driver.send(client, encoded.collect());
 }
 
-fn run(driver: &mut ManualDriver, client: u32, commands: &str) -> String {
+pub(super) fn run(driver: &mut ManualDriver, client: u32, commands: &str) -> String {
     send(driver, client, commands);
     driver.settle();
     driver.text(client).replace("\r\n", " ")
@@ -181,7 +181,7 @@ fn a_scattered_read_follows_a_backlog_of_forwarded_writes() {
 }
 
 /// Asserts that a scenario succeeds, and fails with the fault.
-fn assert_finds(fault: Fault, succeeds: impl Fn() -> bool) {
+pub(super) fn assert_finds(fault: Fault, succeeds: impl Fn() -> bool) {
     assert!(succeeds());
     plant(Some(fault));
     let is_missed = succeeds();

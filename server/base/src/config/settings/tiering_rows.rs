@@ -45,4 +45,11 @@ pub(super) static TIERING: &[Setting] = &[
         Text(|c, v| put(&mut c.tiering.scrub_period_s, number(v, 0, i32::MAX.into()))),
     )
     .changes(Always),
+    Setting::new(
+        "tiering-accept-loss",
+        "yes|no",
+        "Start a standalone server although its log edits unreadable values, which are lost",
+        |c| yes_no(c.tiering.accepts_loss),
+        Text(|c, v| put(&mut c.tiering.accepts_loss, switch(v))),
+    ),
 ];

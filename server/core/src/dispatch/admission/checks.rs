@@ -162,7 +162,7 @@ fn has_capacity(core: &mut Core, operation: Operation<'_>) -> bool {
 
 /// A round's parts cannot wait. Its shards are reserved by now, so no value of theirs becomes cold.
 fn may_meet_cold_value(core: &Core, scatter: &Scatter) -> bool {
-    core.context.settings.tiering.store.as_ref().is_some_and(|store| store.may_have_cold_values())
+    core.context.settings.tiering.may_have_cold_values()
         && scatter.parts.iter().any(|it| {
             engine::tier::needs_values(it.spec, scatter.args.get(it.args_ref.0, it.args_ref.1))
         })

@@ -129,6 +129,9 @@ fn is_for_system_leader(
             {
                 has_leader
             }
+            Run::Server(ServerCommand::Nodes) if args.len() == 2 && is_subcommand(&["split"]) => {
+                !connection.reads_replica
+            }
             Run::Server(ServerCommand::Nodes) => !is_subcommand(&["restore"]),
             _ => false,
         }

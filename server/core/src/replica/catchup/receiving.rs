@@ -65,7 +65,8 @@ impl Replication {
             Some(receiving)
                 // Files from two nodes can match in shard and index and still differ in content.
                 if (receiving.shard, receiving.index) == (shard, index)
-                    && ((receiving.from, receiving.stamp) == (from, stamp) && [size, UNKNOWN_SIZE].contains(&receiving.size)
+                    && ((receiving.from, receiving.stamp) == (from, stamp)
+                        && [size, UNKNOWN_SIZE].contains(&receiving.size)
                         || is_injected(Fault::PiecesMixed))
                     && receiving.step == Step::AwaitChunk =>
             {

@@ -1,9 +1,10 @@
-//! A core's background work on value files, in slices at the end of its turns. Leaders and followers
-//! do the same, each for its own memory.
+//! A core's background work on value files, in slices at the end of its turns. Leaders and
+//! followers do the same, each for its own memory.
 
 use base::directory::values::{Collection, ValueWork};
 use engine::tier::{Mode, Task};
 
+use super::messages::Step;
 use super::{peers, reads, snapshot};
 use crate::core::Core;
 
@@ -37,9 +38,15 @@ pub(crate) fn run(core: &mut Core) {
     }
     reads::start(core);
     has_more |= update_pressure(core) || core.waiting.has_woken();
-    let store = core.context.settings.tiering.store.as_ref();
-    core.store.shards.may_have_cold_values = store.is_some_and(|it| it.may_have_cold_values());
+    core.store.shards.may_have_cold_values = core.context.settings.tiering.may_have_cold_values();
     core.cold.wake_ns = Some(if has_more { now_ns } else { core.cold.next_tick_ns });
+}
+
+pub(crate) fn on_message(core: &mut Core, step: Step) {
+    match step {
+        Step::Loaded(read) => reads::install(core, read),
+        Step::Peer { from, body } => peers::on_message(core, from, &body),
+    }
 }
 
 pub(crate) fn on_work_done(core: &mut Core, work: ValueWork) {
@@ -168,6 +175,7 @@ fn review_shard(core: &mut Core, id: u16) {
         }
     }
     peers::repair(core, id);
+    core.waiting.wake_keys(&core.store.shards, &[id]);
 }
 
 fn on_task_done(core: &mut Core, task: Task) {

@@ -48,13 +48,6 @@ pub(crate) fn on_settings(Core { context, store, memory, cold, .. }: &mut Core) 
     }
 }
 
-pub(crate) fn on_message(core: &mut Core, step: messages::Step) {
-    match step {
-        messages::Step::Loaded(read) => reads::install(core, read),
-        messages::Step::Peer { from, body } => peers::on_message(core, from, &body),
-    }
-}
-
 /// Checks the declared keys of a command that is about to run. `None` if it may.
 #[inline(never)]
 pub(crate) fn check_keys(
@@ -77,7 +70,7 @@ pub(crate) fn check_keys(
     let error = match residency {
         Residency::Unneeded => return None,
         Residency::Unreadable => UNREADABLE,
-        _ if may_retry(&context.settings, context.lifecycle.is_draining(), caller) => {
+        _ if may_retry(&context.settings, caller) => {
             return Some(Outcome::Large);
         }
         _ => COLD,
@@ -87,14 +80,9 @@ pub(crate) fn check_keys(
     Some(Outcome::Answered)
 }
 
-/// Whether the caller can handle [`Outcome::Large`]. A stopping server starts no jobs.
-pub(crate) fn may_retry(
-    settings: &engine::settings::Settings,
-    is_stopping: bool,
-    caller: Caller,
-) -> bool {
-    let is_plain_exec = !caller.is_alone && !caller.is_admitted && !settings.is_in_job;
-    !is_plain_exec && !is_stopping
+/// Whether the caller can handle [`Outcome::Large`]. A transaction that is no job cannot.
+pub(crate) fn may_retry(settings: &engine::settings::Settings, caller: Caller) -> bool {
+    caller.is_alone || caller.is_admitted || settings.is_in_job
 }
 
 /// Suspends a client until the cold values of its operation are loaded. False if it is to go on.
@@ -105,16 +93,14 @@ pub(crate) fn suspend_client(
     spec: &'static CommandSpec,
     args: Args<'_>,
 ) -> bool {
-    let (command_number, attempts) = connection.load_attempts;
-    let attempts = if command_number == connection.commands_total { attempts } else { 0 };
-    let reads = match attempts {
+    let reads = match connection.load_attempts {
         ATTEMPTS_MAX => return false,
         _ => begin_loads(core, connection.db, (spec, args), connection.transaction.as_ref()),
     };
     if reads.is_empty() {
         return false;
     }
-    connection.load_attempts = (connection.commands_total, attempts + 1);
+    connection.load_attempts += 1;
     core.cold.enqueue_for(Waiter::Client(connection.id), reads);
     core.waiting.enter(connection, Waiting::Load { command: OwnedArgs::copy_of(args) });
     true

@@ -53,7 +53,7 @@ pub(super) fn send_hot_keys(core: &mut Core) {
         if core.replication.replicas.is_grouped() { SAMPLE_BYTES } else { 0 };
 }
 
-/// Reads some unreadable values again, and asks for copies of them.
+/// Applies the copies that have come. Reads some unreadable values again, and asks for more.
 pub(super) fn repair(core: &mut Core, id: u16) {
     let Core { context, store, cold, .. } = core;
     let (Some(shard), schedule) =
@@ -61,6 +61,10 @@ pub(super) fn repair(core: &mut Core, id: u16) {
     else {
         return;
     };
+    for (key, image) in std::mem::take(&mut schedule.copies) {
+        cold.stats.repaired +=
+            u64::from(shard.repair_value(&key, &image, &context.settings.encoding));
+    }
     let (now_ns, count) = (context.now.mono_ns, shard.unreadable_count());
     let has_progress = count < std::mem::replace(&mut schedule.unreadable_count, count);
     schedule.archive_search.take_if(|_| has_progress);
@@ -100,7 +104,7 @@ pub(super) fn repair(core: &mut Core, id: u16) {
 pub(super) fn on_archive_searched(core: &mut Core, search: ArchiveSearch) {
     core.cold.is_searching_archive = false;
     match search.result {
-        Ok(copies) => copies.iter().for_each(|(key, image)| accept_copy(core, key, image)),
+        Ok(copies) => copies.into_iter().for_each(|(key, image)| accept_copy(core, key, image)),
         Err(error) => tracing::warn!("cannot repair unreadable values from the archive: {error}"),
     }
 }
@@ -114,7 +118,7 @@ pub(crate) fn on_message(core: &mut Core, from: NodeId, message: &[u8]) {
                 it.residency() != Residency::Unreadable && (may_read || !it.is_cold())
             });
         match (kind, entry) {
-            (COPY, _) => return accept_copy(core, key, rest),
+            (COPY, _) => return accept_copy(core, key.into(), rest.into()),
             (HOT_KEYS, Some(entry)) if core.cold.wake_ns.is_some() => {
                 entry.begin_load().into_iter().for_each(|read| core.cold.enqueue(read, None));
                 let Core { context, store, .. } = core;
@@ -153,15 +157,10 @@ fn send(core: &mut Core, to: NodeId, key: &[u8], message: Option<Vec<u8>>) {
         .for_each(|it| _ = core.replication.links.send_pieces(to, shard, &[it.into()]));
 }
 
-fn accept_copy(Core { context, store, cold, waiting, .. }: &mut Core, key: &[u8], image: &[u8]) {
-    let id = store.shards.shard_of(key);
-    if store
-        .shards
-        .get_mut(id)
-        .is_some_and(|shard| shard.repair_value(key, image, &context.settings.encoding))
-    {
-        cold.stats.repaired += 1;
-        waiting.wake_keys(&store.shards, &[id as u16]);
+fn accept_copy(core: &mut Core, key: Box<[u8]>, image: Vec<u8>) {
+    let schedule = core.cold.shards.get_mut(&(core.store.shards.shard_of(&key) as u16));
+    if let Some(schedule) = schedule.filter(|it| it.unreadable_count > 0) {
+        schedule.copies.push((key, image));
     }
 }
 

@@ -84,6 +84,8 @@ pub(crate) struct ShardSchedule {
     /// Repairs go round the unreadable keys.
     pub last_repair_key: Option<Box<[u8]>>,
     pub next_repair_ns: u64,
+    /// Keys and images that have arrived for repairs. The shard may be lent out at that time.
+    pub copies: archive::values::Copies,
     /// When to search the archive, and the delay before that.
     pub archive_search: Option<(u64, u64)>,
 }

@@ -262,9 +262,12 @@ impl Core {
                 continue;
             }
             let is_stale = self.is_job_stale(&long_job);
-            // A large command always terminates. During shutdown it is retried inline.
-            let must_requeue =
-                is_stale || self.context.lifecycle.is_draining() && !long_job.has_slices();
+            // A large command always terminates. During shutdown it is retried inline, unless it
+            // may have to read from disk.
+            let must_requeue = is_stale
+                || self.context.lifecycle.is_draining()
+                    && !long_job.has_slices()
+                    && !self.context.settings.tiering.may_have_cold_values();
             if !long_job.is_script() && must_requeue {
                 large::abort_and_requeue(self, long_job);
                 continue;

@@ -76,7 +76,11 @@ impl Replication {
     ) -> bool {
         if self.split.node.history.first_index() != context.splits.first_index() {
             self.split.node.inbox.clear();
-            if self.split.node.pause.take_if(|it| context.now.mono_ns >= it.deadline_ns).is_some() {
+            // A lone server cannot lose a shard, and may have no copy on disk. So it waits.
+            let is_late = |it: &mut Pause| {
+                self.replicas.is_grouped() && context.now.mono_ns >= it.deadline_ns
+            };
+            if self.split.node.pause.take_if(is_late).is_some() {
                 self.restart_for_split(context);
             }
             return true;

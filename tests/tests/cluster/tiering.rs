@@ -1,0 +1,170 @@
+//! Tests servers and clusters whose data is several times their `maxmemory`.
+
+use std::fs;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::Path;
+
+use engine::rng::Rng;
+use tests::harness::cluster::STEADY_MS;
+use tests::harness::site::Site;
+use tests::harness::{Cluster, Server, Value};
+
+const TIERING: &str = "--tiering yes --maxmemory 3mb";
+const KEYS: usize = 1000;
+const BATCH: usize = 20;
+
+fn ask(server: &Server, command: &str) -> String {
+    server.client().unwrap().run(command).unwrap().flat()
+}
+
+#[track_caller]
+fn wait(server: &Server, command: &str, part: &str) {
+    server.client().unwrap().await_reply(command, part).unwrap();
+}
+
+fn figure(server: &Server, name: &str) -> usize {
+    let info = ask(server, "INFO tiering");
+    info.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).unwrap()
+}
+
+/// Writes 8 MB, or edits the values of an earlier call. Returns the digest.
+fn fill(server: &Server, seed: u64) -> String {
+    let (mut client, mut rng) = (server.client().unwrap(), Rng::new(seed));
+    for n in 0..KEYS {
+        let text = String::from_iter((0..500).map(|_| format!("{:016x}", rng.next_u64())));
+        let (name, key, place) =
+            if n % 2 == 0 { ("SETRANGE", "text", "0") } else { ("HSET", "hash", "f") };
+        client.send(&[name, &format!("{key}:{n}"), place, &text]).unwrap();
+        // A client's unread commands count towards `maxmemory`.
+        if (n + 1) % BATCH == 0 {
+            (0..BATCH).for_each(|_| assert!(matches!(client.read().unwrap(), Value::Integer(_))));
+        }
+    }
+    ask(server, "DEBUG DIGEST")
+}
+
+/// Damages some records of each value file, and waits until the scrubber has had them repaired.
+fn damage_and_await_repair(server: &Server, directory: &Path, digest: &str) {
+    for entry in fs::read_dir(directory.join("values")).unwrap() {
+        let file = fs::File::options().write(true).open(entry.unwrap().path()).unwrap();
+        for at in (100..file.metadata().unwrap().len()).step_by(100 << 10) {
+            file.write_all_at(b"damage", at).unwrap();
+        }
+        file.sync_all().unwrap();
+    }
+    assert_eq!(ask(server, "CONFIG SET tiering-scrub-seconds 1"), "OK");
+    wait(server, "DEBUG DIGEST", digest);
+    assert!(figure(server, "tiered_repaired_entries") > 0);
+}
+
+#[test]
+fn data_survives_restarts_a_split_an_export_and_switching_off() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", &format!("{TIERING} --shards 2")).unwrap();
+    fill(&server, 1);
+    assert_eq!(ask(&server, "SAVE"), "OK");
+    assert!(site.files("data/checkpoints").values().map(Vec::len).sum::<usize>() < 200_000);
+    let digest = fill(&server, 2);
+    server.kill().unwrap();
+    let server = site.start("data", TIERING).unwrap();
+    site.run(&server, "split --shards 4 --wait 60", true);
+    assert!(figure(&server, "tiered_entries") > KEYS / 2);
+    site.run(&server, "export @all.rdb --format redis-8.8", true);
+    site.ctl("import @all.rdb --dir @copy", true);
+    assert_eq!(ask(&site.start("copy", "").unwrap(), "DEBUG DIGEST"), digest);
+    assert!(ask(&server, "CONFIG SET tiering no").contains("without tiering the data needs"));
+    server.stop().unwrap();
+    assert!(
+        site.refuses("data", "--maxmemory 3mb").unwrap().contains("without tiering the data needs")
+    );
+    let server = site.start("data", "").unwrap();
+    wait(&server, "INFO tiering", "tiered_files:0\r");
+    server.kill().unwrap();
+    assert_eq!(ask(&site.start("data", "").unwrap(), "DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn cold_values_are_encrypted_and_indexed() {
+    let _plain = tests::harness::encryption::exempt("it converts a plain directory");
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--tiering always --tiering-min-value-bytes 0").unwrap();
+    ask(&server, "HSET doc t confidential");
+    wait(&server, "INFO tiering", "tiered_entries:1\r");
+    ask(&server, "SAVE");
+    server.stop().unwrap();
+    let is_legible = || {
+        site.files("data/values")
+            .values()
+            .any(|it| String::from_utf8_lossy(it).contains("confidential"))
+    };
+    assert!(is_legible());
+    fs::write(site.path("key"), "5a".repeat(32)).unwrap();
+    fs::set_permissions(site.path("key"), fs::Permissions::from_mode(0o600)).unwrap();
+    let server = site.start("data", "--tiering always --encryption-key file:@key").unwrap();
+    assert_eq!((is_legible(), figure(&server, "tiered_entries")), (false, 1));
+    ask(&server, "FT.CREATE i SCHEMA t TAG");
+    wait(&server, "FT.SEARCH i @t:{confidential}", "1 doc t confidential");
+}
+
+#[test]
+fn archive_feeds_a_standby_and_repairs_values() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", TIERING).unwrap();
+    let digest = fill(&server, 1);
+    ask(&server, "SAVE");
+    server.stop().unwrap();
+    let server = site.start("data", &format!("{TIERING} --archive @a")).unwrap();
+    wait(&server, "INFO archive", "archive_status:ok");
+    let standby = site.start("standby", &format!("{TIERING} --standby-of @a")).unwrap();
+    wait(&standby, "DEBUG DIGEST", &digest);
+    damage_and_await_repair(&server, &site.path("data"), &digest);
+    wait(&standby, "DEBUG DIGEST", &fill(&server, 2));
+    assert!(figure(&standby, "tiered_entries") > KEYS / 2);
+}
+
+#[test]
+fn an_empty_node_catches_up_is_repaired_and_takes_over() {
+    let flags = format!("{TIERING} --election-timeout-ms {STEADY_MS}");
+    let mut cluster = Cluster::start_with(3, &Vec::from_iter(flags.split(' '))).unwrap();
+    let leader = cluster.leader().unwrap();
+    let follower = (leader + 1) % 3;
+    let [_, digest] = [1, 2].map(|seed| {
+        let digest = fill(cluster.servers[leader].as_ref().unwrap(), seed);
+        assert_eq!(cluster.ask_at(leader, "SAVE").unwrap().flat(), "OK");
+        digest
+    });
+    cluster.kill(follower).unwrap();
+    cluster.wipe(follower).unwrap();
+    cluster.start_node(follower).unwrap();
+    cluster.await_equal().unwrap();
+    let server = cluster.servers[follower].as_ref().unwrap();
+    assert!(figure(server, "tiered_entries") > KEYS / 2);
+    damage_and_await_repair(server, cluster.directory(follower), &digest);
+    cluster.await_close(leader).unwrap();
+    let address = server.address();
+    cluster.hand_over(leader, &format!("FAILOVER TO {} {}", address.ip(), address.port())).unwrap();
+    assert_eq!(ask(server, "APPEND text:0 x"), "8001");
+    cluster.await_equal().unwrap();
+}
+
+#[test]
+fn a_log_that_edits_a_lost_value_needs_consent_and_never_shows_the_old_value() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", TIERING).unwrap();
+    for command in ["SETRANGE {a}1 999 x", "SAVE", "APPEND {a}1 y", "RENAME {a}1 {a}2", "SET b 1"] {
+        ask(&server, command);
+    }
+    server.kill().unwrap();
+    let path = fs::read_dir(site.path("data/values")).unwrap().next().unwrap().unwrap().path();
+    let bytes = fs::read(&path).unwrap();
+    fs::write(&path, "").unwrap();
+    assert!(site.refuses("data", TIERING).unwrap().contains("--tiering-accept-loss"));
+    let server = site.start("data", &format!("{TIERING} --tiering-accept-loss yes")).unwrap();
+    assert_eq!(ask(&server, "SCAN 0 TYPE unreadable MATCH {a}* COUNT 999"), "0 {a}2");
+    assert_eq!(ask(&server, "SAVE"), "OK");
+    server.kill().unwrap();
+    fs::write(&path, bytes).unwrap();
+    let server = site.start("data", TIERING).unwrap();
+    assert!(ask(&server, "GET {a}2").contains("IOERR"));
+    assert_eq!(ask(&server, "DEL {a}1 {a}2 b"), "2");
+}
