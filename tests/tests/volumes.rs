@@ -467,3 +467,27 @@ fn a_disk_filled_and_freed_under_load_loses_nothing() {
         fill_and_free(Kind::Btrfs, rounds);
     }
 }
+
+#[test]
+#[ignore = "needs root"]
+fn deleting_scattered_keys_frees_a_volume_full_of_value_files() {
+    let volume = Volume::mount(Kind::Tmpfs, 150).unwrap();
+    let more = [&CHOSEN[..], &["--cores", "2", "--tiering", "yes", "--maxmemory", "16mb"]].concat();
+    let server = Server::start(&volume.mounted.join("data"), &more).unwrap();
+    let client = &mut server.client().unwrap();
+    let batches = |keys: std::ops::Range<u64>| keys.step_by(PIPELINE as usize);
+    batches(0..40_000).for_each(|first| set_all(client, first, PIPELINE, 0));
+    let accepted: u64 = batches(40_000..160_000).map(|first| set(client, first, PIPELINE, 0)).sum();
+    assert!(accepted < 120_000);
+    for first in batches(0..160_000) {
+        let keys = (first..first + PIPELINE).step_by(2).map(|n| format!(" key:{n}"));
+        assert!(matches!(
+            run(client, &format!("DEL{}", String::from_iter(keys))),
+            Value::Integer(_)
+        ));
+    }
+    batches(200_000..215_000).for_each(|first| set_all(client, first, PIPELINE, 0));
+    server.kill().unwrap();
+    let server = Server::start(&volume.mounted.join("data"), &more).unwrap();
+    check(&mut server.client().unwrap(), "GET key:77", Value::bulk(&value(77, 0)));
+}

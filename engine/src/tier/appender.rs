@@ -11,7 +11,7 @@ use super::reference::{Reference, Summary};
 use super::store::{PAGE_BYTES, ValueFile, ValueStore};
 use crate::image;
 use crate::keyspace::ValueRef;
-use crate::limits::VALUE_FILE_BYTES_MAX;
+use crate::limits::{TIER_BATCH_BYTES, VALUE_FILE_BYTES_MAX};
 
 /// After this many incompressible values in a row, only one in as many is tried.
 const COMPRESSION_SAMPLE: usize = 16;
@@ -99,7 +99,14 @@ impl Appender {
         if result.is_err() || offset + len >= self.file_bytes_max {
             self.close();
         }
+        bytes.clear();
+        bytes.shrink_to(2 * TIER_BATCH_BYTES);
+        self.buffer = bytes;
         result.map(|()| len)
+    }
+
+    pub(super) fn free_buffer(&mut self) {
+        self.buffer.shrink_to_fit();
     }
 
     /// Ends the current file. Does not block.

@@ -91,6 +91,17 @@ impl Shard {
         self.waiters.signal(db, &key);
     }
 
+    /// The values that commands on a thread have read since the last call.
+    pub fn take_thread_misses(&mut self) -> u64 {
+        self.tier.as_mut().map_or(0, |tier| std::mem::take(&mut tier.offload.thread_misses))
+    }
+
+    /// Blocks.
+    fn load_for_use(&mut self, reads: Vec<Read>, limits: &EncodingLimits) -> CommandResult {
+        self.tier.iter_mut().for_each(|tier| tier.offload.thread_misses += reads.len() as u64);
+        self.load_now(reads, limits).map_err(|_| CommandError::new(UNREADABLE))
+    }
+
     /// Blocks. Returns the first error.
     pub(crate) fn load_now(
         &mut self,
@@ -108,6 +119,7 @@ impl Shard {
                     read.result = content
                         .and_then(|it| read.reference.entry_of(&read.key, &it, limits, &hasher));
                     error = error.take().or(read.result.as_ref().err().cloned());
+                    read.is_used = true;
                     shard.install(tier, read, true);
                 });
             });
@@ -221,10 +233,9 @@ impl Shards {
         self.needed_entries(db, spec, args, |entry| {
             reads[self.shard_of(entry.key())].extend(entry.begin_read())
         });
-        let loaded = self.held_mut().try_for_each(|shard| {
-            shard.load_now(std::mem::take(&mut reads[usize::from(shard.id())]), limits)
-        });
-        loaded.map_err(|_| CommandError::new(UNREADABLE))
+        self.held_mut().try_for_each(|shard| {
+            shard.load_for_use(std::mem::take(&mut reads[usize::from(shard.id())]), limits)
+        })
     }
 
     /// Adds a key to database 0 of a scratch keyspace, without an effect.
@@ -248,11 +259,7 @@ impl Space<'_> {
         let entry = self.shards.may_have_cold_values.then(|| self.shards.entry(self.db(), key));
         let Some(read) = entry.flatten().and_then(Entry::begin_read) else { return Ok(()) };
         self.require_thread()?;
-        self.shards
-            .of_key(key)
-            .0
-            .load_now(vec![read], &self.settings.encoding)
-            .map_err(|_| CommandError::new(UNREADABLE))
+        self.shards.of_key(key).0.load_for_use(vec![read], &self.settings.encoding)
     }
 
     /// As [`Space::load`], for a command that may read any value.

@@ -124,6 +124,10 @@ impl Default for Tiering {
 }
 
 impl Tiering {
+    pub fn usage(&self) -> Usage {
+        self.store.as_ref().map(|store| store.usage()).unwrap_or_default()
+    }
+
     /// Whether any shard of the node may have a cold value.
     pub fn may_have_cold_values(&self) -> bool {
         self.store.as_ref().is_some_and(|store| store.may_have_cold_values())

@@ -33,6 +33,9 @@ pub(super) struct Offload {
     /// The same for the last sweep, if it has left almost nothing.
     exhausted_at: Option<(usize, u64)>,
     pub loads: u64,
+    pub thread_misses: u64,
+    /// The buffer of the last batch. A new one would cost a page fault for each page.
+    spare_images: Vec<u8>,
     flush: Flush,
     batch: WriteBatch,
     pub appender: Option<Appender>,
@@ -299,11 +302,13 @@ impl Shard {
             if *is_writing
                 || batch.items.is_empty()
                 || awaits_more && batch.bytes < TIER_BATCH_BYTES / 2
+                || !shard.is_divided() && !tier.upkeep.admit_write()
             {
                 return None;
             }
             *is_writing = true;
             let (batch, appender) = (std::mem::take(batch), appender.take());
+            tier.offload.batch.images = std::mem::take(&mut tier.offload.spare_images);
             Some(tier.task(
                 shard,
                 Work::Write(WriteBatch {
@@ -317,6 +322,7 @@ impl Shard {
     pub(super) fn finish_write(&mut self, tier: &mut Tier, batch: WriteBatch, is_written: bool) {
         let offload = &mut tier.offload;
         (offload.is_writing, offload.appender) = (false, batch.appender);
+        offload.spare_images = batch.images;
         offload.finished_ticket = batch.items.last().map_or(0, |item| item.ticket);
         offload.leaving_bytes -= batch.leaving_bytes;
         if !is_written {
@@ -396,6 +402,13 @@ impl Offload {
         }
     }
 
+    pub fn free_idle_buffers(&mut self) {
+        if !self.is_busy() {
+            (self.spare_images, self.batch) = Default::default();
+            self.appender.iter_mut().for_each(Appender::free_buffer);
+        }
+    }
+
     pub fn is_busy(&self) -> bool {
         self.last_ticket > self.finished_ticket
     }
@@ -472,6 +485,8 @@ impl WriteBatch {
                 long.as_deref().unwrap_or(&images[item.image.clone()]),
             )?);
         }
+        self.images = images;
+        self.images.clear();
         appender.flush()
     }
 }

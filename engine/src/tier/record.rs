@@ -12,6 +12,7 @@ use crate::image;
 use crate::keyspace::{Entry, Value, ValueRef};
 use crate::limits::TIERED_STRING_BYTES_MAX;
 use crate::types::{self, Extension};
+use crate::value::Set;
 use crate::value::Text;
 use crate::value::limits::EncodingLimits;
 
@@ -122,10 +123,8 @@ pub(super) fn entry_of(
     hasher: &Hasher64,
 ) -> Option<Entry> {
     let (image, form, mut limits) = (image_of(content)?, content[0] & !COMPRESSED, *limits);
-    if form != 0 {
-        limits.set_max_intset_entries = 0;
-    }
     if form == EXPANDED {
+        limits.set_max_intset_entries = 0;
         (
             limits.hash_max_listpack_entries,
             limits.set_max_listpack_entries,
@@ -136,6 +135,14 @@ pub(super) fn entry_of(
         ([image::STRING, text @ ..], TEXT) => Entry::text(key, text, None),
         ([image::STRING, text @ ..], EXPANDED) => {
             Entry::new(key, Value::Raw(Text::from(text)), None)
+        }
+        ([image::SET, members @ ..], TEXT) => {
+            let (mut set, mut reader) = (Set::new(), Reader::new(members));
+            set.convert_to_packed();
+            for _ in 0..reader.varint().ok().filter(|count| *count > 0)? {
+                set.add(reader.bytes().ok()?, &limits, hasher);
+            }
+            Entry::new(key, Value::Set(set), None)
         }
         ([image::STREAM | image::EXPIRING_HASH, ..], _) => return None,
         _ => Entry::new(key, image::read(&image, &limits, hasher).ok()?, None),

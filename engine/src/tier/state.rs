@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::Tiering;
 use super::appender::Appender;
@@ -83,6 +84,11 @@ impl Tier {
         let reference = Reference::decode(encoded, |id| {
             self.files.get(&id).cloned().or_else(|| self.store.file(id))
         })?;
+        if u64::from(reference.offset) + u64::from(reference.len)
+            > reference.file.size_bytes.load(Relaxed)
+        {
+            reference.file.report_damage();
+        }
         Ok(self.slot(reference, true))
     }
 

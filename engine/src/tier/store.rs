@@ -65,6 +65,8 @@ pub struct ValueFile {
     pub(super) size_bytes: AtomicU64,
     /// An appender may still write to it.
     pub(super) is_open: AtomicBool,
+    /// Its name has left the directory. Only this process can still read it.
+    pub(super) is_missing: AtomicBool,
     /// Reads that have failed outside a shard. Each makes a scrub of the file due.
     pub(super) damage_reports: AtomicU64,
     /// The size of the records that keys refer to.
@@ -79,6 +81,8 @@ pub struct ValueFile {
 #[non_exhaustive]
 pub struct Usage {
     pub files: u64,
+    pub missing_files: u64,
+    largest_file_bytes: u64,
     pub file_bytes: u64,
     pub live_bytes: u64,
     pub cold_count: u64,
@@ -93,6 +97,8 @@ pub struct ValueStore {
     next_id: AtomicU64,
     /// Each shard that may have a cold value holds a clone.
     pub(super) cold_token: Arc<()>,
+    /// So does each shard that is cleaning.
+    pub(super) cleaning_token: Arc<()>,
 }
 
 impl ValueStore {
@@ -104,8 +110,9 @@ impl ValueStore {
     ) -> Result<Arc<ValueStore>, String> {
         let names =
             volume.list().map_err(|error| format!("cannot list the value files: {error}"))?;
-        let (files, cold_token) = Default::default();
-        let store = ValueStore { volume, ciphers, files, next_id: seed.into(), cold_token };
+        let (files, cold_token, cleaning_token) = Default::default();
+        let store =
+            ValueStore { volume, ciphers, files, next_id: seed.into(), cold_token, cleaning_token };
         for (name, size_bytes) in names {
             let Some((id, _)) = parse_name(&name) else { continue };
             match store.volume.open(&name) {
@@ -138,12 +145,35 @@ impl ValueStore {
             .collect()
     }
 
+    /// Marks the files that someone else has removed, so that their values are written again.
+    /// Blocks, and must not run beside [`ValueStore::remove`].
+    pub fn find_missing(&self) -> Result<(), String> {
+        let files = Vec::from_iter(self.files().values().cloned());
+        let listed =
+            self.volume.list().map_err(|error| format!("cannot list the value files: {error}"))?;
+        let names = BTreeMap::from_iter(listed);
+        files
+            .iter()
+            .for_each(|file| file.is_missing.store(!names.contains_key(&file.name), Relaxed));
+        let Some(file) = files.iter().find(|file| file.is_missing.load(Relaxed)) else {
+            return Ok(());
+        };
+        Err(format!(
+            "the value file {} was removed, so its values are being written again. DO NOT STOP \
+             the server until INFO has tiered_missing_files:0",
+            file.name
+        ))
+    }
+
     /// Removes a file, unless it is held again. Blocks.
     pub fn remove(&self, id: u64) -> Result<(), String> {
         let mut files = self.files();
         let is_unheld = files.get(&id).is_some_and(|file| Arc::strong_count(file) == 1);
         let Some(file) = is_unheld.then(|| files.remove(&id)).flatten() else { return Ok(()) };
         drop(files);
+        if file.is_missing.load(Relaxed) {
+            return Ok(());
+        }
         self.volume.remove(&file.name).map_err(|error| {
             self.files().insert(id, Arc::clone(&file));
             format!("cannot remove the value file {}: {error}", file.name)
@@ -186,7 +216,7 @@ impl ValueStore {
         raw: Box<dyn RawFile>,
         cipher: Option<Box<dyn RecordCipher>>,
     ) -> Arc<ValueFile> {
-        let (size_bytes, is_open, damage_reports, live_bytes, cold_count, cold_bytes) =
+        let (size_bytes, is_open, is_missing, damage_reports, live_bytes, cold_count, cold_bytes) =
             Default::default();
         let file = Arc::new(ValueFile {
             id,
@@ -195,6 +225,7 @@ impl ValueStore {
             cipher,
             size_bytes,
             is_open,
+            is_missing,
             damage_reports,
             live_bytes,
             cold_count,
@@ -258,11 +289,18 @@ impl Usage {
     pub(super) fn of<'a>(files: impl Iterator<Item = &'a Arc<ValueFile>>) -> Usage {
         files.fold(Usage::default(), |sum, file| Usage {
             files: sum.files + 1,
+            missing_files: sum.missing_files + u64::from(file.is_missing.load(Relaxed)),
+            largest_file_bytes: sum.largest_file_bytes.max(file.size_bytes.load(Relaxed)),
             file_bytes: sum.file_bytes + file.size_bytes.load(Relaxed),
             live_bytes: sum.live_bytes + file.live_bytes.load(Relaxed),
             cold_count: sum.cold_count + file.cold_count.load(Relaxed),
             cold_bytes: sum.cold_bytes + file.cold_bytes.load(Relaxed),
         })
+    }
+
+    /// The disk space that must stay free, so that cleaning can turn deletions into free space.
+    pub fn reserve_bytes(&self) -> u64 {
+        (3 * self.largest_file_bytes).min(self.file_bytes)
     }
 
     pub fn garbage_bytes(&self) -> u64 {

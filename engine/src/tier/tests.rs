@@ -12,7 +12,7 @@ const VALUES: [&str; 9] = [
     "SETRANGE long 5000 x",
     "RPUSH list a 1 b",
     "SADD numbers 3 1 2",
-    "SADD set c a b",
+    "SADD set 2 c a 1",
     "HSET hash b 1 a 2",
     "ZADD zset 2 a 1.5 b",
     r#"JSON.SET json $ {"b":[1,2.5],"a":null}"#,

@@ -22,6 +22,11 @@ use crate::value::limits::EncodingLimits;
 
 /// Cleaning begins when this part of the files is garbage.
 const GARBAGE_DIVISOR: u64 = 3;
+const LOW_SPACE_GARBAGE_DIVISOR: u64 = 12;
+/// With this much garbage, each write waits for some batches of cleaning. That bounds the disk
+/// space.
+const GARBAGE_PERCENT_MAX: u64 = 40;
+const BATCHES_PER_WRITE: u8 = 2;
 /// A pass takes about this part of the live records, which bounds the memory of its keys.
 const PASS_DIVISOR: u64 = 16;
 const PASS_KEY_BYTES_MAX: usize = 256 << 20;
@@ -32,6 +37,8 @@ const EXHAUSTION_REVIEWS: u64 = 64;
 pub(super) struct Upkeep {
     pass: Option<Box<Pass>>,
     is_on_thread: bool,
+    /// While writes wait for cleaning: its batches since the last write.
+    lead_batches: Option<u8>,
     /// Survivors of cleaning tend to live long, so they get files of their own.
     appender: Option<Appender>,
     /// The files of the last passes, each with its live bytes then. Another pass would achieve
@@ -54,6 +61,7 @@ enum Purpose {
 
 pub(super) struct Pass {
     purpose: Purpose,
+    _cleaning_token: Option<Arc<()>>,
     /// Ascending.
     files: Vec<u64>,
     /// `None` once the sweep has ended.
@@ -80,6 +88,7 @@ impl Shard {
         let Some(tier) = &mut self.tier else { return false };
         let (tiering, is_off) = (&settings.tiering, settings.tiering.writable_store().is_none());
         tier.release_files(tiering);
+        tier.offload.free_idle_buffers();
         tier.upkeep.reviews += 1;
         if tier.upkeep.reviews.is_multiple_of(EXHAUSTION_REVIEWS) {
             tier.offload.forget_exhaustion();
@@ -108,6 +117,8 @@ impl Shard {
             let (keys, records, is_sorted, reads, moves) = Default::default();
             tier.upkeep.pass = Some(Box::new(Pass {
                 purpose,
+                _cleaning_token: (purpose == Purpose::Clean)
+                    .then(|| Arc::clone(&tier.store.cleaning_token)),
                 files,
                 cursor,
                 keys,
@@ -120,8 +131,12 @@ impl Shard {
             }));
             tier.upkeep.has_seen_cold = false;
         }
-        let is_due =
-            tier.reclaimable_bytes > (tier.usage().live_bytes / 8).max(tiering.file_bytes_min / 2);
+        let is_due = tier.reclaimable_bytes
+            > (tier.usage().live_bytes / 8).max(tiering.file_bytes_min / 2)
+            || tier.reclaimable_bytes > 0
+                && tier.upkeep.pass.is_none()
+                && !tier.upkeep.is_on_thread
+                && tier.is_space_low(spare_disk_bytes);
         is_due && std::mem::take(&mut tier.reclaimable_bytes) > 0
     }
 
@@ -136,6 +151,12 @@ impl Shard {
                 tier.upkeep.pass = Some(pass);
                 return (None, true);
             }
+            let usage = tier.usage();
+            let is_behind = pass.purpose == Purpose::Clean
+                && !pass.records.is_empty()
+                && 100 * usage.garbage_bytes() > GARBAGE_PERCENT_MAX * usage.file_bytes;
+            tier.upkeep.lead_batches =
+                is_behind.then(|| tier.upkeep.lead_batches.unwrap_or(0).saturating_add(1));
             if !pass.records.is_empty() {
                 tier.upkeep.is_on_thread = true;
                 return (Some(tier.task(shard, Work::Upkeep(pass))), false);
@@ -147,6 +168,7 @@ impl Shard {
                 .filter(|_| pass.purpose != Purpose::Scrub);
             tier.upkeep.settled.extend(files.map(|file| (file.id, file.live_bytes.load(Relaxed))));
             tier.cold_token.take_if(|_| !tier.upkeep.has_seen_cold);
+            pass.appender.free_buffer();
             tier.upkeep.appender = Some(pass.appender);
             (None, false)
         };
@@ -215,8 +237,17 @@ impl Shard {
     }
 }
 
+impl Upkeep {
+    /// Whether a write may begin now.
+    pub fn admit_write(&mut self) -> bool {
+        let is_admitted = self.lead_batches.is_none_or(|count| count >= BATCHES_PER_WRITE);
+        self.lead_batches = self.lead_batches.map(|count| if is_admitted { 0 } else { count });
+        is_admitted
+    }
+}
+
 impl Tier {
-    /// The kept checkpoints refer to a damaged record.
+    /// The kept checkpoints refer to a damaged record or a missing file.
     pub(super) fn require_checkpoints(&mut self) {
         self.reclaimable_bytes = u64::MAX / 2;
     }
@@ -226,19 +257,25 @@ impl Tier {
         for appender in
             [&mut self.offload.appender, &mut self.upkeep.appender].into_iter().flatten()
         {
-            let is_wasteful = |file: &Arc<ValueFile>| {
-                file.size_bytes.load(Relaxed)
-                    > tiering.file_bytes_min / 4 + 2 * file.live_bytes.load(Relaxed)
+            let should_end = |file: &Arc<ValueFile>| {
+                file.is_missing.load(Relaxed)
+                    || file.size_bytes.load(Relaxed)
+                        > tiering.file_bytes_min / 4 + 2 * file.live_bytes.load(Relaxed)
             };
-            if is_off || appender.file.as_ref().is_some_and(is_wasteful) {
+            if is_off || appender.file.as_ref().is_some_and(should_end) {
                 appender.close();
             }
         }
+        let mut has_replaced_missing = false;
         self.files.retain(|_, file| {
             let is_used = file.is_open.load(Relaxed) || file.live_bytes.load(Relaxed) > 0;
             self.reclaimable_bytes += if is_used { 0 } else { file.size_bytes.load(Relaxed) };
+            has_replaced_missing |= !is_used && file.is_missing.load(Relaxed);
             is_used
         });
+        if has_replaced_missing {
+            self.require_checkpoints();
+        }
         self.upkeep.settled.retain(|id, live| {
             self.files.get(id).is_some_and(|it| it.live_bytes.load(Relaxed) == *live)
         });
@@ -269,30 +306,60 @@ impl Tier {
                 return Some((Purpose::Load { keeps_references }, files));
             }
         }
+        let missing = self
+            .unsettled_files()
+            .filter(|it| it.is_missing.load(Relaxed) && !it.is_open.load(Relaxed));
+        if let (files, 1..) = take_files(missing, pass_bytes) {
+            return Some((Purpose::Clean, files));
+        }
         if let Some(files) = self.select_for_scrub(tiering, now_ms, pass_bytes) {
             return Some((Purpose::Scrub, files));
         }
+        Some((Purpose::Clean, self.select_for_cleaning(tiering, pass_bytes, spare_disk_bytes)?))
+    }
+
+    fn select_for_cleaning(
+        &self,
+        tiering: &Tiering,
+        pass_bytes: u64,
+        spare_disk_bytes: u64,
+    ) -> Option<Vec<u64>> {
+        let usage = self.usage();
+        let divisor = if self.is_space_low(spare_disk_bytes) {
+            LOW_SPACE_GARBAGE_DIVISOR
+        } else {
+            GARBAGE_DIVISOR
+        };
         if tiering.writable_store().is_none()
-            || usage.garbage_bytes()
-                < (usage.file_bytes / GARBAGE_DIVISOR).max(tiering.file_bytes_min / 4)
+            || usage.garbage_bytes() < (usage.file_bytes / divisor).max(tiering.file_bytes_min / 4)
         {
             return None;
         }
+        // However many shards clean at once, their shares add up to less than twice the spare
+        // space.
+        let share_bytes =
+            spare_disk_bytes / (Arc::strong_count(&self.store.cleaning_token) as u64).pow(2);
         let live_percent = |file: &ValueFile| {
             100 * file.live_bytes.load(Relaxed) / file.size_bytes.load(Relaxed).max(1)
         };
         let is_worthwhile = |file: &&Arc<ValueFile>| {
-            !file.is_open.load(Relaxed)
-                && live_percent(file) < 100 - 100 / GARBAGE_DIVISOR
-                && file.live_bytes.load(Relaxed) <= spare_disk_bytes / 2
+            !file.is_open.load(Relaxed) && live_percent(file) < 100 - 100 / divisor
         };
-        let mut files = Vec::from_iter(self.unsettled_files().filter(is_worthwhile));
+        let (mut files, mut left_bytes) =
+            (Vec::from_iter(self.unsettled_files().filter(is_worthwhile)), share_bytes);
         files.sort_by_cached_key(|file| live_percent(file));
-        Some((
-            Purpose::Clean,
-            take_files(files.into_iter(), pass_bytes.min(spare_disk_bytes / 2)).0,
-        ))
-        .filter(|it| !it.1.is_empty())
+        files.retain(|file| {
+            left_bytes
+                .checked_sub(file.live_bytes.load(Relaxed))
+                .map(|rest| left_bytes = rest)
+                .is_some()
+        });
+        Some(take_files(files.into_iter(), pass_bytes).0).filter(|it| !it.is_empty())
+    }
+
+    fn is_space_low(&self, spare_disk_bytes: u64) -> bool {
+        let usage = self.store.usage();
+        spare_disk_bytes < usage.reserve_bytes() + usage.file_bytes / 16
     }
 
     fn unsettled_files(&self) -> impl Iterator<Item = &Arc<ValueFile>> {

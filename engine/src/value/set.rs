@@ -362,7 +362,7 @@ impl Set {
         }
     }
 
-    fn convert_to_packed(&mut self) {
+    pub(crate) fn convert_to_packed(&mut self) {
         let mut packed = Packed::new();
         self.iter().for_each(|member| packed.push_back(&member));
         self.repr.replace(Form::B(packed));

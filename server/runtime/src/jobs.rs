@@ -5,9 +5,9 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{Builder, Scope, ScopedJoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::limits::THREAD_RETRY_NS;
 use super::shared::{CoreId, Shared};
@@ -17,13 +17,51 @@ use super::{placement, processors};
 pub type Job = Box<dyn FnOnce() -> JobDone + Send>;
 pub type JobDone = Box<dyn Any + Send>;
 
-/// A thread's body.
-type Work = Box<dyn FnOnce() + Send>;
+/// A thread waits this long for a further job. Each new thread begins pages of its own, so a series
+/// of small jobs would otherwise waste most of their memory.
+const IDLE_MAX: Duration = Duration::from_millis(10);
+/// A core can reuse a thread's memory only once that has ended.
+const REUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The number of idle threads, and the jobs that they have yet to take.
+#[derive(Default)]
+struct IdleThreads {
+    state: Mutex<(usize, VecDeque<Job>)>,
+    has_job: Condvar,
+}
+
+impl IdleThreads {
+    /// Returns the job if no thread is idle.
+    fn offer(&self, job: Job) -> Option<Job> {
+        let (count, jobs) = &mut *self.lock();
+        if jobs.len() >= *count {
+            return Some(job);
+        }
+        jobs.push_back(job);
+        self.has_job.notify_one();
+        None
+    }
+
+    /// The thread counts as idle before `report` tells its core, whose next job may follow at once.
+    fn await_job(&self, report: impl FnOnce()) -> Option<Job> {
+        self.lock().0 += 1;
+        report();
+        let waited = self.has_job.wait_timeout_while(self.lock(), IDLE_MAX, |it| it.1.is_empty());
+        let (count, jobs) = &mut *waited.unwrap_or_else(PoisonError::into_inner).0;
+        *count -= 1;
+        jobs.pop_front()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (usize, VecDeque<Job>)> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 pub struct Jobs {
     sender: Sender<JobDone>,
     receiver: Receiver<JobDone>,
     running_count: usize,
+    idle: Arc<IdleThreads>,
     /// Jobs without a thread yet, in order.
     waiting: VecDeque<Job>,
     /// When to retry spawning a thread.
@@ -33,7 +71,14 @@ pub struct Jobs {
 impl Default for Jobs {
     fn default() -> Self {
         let (sender, receiver) = channel();
-        Self { sender, receiver, running_count: 0, waiting: VecDeque::new(), retry_ns: None }
+        Self {
+            sender,
+            receiver,
+            running_count: 0,
+            idle: Arc::default(),
+            waiting: VecDeque::new(),
+            retry_ns: None,
+        }
     }
 }
 
@@ -57,21 +102,32 @@ impl Jobs {
     }
 
     fn start_waiting(&mut self, core: CoreId, shared: &Arc<Shared>, now_ns: u64) {
-        let sender = self.sender.clone();
+        let (sender, idle) = (self.sender.clone(), self.idle.clone());
         let failed = self.spawn_queued(|job| {
-            let (sender, shared) = (sender.clone(), shared.clone());
-            let work: Work = Box::new(move || {
-                // The core is gone only if the process ends.
-                let _ = sender.send(job());
-                shared.bells[usize::from(core.0)].ring_event();
-            });
+            let mut next = idle.offer(job);
+            if next.is_none() {
+                return Ok(());
+            }
+            let (sender, shared, idle) = (sender.clone(), shared.clone(), idle.clone());
             let work = move || {
-                if let Some(cpus) = placement::worker_cpus(core.0.into()) {
-                    let _ = processors::restrict_thread(&cpus);
-                }
+                let (began, cpus) = (Instant::now(), placement::worker_cpus(core.0.into()));
                 placement::allocate_near(core.0.into());
                 allocator::allow_adoption();
-                work()
+                while let Some(job) = next.take() {
+                    // The last job may have moved the thread.
+                    cpus.iter().for_each(|cpus| _ = processors::restrict_thread(cpus));
+                    let done = job();
+                    let report = || {
+                        // The core is gone only if the process ends.
+                        let _ = sender.send(done);
+                        shared.bells[usize::from(core.0)].ring_event();
+                    };
+                    if began.elapsed() < REUSE_MAX {
+                        next = idle.await_job(report)
+                    } else {
+                        report()
+                    }
+                }
             };
             Builder::new().name(format!("job-{}", core.0)).spawn(work).map(drop)
         });
@@ -147,6 +203,15 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+
+    #[test]
+    fn an_idle_thread_takes_exactly_one_job() {
+        let idle = IdleThreads::default();
+        let is_taken = || idle.offer(Box::new(|| Box::new(()))).is_none();
+        assert!(idle.await_job(|| assert!(is_taken() && !is_taken())).is_some());
+        assert!(idle.await_job(|| {}).is_none());
+        assert!(!is_taken());
+    }
 
     #[test]
     fn jobs_wait_in_order_until_there_are_threads() {

@@ -7,6 +7,7 @@ use engine::tier::Mode;
 use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
 use crate::storage::recovery::{Recovered, recover_directory};
+use crate::storage::values::check::require_files;
 
 /// A shard with a terabyte has more files, each of which stays open.
 const DESCRIPTORS_PER_SHARD: usize = 256;
@@ -34,7 +35,13 @@ pub(super) fn recover(
             tracing::warn!("tiering moves no value to disk until maxmemory is set");
         }
     }
-    let recovered = recover_directory(&config.dir, identity, &settings, hasher)?;
+    let recovered =
+        recover_directory(&config.dir, identity, &settings, hasher).map_err(|error| {
+            match require_files(&config.dir, &identity.keyring) {
+                Err(missing) => format!("{missing} ({error})").into(),
+                _ => error,
+            }
+        })?;
     // Otherwise a forgotten flag would evict most keys. A cache may have been just at its limit.
     let used_bytes = recovered.shards.held().map(|shard| shard.data_bytes() as u64);
     let slack_bytes =
@@ -47,7 +54,7 @@ pub(super) fn recover(
 
 /// The file descriptors that remain for clients.
 pub(super) fn reserve(config: &Config, descriptors: usize) -> usize {
-    let open = config.tiering.store.as_ref().map_or(0, |store| store.usage().files as usize);
+    let open = config.tiering.usage().files as usize;
     let expected =
         config.tiering.writable_store().and(config.shards).unwrap_or(0) * DESCRIPTORS_PER_SHARD;
     descriptors.saturating_sub(open + expected.min(descriptors / 4))

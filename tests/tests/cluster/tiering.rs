@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
+use std::time::Duration;
 
 use engine::rng::Rng;
 use tests::harness::cluster::STEADY_MS;
@@ -69,6 +70,9 @@ fn data_survives_restarts_a_split_an_export_and_switching_off() {
     let server = site.start("data", TIERING).unwrap();
     site.run(&server, "split --shards 4 --wait 60", true);
     assert!(figure(&server, "tiered_entries") > KEYS / 2);
+    fs::rename(site.path("data/values"), site.path("moved")).unwrap();
+    assert!(server.await_line("was removed", Duration::from_secs(60)).is_some());
+    wait(&server, "INFO tiering", "tiered_missing_files:0\r");
     site.run(&server, "export @all.rdb --format redis-8.8", true);
     site.ctl("import @all.rdb --dir @copy", true);
     assert_eq!(ask(&site.start("copy", "").unwrap(), "DEBUG DIGEST"), digest);
@@ -167,4 +171,19 @@ fn a_log_that_edits_a_lost_value_needs_consent_and_never_shows_the_old_value() {
     let server = site.start("data", TIERING).unwrap();
     assert!(ask(&server, "GET {a}2").contains("IOERR"));
     assert_eq!(ask(&server, "DEL {a}1 {a}2 b"), "2");
+}
+
+#[test]
+fn a_node_that_was_missed_turns_tiering_on_instead_of_evicting() {
+    let cluster = Cluster::start_steady(3).unwrap();
+    let leader = cluster.leader().unwrap();
+    let server = |place: usize| cluster.servers[place % 3].as_ref().unwrap();
+    for setting in ["tiering yes", "maxmemory 3mb maxmemory-policy allkeys-lru"] {
+        assert_eq!(ask(server(leader), &format!("CONFIG SET {setting}")), "OK");
+    }
+    fill(server(leader), 1);
+    (1..3).for_each(|it| wait(server(leader + it), "CONFIG GET tiering", "yes"));
+    let next = cluster.hand_over(leader, "FAILOVER").unwrap();
+    assert_eq!(ask(server(next), "SET one more"), "OK");
+    assert_eq!(ask(server(next), "DBSIZE"), (KEYS + 1).to_string());
 }

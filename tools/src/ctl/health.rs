@@ -142,6 +142,7 @@ fn tiering_findings(info: &Info) -> impl Iterator<Item = Finding> {
     });
     let counted = [
         ("tiered_unreadable_entries", Problem::ValuesUnreadable, "UNREADABLE values"),
+        ("tiered_missing_files", Problem::RestartWouldFail, "do not restart: removed value files"),
         ("tiered_write_errors", Problem::ValueWritesFailed, "failed writes since the start"),
     ];
     let counted = counted.map(|(name, problem, what)| {

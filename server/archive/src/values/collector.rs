@@ -30,6 +30,7 @@ impl Collector {
         list: impl Fn() -> Result<Vec<(String, u64)>>,
         open: impl Fn(&str) -> Result<S>,
     ) -> Result<()> {
+        let presence = store.find_missing();
         let (mut unneeded, names) = (store.unheld_files(), list()?);
         self.known.retain(|(known, _), _| names.iter().any(|(name, _)| name == known));
         for (name, _) in names
@@ -50,7 +51,7 @@ impl Collector {
                 }
             }
         }
-        unneeded.into_iter().try_for_each(|id| store.remove(id))
+        unneeded.into_iter().try_for_each(|id| store.remove(id)).and(presence)
     }
 
     fn files_of(

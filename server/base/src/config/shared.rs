@@ -87,6 +87,8 @@ pub struct Report {
     pub name: String,
     pub zone: String,
     pub encrypts: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_tiering: bool,
     /// The id of the node's last `Order`, so that a resent one is applied once.
     pub order: u64,
 }
@@ -117,6 +119,11 @@ impl ClusterSettings {
 
     pub fn is_complete(&self) -> bool {
         self.is_complete
+    }
+
+    /// Whether a node has tiering, so that the data may exceed `maxmemory`.
+    pub fn has_tiering(&self) -> bool {
+        self.nodes.values().any(|report| report.has_tiering)
     }
 
     /// `None` until the cluster has chosen a value.

@@ -1,6 +1,6 @@
 //! The conditions for switching tiering on and off.
 
-use engine::tier::Mode;
+use engine::tier::{Mode, Usage};
 
 use super::{Config, Durability};
 
@@ -18,11 +18,12 @@ impl Config {
                     .into(),
             );
         }
-        let cold_bytes = tiering.store.as_ref().map_or(0, |store| store.usage().cold_bytes);
+        let Usage { files, cold_bytes, .. } = tiering.usage();
         let limit_bytes =
             if self.maxmemory_bytes > 0 { self.maxmemory_bytes } else { system_bytes };
         if tiering.mode != Mode::No
-            || cold_bytes == 0
+// After a crash, the log may still have all values.
+|| cold_bytes == 0 && (files == 0 || used_bytes / 9 <= limit_bytes / 8)
             || !(1..used_bytes + cold_bytes).contains(&limit_bytes)
         {
             return Ok(());

@@ -200,12 +200,14 @@ impl Checkpoints {
         let space = &mut self.space;
         let usage = space.mean_usage(context.id, own);
         space.report(context, own, usage.room_bytes(available_bytes));
-        let was_low = std::mem::replace(&mut space.is_low, usage.is_short(available_bytes));
+        let reserve_bytes = context.settings.tiering.usage().reserve_bytes();
+        let usable_bytes = available_bytes.saturating_sub(reserve_bytes);
+        let was_low = std::mem::replace(&mut space.is_low, usage.is_short(usable_bytes));
         if space.is_low && !was_low {
             self.needs_cleanup = ShardBits::full(self.files.len());
         }
         space.threshold_bytes_max =
-            Some(usage.threshold_bytes_max_for(own.newest_bytes, available_bytes));
+            Some(usage.threshold_bytes_max_for(own.newest_bytes, usable_bytes));
         log.spare_volume(space.is_low);
         let now_ns = context.now.mono_ns;
         let failed_ns = space.out_of_space_ns.filter(|at_ns| now_ns >= at_ns + SEGMENT_RETRY_NS);
@@ -214,7 +216,7 @@ impl Checkpoints {
             space.out_of_space_ns = None;
             self.not_before_ns = now_ns;
         }
-        log.refuse_growth(usage.is_outgrown(available_bytes));
+        log.refuse_growth(usage.is_outgrown(usable_bytes) || available_bytes < reserve_bytes / 2);
         if !self.space.is_low {
             return;
         }

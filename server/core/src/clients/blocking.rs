@@ -55,6 +55,14 @@ impl WaitingRoom {
                 );
             }
         }
+        if matches!(spec.name, "blmove" | "brpoplpush")
+            && context.settings.tiering.mode != engine::tier::Mode::No
+            && let (key, pin) = destination_pin(&command, waiter)
+            && let Some(shard_data) = store.shards.get_mut(store.shards.shard_of(key))
+        {
+            shard_data.waiters.register(connection.db, key, pin, None);
+            self.pinning_tickets.insert(ticket);
+        }
         let deadline_ns = context.deadline_after(block.timeout_ms);
         let reason = Waiting::Key(BlockedCommand {
             command,
@@ -79,7 +87,10 @@ impl WaitingRoom {
     ) {
         let BlockedCommand { ticket, awaited: awaited_type, .. } = *blocked;
         let waiter = Waiter { core: context.id, ticket, awaited: awaited_type };
-        for key in keys_of(&blocked.command, &blocked.keys).as_args().iter_from(0) {
+        let pin =
+            self.pinning_tickets.remove(&ticket).then(|| destination_pin(&blocked.command, waiter));
+        let args = blocked.command.as_args();
+        for (key, waiter) in blocked.keys.iter().map(|at| (args.at(*at), waiter)).chain(pin) {
             let keys = OwnedArgs::from_words([key]);
             let shard = store.shards.shard_of(key);
             if store.shards.holds(shard) || context.owns_shard(shard) {
@@ -135,6 +146,12 @@ impl WaitingRoom {
             None => reply.null_array(),
         });
     }
+}
+
+/// The destination of a blocked move, and a waiter that is never served. It keeps the value in
+/// memory, since the woken client would lose its turn during a read.
+fn destination_pin(command: &OwnedArgs, waiter: Waiter) -> (&[u8], Waiter) {
+    (command.as_args().at(2), Waiter { awaited: Awaited::Stream, ..waiter })
 }
 
 fn keys_of(command: &OwnedArgs, positions: &[usize]) -> OwnedArgs {

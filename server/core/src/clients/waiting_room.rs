@@ -71,6 +71,8 @@ pub enum ReadyWork {
 
 #[derive(Default)]
 pub struct WaitingRoom {
+    /// Blocked moves that keep their destination in memory.
+    pub(super) pinning_tickets: std::collections::BTreeSet<u64>,
     /// Clients that wait for a key or for nodes, by ticket.
     tickets: HashMap<u64, ConnId>,
     /// Timeouts of those tickets, soonest first: monotonic nanoseconds and ticket.

@@ -35,7 +35,7 @@ impl TieringStats {
 
     /// The first five counts have the names that Dragonfly uses.
     pub(crate) fn info(&self, tiering: &Tiering) -> String {
-        let usage = tiering.store.as_ref().map(|store| store.usage()).unwrap_or_default();
+        let usage = tiering.usage();
         let fields = [
             ("entries", usage.cold_count),
             ("entries_bytes", usage.cold_bytes),
@@ -48,6 +48,7 @@ impl TieringStats {
             ("write_errors", self.write_errors),
             ("written_bytes", self.written_bytes),
             ("files", usage.files),
+            ("missing_files", usage.missing_files),
             ("file_bytes", usage.file_bytes),
             ("garbage_bytes", usage.garbage_bytes()),
             ("scrubbed_bytes", self.scrubbed_bytes),

@@ -182,3 +182,28 @@ fn value_files_stay_while_a_checkpoint_needs_them() {
     pass_seconds(driver, 8);
     assert!(driver.node.disk.values.state().files.is_empty());
 }
+
+#[test]
+fn a_blocked_move_keeps_its_destination_in_memory_and_so_its_turn() {
+    for (source, destination) in [("NEAR", "NEAR"), ("NEAR", "FAR"), ("FAR", "NEAR")] {
+        let (driver, source) = (&mut start(), format!("{{{source}}}from"));
+        run(driver, 0, &format!("RPUSH {{{destination}}}to {}", "x".repeat(999)));
+        run(driver, 0, &format!("BLMOVE {source} {{{destination}}}to LEFT LEFT 0"));
+        pass_seconds(driver, 1);
+        assert_eq!(run(driver, 1, &format!("RPUSH {source} job; LPOP {source}")), ":1 $-1 ");
+        pass_seconds(driver, 8);
+        assert_eq!(figure(driver, "tiered_entries"), 3);
+    }
+}
+
+#[test]
+fn a_truncated_file_is_noticed_at_the_start() {
+    let driver = &mut start();
+    run(driver, 0, "SAVE");
+    pass_seconds(driver, 1);
+    let disk = driver.node.disk.durable();
+    disk.values.state().files.values_mut().for_each(|file| file.truncate(9));
+    let driver = &mut ManualDriver::start_from(tiered(Mode::Yes), disk, 2);
+    pass_seconds(driver, 1);
+    assert_eq!(figure(driver, "tiered_unreadable_entries"), 2);
+}

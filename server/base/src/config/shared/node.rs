@@ -108,6 +108,7 @@ impl NodeSettings {
             file: self.file.clone(),
             zone: config.discovery.zone.clone(),
             encrypts: config.encryption.is_on(),
+            has_tiering: config.tiering.mode != engine::tier::Mode::No,
             ..Report::default()
         };
         if !self.cluster.is_complete || !config.told.overrides.local_settings.is_empty() {

@@ -59,6 +59,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("tiered_read_errors", "tiered_read_errors_total", "Failed reads of value files"),
     ("tiered_write_errors", "tiered_write_errors_total", "Failed writes to value files"),
     ("tiered_written_bytes", "tiered_written_bytes_total", "Bytes written to value files"),
+    ("tiered_missing_files", "tiered_missing_files", "Removed value files that are still needed"),
     ("tiered_files", "tiered_files", "Value files"),
     ("tiered_file_bytes", "tiered_file_bytes", "Size of all value files"),
     ("tiered_garbage_bytes", "tiered_garbage_bytes", "Bytes of value files that no key uses"),

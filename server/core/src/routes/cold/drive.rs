@@ -7,6 +7,7 @@ use engine::tier::{Mode, Task};
 use super::messages::Step;
 use super::{peers, reads, snapshot};
 use crate::core::Core;
+use crate::routes::fan_out::messages::CoreRequest;
 
 const TICK_NS: u64 = 100_000_000;
 const COLLECTION_PERIOD_NS: u64 = 1_000_000_000;
@@ -66,7 +67,9 @@ pub(crate) fn on_work_done(core: &mut Core, work: ValueWork) {
 fn tick(core: &mut Core) -> bool {
     let Core { context, store, cold, replication, .. } = core;
     let (now_ns, tiering) = (context.now.mono_ns, &context.settings.tiering);
-    let has_work = !cold.pending.is_empty() || !cold.is_idle();
+    let has_work = !cold.pending.is_empty()
+        || !cold.is_idle()
+        || context.system.settings.cluster.has_tiering();
     let Some(files) = tiering
         .store
         .clone()
@@ -78,10 +81,11 @@ fn tick(core: &mut Core) -> bool {
         return false;
     };
     cold.next_tick_ns = now_ns + TICK_NS;
+    let usage = files.usage();
     cold.shards.retain(|shard, _| context.owns_shard((*shard).into()));
     if context.is_coordinator()
         && now_ns >= cold.next_collection_ns
-        && let Some(collector) = cold.collector.take_if(|_| !files.unheld_files().is_empty())
+        && let Some(collector) = cold.collector.take_if(|_| usage.files > 0)
     {
         cold.next_collection_ns = now_ns + COLLECTION_PERIOD_NS;
         context.start_value_work(ValueWork::Collect(Collection::new(
@@ -91,7 +95,22 @@ fn tick(core: &mut Core) -> bool {
         )));
     }
     peers::send_hot_keys(core);
+    if core.memory.account.lacks_tiering(usage.cold_bytes) {
+        enable_tiering(core);
+    }
     true
+}
+
+/// Otherwise the node would run out of memory, or evict most keys once it leads.
+fn enable_tiering(core: &mut Core) {
+    tracing::warn!(
+        core = core.context.id,
+        "turning tiering on, since the cluster uses it and the data exceeds maxmemory. Add \
+         `tiering yes` to this node's configuration"
+    );
+    let values = vec![("tiering".into(), "yes".into())];
+    crate::core::settings::apply_values(core, &values);
+    core.context.broadcast_to_cores(&CoreRequest::Settings(values));
 }
 
 /// This core's share of the memory that the node is to free.
@@ -125,6 +144,7 @@ fn advance_shard(core: &mut Core, id: u16, wanted_bytes: &mut usize) -> bool {
         return false;
     };
     shard.enable_value_files(&settings.tiering);
+    cold.stats.misses += shard.take_thread_misses();
     shard.take_wanted_reads().into_iter().for_each(|read| cold.enqueue(read, None));
     if context.lifecycle.is_draining() {
         return false;
@@ -133,8 +153,8 @@ fn advance_shard(core: &mut Core, id: u16, wanted_bytes: &mut usize) -> bool {
     let has_more = (*wanted_bytes > 0
         && shard.offload_slice(settings, now.unix_ms, wanted_bytes, may_write))
         | shard.flush_slice(&settings.tiering);
-    let (write, (upkeep, has_upkeep)) =
-        (shard.take_write_task(&settings.tiering, has_more), shard.upkeep_slice());
+    let (upkeep, has_upkeep) = shard.upkeep_slice();
+    let write = shard.take_write_task(&settings.tiering, has_more);
     let schedule = cold.shards.entry(id).or_default();
     (schedule.last_seen_ns, schedule.can_offload) =
         (now.mono_ns, shard.can_offload(settings.tiering.mode));

@@ -39,10 +39,9 @@ const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
 /// Call at the start, and after the settings have changed.
 pub(crate) fn on_settings(Core { context, store, memory, cold, .. }: &mut Core) {
     let tiering = &context.settings.tiering;
-    memory.account.set_tiering(tiering.mode != engine::tier::Mode::No);
-    if tiering.writable_store().is_some()
-        || tiering.store.as_ref().is_some_and(|it| it.usage().files > 0)
-    {
+    let is_on_elsewhere = context.system.settings.cluster.has_tiering();
+    memory.account.set_tiering(tiering.mode != engine::tier::Mode::No, is_on_elsewhere);
+    if is_on_elsewhere || tiering.writable_store().is_some() || tiering.usage().files > 0 {
         cold.wake_ns = Some(0);
         store.shards.for_each_in_use(|shard| shard.retry_offloading());
     }

@@ -27,6 +27,8 @@ const COPY: u8 = 2;
 
 /// A core's samples in one tick: about 3,000 keys a second.
 const SAMPLE_BYTES: usize = 8 << 10;
+/// Otherwise a periodic burst would only ever show its first keys.
+const SAMPLE_BURST_BYTES: usize = u16::MAX as usize;
 /// A node with this many pending reads starts none for other nodes.
 const PENDING_READS_MAX: usize = 1024;
 /// The values of one request to the peers, and of one search of the archive: number and size.
@@ -49,8 +51,11 @@ pub(super) fn send_hot_keys(core: &mut Core) {
     }
     messages.retain(|shard, _| core.replication.replicas.is_executing(*shard));
     messages.into_iter().for_each(|(shard, message)| broadcast(core, shard, message));
-    core.cold.sample_budget_bytes =
-        if core.replication.replicas.is_grouped() { SAMPLE_BYTES } else { 0 };
+    core.cold.sample_budget_bytes = if core.replication.replicas.is_grouped() {
+        (core.cold.sample_budget_bytes + SAMPLE_BYTES).min(SAMPLE_BURST_BYTES)
+    } else {
+        0
+    };
 }
 
 /// Applies the copies that have come. Reads some unreadable values again, and asks for more.

@@ -40,7 +40,12 @@ fn only_key<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
 
 /// Returns false if the command is no such read.
 pub(crate) fn begin(core: &mut Core, from: u16, head: &ForwardedHead, args: Args<'_>) -> bool {
-    let is_cold = |key: &&[u8]| core.store.shards.entry(head.db, key).is_some_and(Entry::is_cold);
+    let is_cold = |key: &&[u8]| {
+        core.store
+            .shards
+            .entry(head.db, key)
+            .is_some_and(|it| it.is_cold() && super::is_alive(it, core.context.now.unix_ms))
+    };
     let Some(key) = only_key(head.spec, args).filter(|key| !head.is_tracked && is_cold(key)) else {
         return false;
     };
