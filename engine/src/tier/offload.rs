@@ -32,6 +32,10 @@ pub(super) struct Offload {
     sweep_start: Option<(usize, u64)>,
     /// The same for the last sweep, if it has left almost nothing.
     exhausted_at: Option<(usize, u64)>,
+    /// With `always`, sweeps follow each other at once. So only the first after a review ends the
+    /// protection of loaded values, whose commands may be on their way.
+    ages_values: bool,
+    has_fresh_values: bool,
     pub loads: u64,
     pub thread_misses: u64,
     /// The buffer of the last batch. A new one would cost a page fault for each page.
@@ -172,6 +176,10 @@ impl Shard {
                 })
             {
                 return;
+            }
+            if takes_all && let Some(slot) = entry.slot().filter(|it| it.has(Flag::Fresh)) {
+                slot.set(Flag::Fresh, !offload.ages_values);
+                return offload.has_fresh_values = true;
             }
             let is_spared = entry.slot().is_some_and(|it| {
                 it.set(Flag::Fresh, false) || it.ticket() > offload.finished_ticket
@@ -402,7 +410,10 @@ impl Offload {
         }
     }
 
-    pub fn free_idle_buffers(&mut self) {
+    pub fn on_review(&mut self) {
+        if std::mem::take(&mut self.has_fresh_values) {
+            (self.ages_values, self.exhausted_at) = (true, None);
+        }
         if !self.is_busy() {
             (self.spare_images, self.batch) = Default::default();
             self.appender.iter_mut().for_each(Appender::free_buffer);
@@ -419,6 +430,7 @@ impl Offload {
     }
 
     fn end_sweep(&mut self, data_bytes: usize, takes_all: bool) {
+        self.ages_values = false;
         let (bytes, count) = std::mem::take(&mut self.spared);
         let is_exhausted = count == 0 || !takes_all && bytes < data_bytes / EXHAUSTED_DIVISOR;
         let remaining_bytes = data_bytes.saturating_sub(self.leaving_bytes);

@@ -88,7 +88,7 @@ impl Shard {
         let Some(tier) = &mut self.tier else { return false };
         let (tiering, is_off) = (&settings.tiering, settings.tiering.writable_store().is_none());
         tier.release_files(tiering);
-        tier.offload.free_idle_buffers();
+        tier.offload.on_review();
         tier.upkeep.reviews += 1;
         if tier.upkeep.reviews.is_multiple_of(EXHAUSTION_REVIEWS) {
             tier.offload.forget_exhaustion();

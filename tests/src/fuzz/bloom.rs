@@ -47,8 +47,12 @@ pub fn case(seed: u64) {
 
 /// Recreates the filter with RESTORE and with BF.LOADCHUNK, and returns these commands.
 fn round_trip(fixture: &mut Fixture) -> [Vec<Words>; 2] {
-    let stored =
-        fixture.shards().held().flat_map(Shard::entries).next().map(|it| it.1.try_value().unwrap());
+    let stored = fixture
+        .shards()
+        .held()
+        .flat_map(Shard::entries)
+        .next()
+        .map(|it| it.1.resident().expect("nothing is cold here"));
     let Some(value @ ValueRef::Extension(filter)) = stored else { panic!("there is no filter") };
     let restore = vec![b"RESTORE".into(), b"k".into(), b"0".into(), rdb::dump(value)];
     let (mut chunks, load_commands) = (Vec::new(), filter.kind().load_commands);

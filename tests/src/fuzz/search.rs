@@ -100,7 +100,11 @@ fn fuzz_suggestions(fixture: &mut Fixture, random: &mut Random) {
     let commands = Vec::from_iter(SUGGESTIONS.split(';').map(|it| format!("FT.SUG{it}")));
     commands.iter().for_each(|line| run(fixture, damaged_args(line, 20, random)));
     let stored = fixture.shards().held().flat_map(|it| it.entries()).find(|it| it.1.key() == b"s");
-    let Some(dump) = stored.map(|(_, entry)| rdb::dump(entry.try_value().unwrap())) else { return };
+    let Some(dump) =
+        stored.map(|(_, entry)| rdb::dump(entry.resident().expect("nothing is cold here")))
+    else {
+        return;
+    };
     let (encoding, value) = rdb::unseal(&dump).expect("it was just dumped");
     let mut payload = [&[encoding.kind], value].concat();
     damage(&mut payload, random);

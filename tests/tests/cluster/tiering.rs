@@ -127,22 +127,32 @@ fn archive_feeds_a_standby_and_repairs_values() {
 }
 
 #[test]
-fn an_empty_node_catches_up_is_repaired_and_takes_over() {
-    let flags = format!("{TIERING} --election-timeout-ms {STEADY_MS}");
+fn a_node_catches_up_from_checkpoints_is_repaired_and_takes_over() {
+    let flags = format!(
+        "{TIERING} --election-timeout-ms {STEADY_MS} --catch-up-log-bytes 0 \
+         --catch-up-memory-bytes 1mb --log-segment-bytes 1mb"
+    );
     let mut cluster = Cluster::start_with(3, &Vec::from_iter(flags.split(' '))).unwrap();
     let leader = cluster.leader().unwrap();
     let follower = (leader + 1) % 3;
-    let [_, digest] = [1, 2].map(|seed| {
+    cluster.kill(follower).unwrap();
+    let [.., digest] = [1, 2, 3].map(|seed| {
         let digest = fill(cluster.servers[leader].as_ref().unwrap(), seed);
         assert_eq!(cluster.ask_at(leader, "SAVE").unwrap().flat(), "OK");
         digest
     });
-    cluster.kill(follower).unwrap();
-    cluster.wipe(follower).unwrap();
+
     cluster.start_node(follower).unwrap();
     cluster.await_equal().unwrap();
     let server = cluster.servers[follower].as_ref().unwrap();
     assert!(figure(server, "tiered_entries") > KEYS / 2);
+    assert!(
+        cluster.servers[leader]
+            .as_ref()
+            .unwrap()
+            .await_line("sending a checkpoint", Duration::from_secs(60))
+            .is_some()
+    );
     damage_and_await_repair(server, cluster.directory(follower), &digest);
     cluster.await_close(leader).unwrap();
     let address = server.address();
@@ -185,5 +195,5 @@ fn a_node_that_was_missed_turns_tiering_on_instead_of_evicting() {
     (1..3).for_each(|it| wait(server(leader + it), "CONFIG GET tiering", "yes"));
     let next = cluster.hand_over(leader, "FAILOVER").unwrap();
     assert_eq!(ask(server(next), "SET one more"), "OK");
-    assert_eq!(ask(server(next), "DBSIZE"), (KEYS + 1).to_string());
+    assert_eq!(ask(server(next), "KEYS [th]???:*").split(' ').count(), KEYS);
 }

@@ -16,7 +16,7 @@ pub(crate) mod state;
 use engine::args::{Args, OwnedArgs};
 use engine::command::keys::needs_all_shards;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{INDEX, PROTECTED};
+use engine::command::spec::flag::{BLOCKING, INDEX, PROTECTED};
 use engine::command::table::find_command;
 use engine::keyspace::{Entry, Shards};
 use engine::reply::Reply;
@@ -93,6 +93,11 @@ pub(crate) fn suspend_client(
     args: Args<'_>,
 ) -> bool {
     let reads = match connection.load_attempts {
+        // A command cannot block on a thread, and returns here instead.
+        ATTEMPTS_MAX if spec.has(BLOCKING) => {
+            connection.load_attempts = 0;
+            return false;
+        }
         ATTEMPTS_MAX => return false,
         _ => begin_loads(core, connection.db, (spec, args), connection.transaction.as_ref()),
     };

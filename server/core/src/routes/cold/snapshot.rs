@@ -33,6 +33,8 @@ pub(crate) fn may_forward(connection: &Connection, spec: &CommandSpec, args: Arg
 fn only_key<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
     let is_plain_read = spec.full_name == "get"
         || !spec.has(WRITE)
+// OBJECT and DEBUG show or keep the time of access.
+&& !spec.full_name.contains('|')
             && !engine::command::keys::needs_all_shards(spec, args)
             && CostClass::of(spec, args) != CostClass::Unknown;
     args.get(single_key_position(spec).filter(|_| is_plain_read)?)
