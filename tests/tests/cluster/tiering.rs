@@ -154,7 +154,7 @@ fn a_node_catches_up_from_checkpoints_is_repaired_and_takes_over() {
             .is_some()
     );
     damage_and_await_repair(server, cluster.directory(follower), &digest);
-    cluster.await_close(leader).unwrap();
+    cluster.await_close(follower).unwrap();
     let address = server.address();
     cluster.hand_over(leader, &format!("FAILOVER TO {} {}", address.ip(), address.port())).unwrap();
     assert_eq!(ask(server, "APPEND text:0 x"), "8001");
