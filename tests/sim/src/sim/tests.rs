@@ -146,7 +146,9 @@ fn without_a_fault_nothing_is_found() {
 
 #[test]
 fn every_fault_has_its_test() {
-    assert_eq!(KEPT.iter().map(|(fault, _)| *fault).collect::<Vec<_>>(), Fault::ALL);
+    // The length of `ALL` is part of a released signature.
+    let faults = [&Fault::ALL[..], &[Fault::ReferenceKept]].concat();
+    assert_eq!(KEPT.iter().map(|(fault, _)| *fault).collect::<Vec<_>>(), faults);
 }
 
 /// Eviction gave EXEC its room, and then had no more for the script in it.
