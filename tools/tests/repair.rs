@@ -168,14 +168,16 @@ fn a_lost_end_of_one_log_leaves_no_transaction_half_there() {
         (0..ROUNDS).for_each(|round| set_together(&mut client, round));
         server.kill().unwrap();
         harness::files::replay_journal(directory.path()).unwrap();
-        // Simulate lost writes: zero the second half of the written data.
+        // Simulate lost writes: zero the later rounds. Their sizes depend on the disk's timing.
         let path = segment(directory.path(), core, 1);
         let mut bytes = std::fs::read(&path).unwrap();
-        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        let end = (used / 2).next_multiple_of(BLOCK_BYTES);
+        let middle = format!("={}=", ROUNDS / 2);
+        let at = bytes.windows(middle.len()).position(|found| found == middle.as_bytes()).unwrap();
+        let end = at.next_multiple_of(BLOCK_BYTES);
         let is_whole = |round: &usize| {
             let value = format!("={round}=");
-            bytes[..end].windows(value.len()).any(|found| found == value.as_bytes())
+            let mut places = bytes[..end + BLOCK_BYTES].windows(value.len());
+            places.rposition(|it| it == value.as_bytes()).is_some_and(|at| at + value.len() <= end)
         };
         let whole: Vec<_> = (0..ROUNDS).filter(is_whole).collect();
         assert!((ROUNDS / 4..ROUNDS).contains(&whole.len()), "{}", whole.len());

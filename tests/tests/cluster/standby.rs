@@ -320,7 +320,9 @@ fn lost_objects_need_a_base_or_a_forced_promotion() {
         (first + 1..first + 6).for_each(|number| std::fs::remove_file(object(number)).unwrap());
         removed += 5;
         standby = site.start("west", "").unwrap();
-        wait(&standby, "INFO standby", "ARCHIVE BASE");
+        let asks = standby.client().unwrap().await_reply("INFO standby", "ARCHIVE BASE");
+        let (west, east) = (ask(&standby, "INFO standby"), ask(&primary, "INFO archive"));
+        assert!(asks.is_ok(), "{takes_base}: {west}{east}");
         if takes_base {
             ask(&primary, "ARCHIVE BASE");
             await_equal(&standby, &primary);

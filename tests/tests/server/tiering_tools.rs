@@ -101,9 +101,11 @@ fn damaged_and_missing_value_files_are_named_and_cost_no_checkpoint() {
     site.run(&server, "export @all.rdb --format redis-8.8", true);
     site.ctl("import @all.rdb --dir @new --maxmemory 1mb", true);
     let (path, checkpoints) = (&files(&site, "new/values")[0], files(&site, "new/checkpoints"));
+    // References lack the label that follows in the name of an encrypted file.
+    let id = &path.file_name().unwrap().to_str().unwrap()[..16];
     let names_file = |command| {
         let output = site.ctl(command, false);
-        assert!(output.contains(path.file_name().unwrap().to_str().unwrap()), "{output}");
+        assert!(output.contains(id), "{output}");
     };
     let mut bytes = fs::read(path).unwrap();
     bytes[20] ^= 1;
