@@ -317,13 +317,14 @@ fn lost_objects_need_a_base_or_a_forced_promotion() {
         for _ in 0..8 {
             site.run(&primary, &format!("archive mark @a m{}", ask(&primary, "INCR k")), true);
         }
+        // Otherwise it may notice the loss first, and take a base by itself.
+        primary.signal(libc::SIGSTOP);
         (first + 1..first + 6).for_each(|number| std::fs::remove_file(object(number)).unwrap());
         removed += 5;
         standby = site.start("west", "").unwrap();
-        let asks = standby.client().unwrap().await_reply("INFO standby", "ARCHIVE BASE");
-        let (west, east) = (ask(&standby, "INFO standby"), ask(&primary, "INFO archive"));
-        assert!(asks.is_ok(), "{takes_base}: {west}{east}");
+        wait(&standby, "INFO standby", "ARCHIVE BASE");
         if takes_base {
+            primary.signal(libc::SIGCONT);
             ask(&primary, "ARCHIVE BASE");
             await_equal(&standby, &primary);
         }
