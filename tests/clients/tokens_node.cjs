@@ -19,22 +19,25 @@ async function requestToken() {
   return { token: `${message}.${signature.toString("base64url")}`, ttlMs: LIFE_MS };
 }
 
-const credentialsProvider = {
+const newProvider = () => ({
   type: "streaming-credentials-provider",
   onReAuthenticationError: assert.ifError,
   async subscribe({ onNext, onError }) {
     const manager = new TokenManager({ requestToken }, { expirationRefreshRatio: 0.1 });
     const pass = (token) => onNext({ username, password: token.value });
-    const renewal = manager.start({ onNext: pass, onError }, LIFE_MS / 10);
-    return [{ username, password: (await requestToken()).token }, renewal];
+    this.renewal = manager.start({ onNext: pass, onError }, LIFE_MS / 10);
+    return [{ username, password: (await requestToken()).token }, this.renewal];
   },
-};
+});
 
 async function check(RESP) {
   const socket = { host: "127.0.0.1", port: Number(port), reconnectStrategy: false };
+  const credentialsProvider = newProvider();
   const client = await createClient({ socket, credentialsProvider, RESP }).connect();
   const first = await client.clientId();
   await sleep(LIFE_MS + 100);
+  // Closing would fail an AUTH in flight. The next reply comes after that of the last AUTH.
+  credentialsProvider.renewal.dispose();
   assert.equal(await client.clientId(), first);
   client.destroy();
 }
