@@ -22,6 +22,8 @@ pub struct Appender {
     pub(super) file_bytes_max: u64,
     buffer: Vec<u8>,
     incompressible_count: usize,
+    /// The length of the last record, as an estimate of the next.
+    last_len: usize,
 }
 
 impl Appender {
@@ -32,6 +34,7 @@ impl Appender {
             file_bytes_max: VALUE_FILE_BYTES_MAX,
             buffer: Vec::new(),
             incompressible_count: 0,
+            last_len: 0,
         }
     }
 
@@ -69,16 +72,13 @@ impl Appender {
             None => self.file.insert(self.store.create(self.store.next_id())?),
         };
         file.is_open.store(true, Relaxed);
-        let start = self.buffer.len();
+        let start = padded(self.buffer.len(), self.last_len);
+        self.buffer.resize(start, 0);
         let offset = u32::try_from(file.size_bytes.load(Relaxed) + start as u64)
             .expect("files and batches are bounded");
         record::seal(file, offset, &mut self.buffer, write_content);
-        Ok(Reference {
-            file: Arc::clone(file),
-            offset,
-            len: (self.buffer.len() - start) as u32,
-            summary,
-        })
+        self.last_len = self.buffer.len() - start;
+        Ok(Reference { file: Arc::clone(file), offset, len: self.last_len as u32, summary })
     }
 
     pub(crate) fn buffered_bytes(&self) -> usize {
@@ -113,6 +113,14 @@ impl Appender {
     pub(super) fn close(&mut self) {
         self.file.take().into_iter().for_each(|file| file.is_open.store(false, Relaxed));
     }
+}
+
+/// Where a record of `len` bytes begins after `end`: on the next page, if that saves reading one
+/// and wastes little.
+fn padded(end: usize, len: usize) -> usize {
+    let next_page = end.next_multiple_of(PAGE_BYTES);
+    let saves_page = (end % PAGE_BYTES + len).div_ceil(PAGE_BYTES) > len.div_ceil(PAGE_BYTES);
+    if saves_page && next_page - end <= len / 16 { next_page } else { end }
 }
 
 impl Drop for Appender {
