@@ -54,6 +54,10 @@ impl Settings {
         db: u16,
         args: crate::args::Args<'_>,
     ) -> Result<search::request::Request, CommandError> {
+        if command == search::request::Command::Labels {
+            let query = crate::types::series::query::Query::parse(db, args)?;
+            return Ok(search::request::Request::for_labels(db, query));
+        }
         self.catalog.request_in(self.search_dialect, command, db, args)
     }
 

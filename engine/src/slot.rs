@@ -45,6 +45,19 @@ pub fn first_slot_of(shard: usize, shard_count: usize) -> u16 {
     (shard * SLOT_COUNT as usize).div_ceil(shard_count) as u16
 }
 
+/// The least number that hashes to a slot. The first call takes about 2 ms.
+pub(crate) fn tag_of_slot(slot: u16) -> u32 {
+    static TAGS: std::sync::LazyLock<Vec<u32>> = std::sync::LazyLock::new(|| {
+        let mut tags = vec![0; SLOT_COUNT as usize];
+        // Every slot has a number in this range.
+        for number in (0..110_000).rev() {
+            tags[usize::from(slot_of(itoa::Buffer::new().format(number).as_bytes()))] = number;
+        }
+        tags
+    });
+    TAGS[usize::from(slot)]
+}
+
 /// `CRC16[n][b]` is the remainder of byte `b` followed by `n` zero bytes, so that eight bytes take
 /// eight independent lookups ("slicing by 8", Kounavis and Berry 2005).
 static CRC16: [[u16; 256]; 8] = crc16_tables();

@@ -393,6 +393,14 @@ pub enum Fault {
     ReferenceKept,
     /// A forwarded read of a cold value does not wait for the entry that wrote it.
     ColdReadUnfenced,
+    /// Edits of an existing time series leave no effects.
+    SeriesEditUnlogged,
+    /// A failed script or transaction keeps its changes, although it asked for a rollback.
+    RollbackSkipped,
+    /// The error of a rollback does not wait for the data that it shows.
+    RollbackUnfenced,
+    /// Entries of an event stream leave no effects.
+    EventUnlogged,
     /// Value files are removed although checkpoints refer to them.
     ValueFilesRemovedEarly,
 }

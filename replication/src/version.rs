@@ -50,6 +50,8 @@ impl Version {
     pub const ONLINE_SPLITS: Version = Version(9);
     /// Checkpoints may refer to value files, and are then sent without a known size.
     pub const VALUE_FILES: Version = Version(9);
+    /// Every leader honors CLIENT ROLLBACK.
+    pub const ROLLBACK: Version = Version(9);
 
     /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
     pub fn encode(self) -> [u8; 2] {

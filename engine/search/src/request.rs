@@ -1,6 +1,7 @@
 //! A parsed command that reads an index on all shards.
 
-use std::sync::Arc;
+use std::any::Any;
+use std::sync::{Arc, LazyLock};
 
 use crate::Result;
 use crate::aggregate::Pipeline;
@@ -50,6 +51,8 @@ pub struct Request {
     pub(crate) returns_arrays: bool,
     pub(crate) hybrid: Option<Box<Hybrid>>,
     pub(crate) control: Control,
+    /// The database and the parsed form of a [`Command::Labels`].
+    pub(crate) labels: Option<(u16, Box<dyn Any + Send + Sync>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +65,8 @@ pub enum Command {
     SpellCheck,
     /// Its request has the command that it profiles.
     Profile,
+    /// A query of time series. It shares the route of search, and the engine evaluates it.
+    Labels,
 }
 
 /// The parts of each result of FT.SEARCH.
@@ -115,10 +120,25 @@ const VERSION_9_OPTIONS: [&str; 6] =
 type Deferred<'a> = Vec<(String, Words<'a>)>;
 
 impl Request {
+    /// Its schema is a placeholder that no catalog contains.
+    pub fn for_labels(db: u16, payload: impl Any + Send + Sync) -> Request {
+        static SCHEMA: LazyLock<Arc<Schema>> = LazyLock::new(|| {
+            Schema::parse(b"", &[b"SCHEMA", b"labels", b"TAG"]).expect("it is valid").into()
+        });
+        let request = Request::new(SCHEMA.clone(), Command::Labels);
+        Request { labels: Some((db, Box::new(payload))), has_new_option: true, ..request }
+    }
+
+    /// The payload of [`Request::for_labels`].
+    pub fn payload<T: Any>(&self) -> Option<&T> {
+        self.labels.as_ref()?.1.downcast_ref()
+    }
+
     pub(crate) fn new(schema: Arc<Schema>, command: Command) -> Request {
         Request {
             schema,
             command,
+            labels: None,
             query: Query::default(),
             timeout_ms: TIMEOUT_MS_DEFAULT,
             columns: Vec::new(),
@@ -174,6 +194,7 @@ impl Request {
             Command::Search | Command::Aggregate => request.parse_query(words)?,
             Command::Hybrid => request.hybrid = Some(Hybrid::parse(&mut request, words)?.into()),
             Command::SpellCheck => Spelling::parse(&mut request, words)?,
+            Command::Labels => return Err("A label query has no index".into()),
             Command::Profile => return Profile::parse(request, words),
         }
         Ok(request)
@@ -188,7 +209,8 @@ impl Request {
 
     /// Nodes read the same arguments alike if they have the same value.
     pub fn parser_id(&self) -> u64 {
-        self.schema.id ^ u64::from(self.default_dialect - 1)
+        let db = self.labels.as_ref().map(|(db, _)| u64::from(*db));
+        db.unwrap_or(self.schema.id ^ u64::from(self.default_dialect - 1))
     }
 
     /// The least cluster version whose nodes can all parse the request.

@@ -254,7 +254,7 @@ impl Loader {
     ) -> Result<(), LoadError> {
         self.has_new_values |= self.settings.loading_bytes_max().is_some()
             && entry.resident().is_some_and(|it| self.settings.tiering.admits(entry.key(), it));
-        self.shard.start_timer(db, entry.key(), entry.part_deadline_ms());
+        self.shard.add_dependents(db, &entry);
         let database = &mut self.shard.databases[usize::from(db)];
         let (bytes, expires_at_ms) = (entry.memory_bytes(), entry.expires_at_ms());
         match database.table.main.probe(hash, entry.key()) {

@@ -135,6 +135,8 @@ pub enum ServedBy {
 pub enum NothingReply {
     Null,
     NullArray,
+    /// The refusal of TS.READ.
+    NotAllowed,
 }
 
 impl NothingReply {
@@ -142,6 +144,10 @@ impl NothingReply {
         match self {
             NothingReply::Null => reply.null(),
             NothingReply::NullArray => reply.null_array(),
+            NothingReply::NotAllowed => reply.error(
+                "TSDB: blocking TS.READ (with BLOCK) is not allowed inside MULTI, EVAL, or a \
+                 deny-blocking context",
+            ),
         }
     }
 }

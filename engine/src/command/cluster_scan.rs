@@ -55,11 +55,8 @@ fn parse_cursor(cursor: &[u8]) -> Option<(&[u8], &[u8], u64)> {
     (open + 1 < close).then(|| (shards, &cursor[open..=close], position))
 }
 
-/// Some number below 110,000 hashes to each slot. Finding it takes at most about 2 ms.
 fn first_cursor(slot: u16) -> Vec<u8> {
-    let has_slot = |number: &u32| slot_of(itoa::Buffer::new().format(*number).as_bytes()) == slot;
-    let number = (0..u32::MAX).find(has_slot).expect("every slot has a number");
-    format!("0-{{{number}}}-0").into_bytes()
+    format!("0-{{{}}}-0", crate::slot::tag_of_slot(slot)).into_bytes()
 }
 
 fn write_reply(call: &mut Call<'_, '_>, cursor: &[u8], keys: &[Box<[u8]>]) -> CommandResult {

@@ -9,6 +9,7 @@ use crate::keyspace::string::string_encoding;
 use crate::keyspace::strings;
 use crate::limits::DATABASE_COUNT;
 use crate::number;
+use crate::types::series;
 
 pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
     call.bound.admit(call.space.elements_to_save(call.args.iter_from(1)))?;
@@ -57,7 +58,7 @@ pub fn rename(call: &mut Call<'_, '_>) -> CommandResult {
         if !call.space.contains(from) {
             return Err(NO_SUCH_KEY);
         }
-    } else if !call.space.rename(from, to)? {
+    } else if !series::rename(&mut call.space, from, to)? {
         return Err(NO_SUCH_KEY);
     }
     call.reply.ok();
@@ -83,7 +84,7 @@ pub fn renamenx(call: &mut Call<'_, '_>) -> CommandResult {
     let may_write = from != to && !call.space.contains(to);
     if may_write {
         admit_rename(call, from, to)?;
-        call.space.rename(from, to)?;
+        series::rename(&mut call.space, from, to)?;
     }
     call.reply.flag(may_write);
     Ok(())

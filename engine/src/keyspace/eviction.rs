@@ -103,7 +103,7 @@ impl Evictor {
         let tolerance = self.find_candidate(shards, owns, eviction, now_ms, rng)?;
         self.has_yielded = self.rank.yields_to(&self.best_peer, tolerance);
         let best = self.pool.pop_if(|_| !self.has_yielded)?;
-        shards.get_mut(best.shard.into())?.evict(best.db, best.hash, &best.key);
+        shards.get_mut(best.shard.into())?.evict(best.db, best.hash, &best.key, now_ms);
         self.rank.on_evicted(self.key_count());
         Some(best.shard)
     }
@@ -165,7 +165,7 @@ impl Evictor {
         let mut cumulative_keys = 0;
         for held in shards.held().filter(|shard| owns(shard.id())) {
             for (db, database) in held.databases.iter().enumerate() {
-                let keys = evictable(database, policy);
+                let keys = evictable(held, database, policy);
                 if keys > 0 {
                     cumulative_keys += keys;
                     self.databases.push(EvictableDb {
@@ -227,6 +227,7 @@ impl Scorer<'_> {
         let Some(held) = shards.get(usize::from(candidate.shard)) else { return false };
         held.database(candidate.db).table.get(candidate.hash, &candidate.key).is_some_and(|entry| {
             (!self.eviction.policy.is_volatile() || entry.expires_at_ms().is_some())
+                && held.event_stream_key() != Some(entry.key())
                 && self.score(entry, held.observed_since_ms(self.now_ms)) >= candidate.score
         })
     }
@@ -238,24 +239,29 @@ fn score_of_time(time: i64) -> u64 {
 }
 
 impl Shard {
-    fn evict(&mut self, db: u16, hash: u64, key: &[u8]) {
+    fn evict(&mut self, db: u16, hash: u64, key: &[u8], now_ms: i64) {
         if self.delete(db, hash, key) {
             self.stats.evicted += 1;
-            self.notices.record_removal(Classes::EVICTED, "evicted", db, key);
+            self.record_removal((Classes::EVICTED, "evicted"), db, key, now_ms);
         }
     }
 
     /// The number of keys that `policy` may evict.
     pub fn evictable(&self, policy: Policy) -> usize {
-        self.databases.iter().map(|database| evictable(database, policy)).sum()
+        self.databases.iter().map(|database| evictable(self, database, policy)).sum()
     }
 }
 
-fn evictable(database: &Database, policy: Policy) -> usize {
+/// The shard's event stream is never evicted.
+fn evictable(shard: &Shard, database: &Database, policy: Policy) -> usize {
+    let stream =
+        shard.event_stream_key().and_then(|key| database.table.get(database.table.hash(key), key));
     match policy {
         Policy::Noeviction => 0,
-        _ if policy.is_volatile() => database.volatile(),
-        _ => database.len(),
+        _ if policy.is_volatile() => {
+            database.volatile() - stream.and_then(Entry::expires_at_ms).iter().len()
+        }
+        _ => database.len() - stream.iter().len(),
     }
 }
 

@@ -54,7 +54,7 @@ impl Space<'_> {
             !hash.fields().is_empty()
         })?;
         if has_deleted {
-            self.shards.of_key(key).0.notices.record_field_expiry(db, key, is_left != Some(true));
+            self.shards.of_key(key).0.record_field_expiry(db, key, is_left != Some(true), now_ms);
         }
         Ok(is_left == Some(true))
     }

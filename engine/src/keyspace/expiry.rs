@@ -21,18 +21,18 @@ impl Shard {
         debug_assert!(may_be_due || !is_due(table, hash, key, now_ms));
         let due = may_be_due && is_due(table, hash, key, now_ms);
         if due {
-            self.delete_expired(db, hash, key);
+            self.delete_expired(db, hash, key, now_ms);
         }
         due
     }
 
     #[cold]
-    fn delete_expired(&mut self, db: u16, hash: u64, key: &[u8]) {
+    fn delete_expired(&mut self, db: u16, hash: u64, key: &[u8], now_ms: i64) {
         let at_ms = self.table(db).get(hash, key).and_then(Entry::expires_at_ms);
         self.last_expired_ms = self.last_expired_ms.max(at_ms);
         self.stats.expired += 1;
         self.delete(db, hash, key);
-        self.notices.record_removal(Classes::EXPIRED, "expired", db, key);
+        self.record_removal((Classes::EXPIRED, "expired"), db, key, now_ms);
     }
 
     /// Deletes expired keys and parts of values. Returns the work done in keys, parts and table
@@ -73,7 +73,10 @@ impl Shard {
             work += 1 + due.len();
             for key in due {
                 let hash = self.databases[db_index].table.hash(&key);
-                self.delete_expired(db, hash, &key);
+                // An earlier key's event may have renewed an expired event stream.
+                if self.event_stream.is_none() || is_due(self.table(db), hash, &key, now_ms) {
+                    self.delete_expired(db, hash, &key, now_ms);
+                }
             }
         }
         work.min(max)

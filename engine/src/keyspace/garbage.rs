@@ -9,6 +9,7 @@ use crate::limits::{EXTENSION_ELEMENT_BYTES, FREED_AT_ONCE_MAX, FREED_WITH_TABLE
 use crate::search::Indexes;
 use crate::table::alloc_size;
 use crate::types::Extension;
+use crate::types::series::index::LabelIndex;
 
 #[derive(Default)]
 pub struct Garbage {
@@ -21,6 +22,8 @@ enum Discarded {
     Database(Box<Database>),
     /// Search indexes. Not counted in `Garbage::bytes`.
     Indexes(Box<Indexes>),
+    /// Not counted either.
+    Labels(Box<LabelIndex>),
     /// Only the `Vec` itself is counted.
     Parts(Vec<Part>),
     /// With the bytes that are counted until it is gone.
@@ -76,7 +79,12 @@ impl Garbage {
         }
     }
 
-    pub(super) fn add_database(&mut self, database: Database) {
+    pub(super) fn add_labels_of(&mut self, database: &mut Database) {
+        self.queue.extend(database.labels.take().map(Discarded::Labels));
+    }
+
+    pub(super) fn add_database(&mut self, mut database: Database) {
+        self.add_labels_of(&mut database);
         self.bytes += database.memory_bytes();
         self.queue.push(Discarded::Database(Box::new(database)));
     }
@@ -116,6 +124,11 @@ impl Garbage {
                     work += before.saturating_sub(undrained(value)) + 1;
                     self.bytes -= bytes - if done { 0 } else { value.memory_bytes() };
                     done
+                }
+                Discarded::Labels(index) => {
+                    let freed = index.drain_slice(budget);
+                    work += freed + 1;
+                    freed < budget
                 }
                 Discarded::Database(database) => {
                     let (bytes, len) = (database.memory_bytes(), database.len());

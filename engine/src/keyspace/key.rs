@@ -129,7 +129,7 @@ impl Space<'_> {
             let logged = entry.resident().filter(|_| has_log).unwrap_or(ValueRef::Embedded(b""));
             shard.effects.put(db, key, expires_at_ms, logged);
         }
-        shard.start_timer(db, key, entry.part_deadline_ms());
+        shard.add_dependents(db, &entry);
         shard.insert_entry(db, hash, entry);
         shard.key_changed(db, hash, key);
         shard.waiters.signal(db, key);
@@ -153,7 +153,7 @@ impl Space<'_> {
         let mut moved = with_key(entry, to, at_ms);
         moved.set_access(access);
         shard.before_rename(db, from, to);
-        shard.start_timer(db, to, moved.part_deadline_ms());
+        shard.add_dependents(db, &moved);
         shard.insert_entry(db, to_hash, moved);
         if is_large {
             shard.undo.push(db, to_hash, to, PriorState::RenamedFrom(from.into()));

@@ -12,6 +12,7 @@ use crate::defrag::relocate_fields;
 use crate::hash::Hasher64;
 use crate::slot::{shard_of_slot, slot_of};
 use crate::table::{CURSOR_BITS, SegmentView, Table, scan_together};
+use crate::types::series::index::terms_of;
 
 pub(crate) struct KeyTable {
     /// Has all keys unless there are parts. Checkpoints read and load only this table.
@@ -321,21 +322,23 @@ impl Parts {
     }
 }
 
-/// What one entry contributes to its part's counts, deadlines and timers.
+/// What one entry contributes to its part's counts, deadlines, timers and labels.
 struct Share {
     bytes: usize,
     expires_at_ms: Option<i64>,
     timer_ms: Option<i64>,
+    label_terms: Box<[u64]>,
 }
 
 impl Share {
     fn of(entry: &Entry) -> Share {
         let (expires_at_ms, timer_ms) = (entry.expires_at_ms(), entry.part_deadline_ms());
-        Share { bytes: entry.memory_bytes(), expires_at_ms, timer_ms }
+        Share { bytes: entry.memory_bytes(), expires_at_ms, timer_ms, label_terms: terms_of(entry) }
     }
 
     fn add_to(&self, database: &mut Database, key: &[u8]) {
         database.entry_bytes += self.bytes;
+        database.set_terms(key, &self.label_terms);
         database.volatile += usize::from(self.expires_at_ms.is_some());
         self.timer_ms.into_iter().for_each(|at_ms| database.start_timer(key, at_ms));
     }
@@ -346,6 +349,7 @@ impl Share {
 
     fn subtract_from(&self, database: &mut Database, key: &[u8]) {
         database.entry_bytes -= self.bytes;
+        database.set_terms(key, &[]);
         database.volatile -= usize::from(self.expires_at_ms.is_some());
         if self.timer_ms.is_some() {
             database.stop_timer(key);

@@ -15,8 +15,10 @@
 
 pub mod access;
 mod counts;
+mod database;
 pub mod digest;
 pub mod entry;
+pub mod event_stream;
 pub mod eviction;
 pub mod expiring_hash;
 mod expiry;

@@ -96,25 +96,10 @@ impl Notices {
         }
     }
 
-    /// Marks the last change as an expiry or eviction, and adds its keyspace event.
-    pub(crate) fn record_removal(
-        &mut self,
-        class: Classes,
-        name: &'static str,
-        db: u16,
-        key: &[u8],
-    ) {
+    /// Marks the last change as an expiry or eviction.
+    pub(crate) fn mark_last_as_removal(&mut self) {
         if let Some(last) = self.items.last_mut().filter(|_| self.is_on) {
             last.notice = Notice::Lapsed;
-            self.push(Notice::Event(class, name), db, key);
-        }
-    }
-
-    /// As `record_removal`, for expired fields. `key_deleted` means that the key was deleted too.
-    pub(crate) fn record_field_expiry(&mut self, db: u16, key: &[u8], key_deleted: bool) {
-        self.record_removal(Classes::HASH, "hexpired", db, key);
-        if self.is_on && key_deleted {
-            self.push(Notice::Event(Classes::GENERIC, "del"), db, key);
         }
     }
 

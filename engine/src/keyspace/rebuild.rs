@@ -44,7 +44,7 @@ impl Shard {
                 value => Entry::new(key, value, at_ms),
             };
             fresh.set_access(entry.access());
-            self.start_timer(db, key, fresh.part_deadline_ms());
+            self.add_dependents(db, &fresh);
             self.without_undo(|shard| shard.insert_entry(db, hasher.hash(key), fresh));
         }
         self.discard_database(old);

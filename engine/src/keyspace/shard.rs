@@ -5,7 +5,9 @@
 use std::cell::Cell;
 
 use super::counts::Counts;
+pub use super::database::Database;
 use super::entry::{Entry, Value, ValueRef};
+use super::event_stream::EventStream;
 use super::garbage::Garbage;
 use super::key_table::KeyTable;
 use super::notices::{Notice, Notices};
@@ -22,88 +24,10 @@ use crate::limits::DATABASE_COUNT;
 use crate::rng::Rng;
 use crate::search::Indexes;
 use crate::system::System;
+use crate::types::series::links::ShardLinks;
 
 use crate::types::Extension;
-use crate::value::ZSet;
 use crate::value::limits::EncodingLimits;
-
-/// One shard's part of a database.
-pub struct Database {
-    pub(crate) table: KeyTable,
-    /// Keys with an expiry.
-    pub(crate) volatile: usize,
-    /// Memory used by the entries and their values.
-    pub(crate) entry_bytes: usize,
-    /// The table cursor for active expiry.
-    pub(super) expiry_cursor: u64,
-    /// The database's number when the current checkpoint began, if it existed then.
-    pub(crate) checkpoint_db: Option<u16>,
-    /// The table cursor for evicting keys with a TTL.
-    pub(super) eviction_cursor: u64,
-    /// Keys whose values have parts that expire, by time.
-    pub(super) timers: Option<ZSet>,
-}
-
-impl Database {
-    pub(super) fn new(hasher: Hasher64) -> Database {
-        Database {
-            table: KeyTable::new(hasher),
-            volatile: 0,
-            entry_bytes: 0,
-            expiry_cursor: 0,
-            checkpoint_db: None,
-            eviction_cursor: 0,
-            timers: None,
-        }
-    }
-
-    pub fn len(&self) -> usize {
-        self.table.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.table.len() == 0
-    }
-
-    pub fn volatile(&self) -> usize {
-        self.volatile
-    }
-
-    /// Memory used by the table, excluding the entries. 0 if empty.
-    pub fn table_bytes(&self) -> usize {
-        if self.is_empty() { 0 } else { self.table.memory_bytes() }
-    }
-
-    pub fn memory_bytes(&self) -> usize {
-        self.entry_bytes
-            + self.table.memory_bytes()
-            + self.timers.as_ref().map_or(0, ZSet::memory_bytes)
-    }
-
-    /// Passes about `max` entries of a discarded database to `free`. Returns true once it is empty.
-    pub(super) fn drain_slice(&mut self, max: usize, mut free: impl FnMut(Entry)) -> bool {
-        let Database { table, entry_bytes, timers, .. } = self;
-        table.drain_slice(max, |entry| {
-            if let Some(timers) = timers {
-                timers.remove(entry.key());
-            }
-            *entry_bytes -= entry.memory_bytes();
-            free(entry);
-        })
-    }
-
-    /// Estimates the mean TTL of the keys that have one, from one table segment.
-    pub fn average_ttl_ms(&self, now_ms: i64) -> Option<f64> {
-        let searched = if self.volatile == 0 { 0 } else { crate::limits::SAMPLED_SEGMENTS_MAX };
-        let (_, segment) = self.table.find_due(crate::table::NO_DEADLINE - 1, 0, searched).0?;
-        let deadlines =
-            segment.iter().filter_map(Entry::expires_at_ms).take(crate::limits::SAMPLED_KEYS_MAX);
-        let (count, sum) = deadlines.fold((0.0, 0.0), |(count, sum), at_ms| {
-            (count + 1.0, sum + at_ms.saturating_sub(now_ms).max(0) as f64)
-        });
-        (count > 0.0).then(|| sum / count)
-    }
-}
 
 /// Counters for INFO.
 #[derive(Clone, Copy, Debug, Default)]
@@ -174,6 +98,10 @@ pub struct Shard {
     pub(crate) garbage: Garbage,
     pub(crate) tier: Option<Box<crate::tier::Tier>>,
     pub(crate) undo: UndoLog,
+    pub(crate) links: ShardLinks,
+    /// The shard is one of several in the running operation.
+    pub is_in_operation: bool,
+    pub(super) event_stream: Option<Box<EventStream>>,
 }
 
 impl Shard {
@@ -211,6 +139,9 @@ impl Shard {
             garbage: Garbage::default(),
             tier: None,
             undo: UndoLog::default(),
+            links: ShardLinks::default(),
+            is_in_operation: false,
+            event_stream: None,
         }
     }
 
@@ -308,7 +239,7 @@ impl Shard {
     }
 
     /// Makes the reply depend on all unreleased entries, as for DBSIZE and KEYS.
-    pub(crate) fn observe_all(&mut self) {
+    pub fn observe_all(&mut self) {
         let last = if self.effects.is_empty() { self.open_index - 1 } else { self.open_index };
         if last > self.released {
             self.observed = last;
@@ -393,6 +324,13 @@ impl Shard {
         }
     }
 
+    /// Starts the timer and indexes the labels of a whole value. Call before inserting it.
+    #[inline]
+    pub(crate) fn add_dependents(&mut self, db: u16, entry: &Entry) {
+        self.start_timer(db, entry.key(), entry.part_deadline_ms());
+        self.index_new_series(db, entry);
+    }
+
     /// Inserts a key, which must not exist.
     pub(crate) fn insert_entry(&mut self, db: u16, hash: u64, entry: Entry) {
         self.save_whole(db, hash, entry.key());
@@ -441,15 +379,16 @@ impl Shard {
         Some(entry)
     }
 
-    /// Stops a removed value's timer, and wakes blocked readers that must now get an error.
+    /// Drops a removed value's timer and labels, and wakes readers that must now get an error.
     #[cold]
     fn on_removed(&mut self, db: u16, key: &[u8]) {
         self.waiters.signal(db, key);
         self.stop_timer(db, key);
+        self.reindex_series(db, key);
     }
 
-    /// Changes the timers of a database, and counts them and their memory.
-    pub(super) fn update_database(&mut self, db: u16, change: impl FnOnce(&mut Database)) {
+    /// Changes the timers or labels of a database, and counts them and their memory.
+    pub(crate) fn update_database(&mut self, db: u16, change: impl FnOnce(&mut Database)) {
         let database = &mut self.databases[usize::from(db)];
         let before = database.memory_bytes();
         self.timed_databases -= usize::from(database.timers.is_some());
@@ -593,4 +532,3 @@ impl Shard {
 }
 
 relocate_fields!(Shard: databases);
-relocate_fields!(Database: table, timers);

@@ -1,7 +1,10 @@
 //! The shards that a core currently holds: its own, or those borrowed for a cross-core command.
 
+use std::sync::Arc;
+
 use super::ShardBits;
 use super::entry::ValueRef;
+use super::event_stream::EventStreams;
 use super::shard::Shard;
 use crate::args::Args;
 use crate::hash::Hasher64;
@@ -9,6 +12,7 @@ use crate::limits::{PREFETCHED_KEYS_MAX, PREFETCHED_TABLE_LEN_MIN};
 use crate::shared::SharedBytes;
 use crate::slot::{shard_of_slot, slot_of};
 use crate::table::prefetch_lookups;
+use crate::types::series::links::LinkTable;
 
 /// A key's shard and hash, which are the same on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +44,8 @@ pub struct Shards {
     pub may_have_cold_values: bool,
     /// Counts the calls of [`Shards::reset_stats`].
     stats_epoch: u64,
+    /// What a core gives every shard that it holds. `None` outside a core.
+    for_arrivals: Option<(Arc<LinkTable>, EventStreams)>,
 }
 
 /// A cached [`KeyPlace`], identified by the key's address and length.
@@ -78,6 +84,7 @@ impl Shards {
             has_slot_cursors: false,
             may_have_cold_values: false,
             stats_epoch: 0,
+            for_arrivals: None,
         }
     }
 
@@ -169,7 +176,28 @@ impl Shards {
         self.shown_mut().for_each(|shard| shard.notices.record_flush());
     }
 
+    /// Applies to held and arriving shards.
+    pub fn configure(&mut self, links: &Arc<LinkTable>, streams: EventStreams) {
+        self.for_arrivals = Some((links.clone(), streams));
+        let count = self.count();
+        for shard in self.held_mut() {
+            shard.links.attach(links);
+            shard.configure_event_stream(streams, count);
+        }
+    }
+
+    /// `None` unless compaction rules can make a command need further shards.
+    #[inline]
+    pub fn links(&self) -> Option<&LinkTable> {
+        let (links, _) = self.for_arrivals.as_ref()?;
+        (!links.is_empty() && !self.are_spread()).then_some(links)
+    }
+
     pub fn put(&mut self, mut shard: Box<Shard>) {
+        if let Some((links, streams)) = &self.for_arrivals {
+            shard.links.attach(links);
+            shard.configure_event_stream(*streams, self.count());
+        }
         if shard.stats_epoch < self.stats_epoch {
             shard.stats.reset();
             shard.stats_epoch = self.stats_epoch;

@@ -60,6 +60,7 @@ impl Shard {
             for (shard, part) in shards.iter_mut().zip(database.table.take_parts()) {
                 shard.update_database(db, |database| *database = part);
             }
+            self.garbage.add_labels_of(database);
             database
                 .timers
                 .take()
@@ -94,6 +95,7 @@ impl Shard {
 
     fn empty_child(&self, id: u16) -> Box<Shard> {
         let mut child = Box::new(Shard::new(id, self.databases[0].table.hasher().clone()));
+        child.links = self.links.for_child();
         child.upstream.clone_from(&self.upstream);
         (child.cluster_version, child.awaits_version) = (self.cluster_version, self.awaits_version);
         (child.unobserved_ms, child.last_expired_ms) = (self.unobserved_ms, self.last_expired_ms);

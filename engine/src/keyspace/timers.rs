@@ -87,7 +87,7 @@ impl Shard {
             _ if is_watched => {
                 self.last_expired_ms = self.last_expired_ms.max(Some(now_ms - 1));
                 self.key_changed(db, hash, key);
-                self.notices.record_field_expiry(db, key, is_empty);
+                self.record_field_expiry(db, key, is_empty, now_ms);
             }
             _ => self.key_changed_unwatched(db, hash, key),
         }

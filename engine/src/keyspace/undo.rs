@@ -97,7 +97,7 @@ fn restore(space: &mut Space<'_>, shard_index: usize, key: &[u8], prior: PriorSt
         PriorState::Whole(entry) => {
             shard.delete(db, hash, key);
             if let Some(entry) = entry {
-                shard.start_timer(db, key, entry.part_deadline_ms());
+                shard.add_dependents(db, &entry);
                 shard.insert_entry(db, hash, entry);
                 shard.reindex(db, key);
             }

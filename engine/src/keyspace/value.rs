@@ -68,7 +68,8 @@ impl ValueRef<'_> {
     pub(super) fn has_dependents(self) -> bool {
         match self {
             ValueRef::Stream(_) | ValueRef::ExpiringHash(_) => true,
-            strings!() | collections!() | ValueRef::Extension(_) => false,
+            ValueRef::Extension(value) => value.is(&crate::types::series::TYPE),
+            strings!() | collections!() => false,
         }
     }
 

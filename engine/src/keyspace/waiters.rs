@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::entry::ValueRef;
 use super::shard::Shard;
 use crate::table::alloc_size;
+use crate::types::series::Series;
 use crate::value::stream::Id;
 
 /// The value type that unblocks a waiter. Other types leave it blocked.
@@ -36,6 +37,9 @@ impl Awaited {
                 stream.group(name).is_none_or(|group| stream.has_news(group, *claim_ms, now_ms))
             }
             (Some(Reading::Group(..)), _) => true,
+            (Some(Reading::Samples { from, count }), Some(value)) => {
+                Series::in_value(value).is_none_or(|series| series.has_samples(*from, *count))
+            }
             _ => false,
         }
     }
@@ -47,6 +51,11 @@ pub enum Reading {
     After(Id),
     /// Entries that the group has not read and, with CLAIM, entries idle for this many ms.
     Group(Arc<[u8]>, Option<i64>),
+    /// At least `count` samples of a time series.
+    Samples {
+        from: i64,
+        count: u64,
+    },
 }
 
 /// Identifies a blocked client.

@@ -40,9 +40,14 @@ impl<'a> ModuleReader<'_, 'a> {
     }
 }
 
-pub struct ModuleWriter<'o>(&'o mut Output);
+pub struct ModuleWriter<'o>(&'o mut Output, &'o [u8]);
 
 impl ModuleWriter<'_> {
+    /// Writes the value's key. It is empty outside a file.
+    pub(crate) fn key(&mut self) {
+        self.string(self.1);
+    }
+
     pub fn unsigned(&mut self, value: u64) {
         self.0.length(UNSIGNED);
         self.0.length(value);
@@ -68,14 +73,14 @@ impl ModuleWriter<'_> {
 /// A value without type byte, version and checksum.
 pub(crate) fn encode(value: &Extension) -> Vec<u8> {
     let mut out = Output { bytes: Vec::new(), format: Format::Redis70, now_ms: 0 };
-    write(&mut out, value);
+    write(&mut out, b"", value);
     out.bytes
 }
 
-pub(super) fn write(out: &mut Output, value: &Extension) {
+pub(super) fn write(out: &mut Output, key: &[u8], value: &Extension) {
     let kind = value.kind();
     out.length(id_of(kind.name, kind.rdb_versions[0]));
-    (kind.write_rdb)(value, &mut ModuleWriter(out));
+    (kind.write_rdb)(value, &mut ModuleWriter(out, key));
     out.length(END);
 }
 

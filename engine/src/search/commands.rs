@@ -39,6 +39,9 @@ pub fn command_of(spec: &CommandSpec) -> Option<Command> {
         "ft.tagvals" => Command::TagValues,
         "ft.spellcheck" => Command::SpellCheck,
         "ft.profile" => Command::Profile,
+        "ts.mget" | "ts.mrange" | "ts.mrevrange" | "ts.queryindex" | "ts.querylabels" => {
+            Command::Labels
+        }
         _ => return None,
     })
 }

@@ -94,6 +94,7 @@ pub struct ShardQuery {
     scan: Option<Box<Scan>>,
     scans_done: usize,
     result: Partial,
+    labels: crate::types::series::query::Progress,
 }
 
 impl Indexes {
@@ -436,6 +437,9 @@ impl ShardQuery {
         now_ms: i64,
         (budget, spare_bytes): (&mut Budget, &mut usize),
     ) -> search::Result<Option<Partial>> {
+        if let Some(query) = request.payload() {
+            return self.labels.run(query, (shard, shard_count), now_ms, budget);
+        }
         shard.set_index_time(now_ms);
         shard.with_indexes(catalog, |indexes, keys| {
             indexes.index_queued(keys, budget);
@@ -485,6 +489,8 @@ impl ShardQuery {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.result.bytes() + self.scan.as_ref().map_or(0, |scan| scan.memory_bytes())
+        self.result.bytes()
+            + self.labels.bytes()
+            + self.scan.as_ref().map_or(0, |scan| scan.memory_bytes())
     }
 }

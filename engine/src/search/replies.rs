@@ -35,6 +35,9 @@ pub fn write_result(
     elapsed_ns: u64,
     budget: &mut Budget,
 ) -> search::Result<Option<Cursor>> {
+    if let Some(query) = request.payload::<crate::types::series::query::Query>() {
+        return query.merge(reply, (request, partial), budget).map(|()| None);
+    }
     let mut stages = Vec::new();
     let Some(profile) = &request.profile else {
         return write_merged(reply, request, (partial, elapsed_ns), &mut stages, budget);
@@ -55,6 +58,7 @@ fn write_merged(
     budget: &mut Budget,
 ) -> search::Result<Option<Cursor>> {
     match request.command {
+        Command::Labels => unreachable!("its payload writes the reply"),
         Command::Search | Command::Profile => {
             *stages = write_page(reply, request, partial, &mut Meter::new(request, budget))?.into()
         }

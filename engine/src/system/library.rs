@@ -5,7 +5,7 @@
 use crate::effect::decode::Reader;
 use crate::effect::log::{put_bytes, put_varint};
 
-/// In the order of their bits.
+/// Redis's flags, in the order of their bits. The next bit is `rollback`.
 pub const FLAG_NAMES: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -20,7 +20,7 @@ pub struct Declaration {
 
 impl Declaration {
     pub fn flag_names(&self) -> impl Iterator<Item = &'static str> + Clone {
-        let named = FLAG_NAMES.into_iter().enumerate();
+        let named = FLAG_NAMES.into_iter().chain(["rollback"]).enumerate();
         named.filter_map(|(bit, name)| (self.flags >> bit & 1 == 1).then_some(name))
     }
 }

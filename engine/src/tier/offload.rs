@@ -19,6 +19,7 @@ use crate::limits::{
 };
 use crate::settings::Settings;
 use crate::shared::SharedBytes;
+use crate::types::series::Series;
 
 /// Sweeping stops when values take less than this part of a shard's memory.
 const EXHAUSTED_DIVISOR: usize = 50;
@@ -87,6 +88,8 @@ struct Item {
 /// Streams and hashes with deadlines have timers, so they stay in memory.
 pub fn can_store(value: ValueRef<'_>) -> bool {
     match value {
+        // Queries and rules find these without a key, also right after a restart.
+        _ if Series::in_value(value).is_some_and(Series::has_labels_or_rules) => false,
         strings!() => value.plain_bytes() <= TIERED_STRING_BYTES_MAX,
         collections!() | ValueRef::Extension(_) => {
             value.plain_bytes() <= TIERED_COLLECTION_BYTES_MAX

@@ -1,7 +1,7 @@
 //! Reads and changes extension values (JSON documents, Bloom filters) in the keyspace. An edit is a
 //! change as bytes, which is both applied and logged.
 
-use super::{Extension, ValueType};
+use super::{Extension, ValueType, series};
 use crate::effect::Kind;
 use crate::error::{CommandError, CommandResult, WRONG_TYPE};
 use crate::keyspace::entry::ValueMut;
@@ -20,6 +20,8 @@ pub struct Editor<'e, 'u> {
     update: &'e mut Update<'u, Extension>,
     kind: &'static ValueType,
     removed: &'e mut Vec<Extension>,
+    /// The labels or rules of a time series may have changed.
+    must_reindex: &'e mut bool,
 }
 
 impl Editor<'_, '_> {
@@ -30,6 +32,8 @@ impl Editor<'_, '_> {
 
     fn try_edit(&mut self, edit: &[u8]) -> Option<()> {
         let apply = self.kind.apply;
+        *self.must_reindex |=
+            self.kind.id == series::TYPE.id && series::changes_labels_or_rules(edit);
         self.edit_with(&[edit], |value, removed| apply(value, edit, removed))
     }
 
@@ -120,14 +124,24 @@ impl Space<'_> {
         missing: Missing,
         change: impl FnOnce(&mut Editor<'_, '_>) -> Result<R, CommandError>,
     ) -> Result<Option<R>, CommandError> {
-        let mut removed = Vec::new();
+        let (mut removed, mut must_reindex, db) = (Vec::new(), false, self.db());
         let result = self.update(key, missing, |update: &mut Update<'_, Extension>| {
             if !update.is(kind) && !update.is_blank() {
                 return Err(WRONG_TYPE);
             }
-            update.serve_nobody();
-            change(&mut Editor { update, kind, removed: &mut removed })
+            if kind.id != series::TYPE.id {
+                update.serve_nobody();
+            }
+            change(&mut Editor {
+                update,
+                kind,
+                removed: &mut removed,
+                must_reindex: &mut must_reindex,
+            })
         });
+        if must_reindex {
+            self.shards.of_key(key).0.reindex_series(db, key);
+        }
         for part in removed {
             self.shards.of_key(key).0.discard_snapshot(part);
         }

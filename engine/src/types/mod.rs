@@ -12,6 +12,7 @@ mod editor;
 mod extension;
 pub(crate) mod image;
 pub mod json;
+pub mod series;
 pub mod suggestions;
 #[cfg(test)]
 mod tests;
@@ -26,7 +27,7 @@ use crate::command::spec::CommandSpec;
 use crate::rdb;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 
-pub static TYPES: &[&ValueType] = &[&json::TYPE, &bloom::TYPE, &suggestions::TYPE];
+pub static TYPES: &[&ValueType] = &[&json::TYPE, &bloom::TYPE, &suggestions::TYPE, &series::TYPE];
 
 /// The edits that rebuild a value. The iterator owns a snapshot.
 pub type Edits = Box<dyn Iterator<Item = Vec<u8>> + Send>;

@@ -57,7 +57,7 @@ struct Shape {
 }
 
 impl<'a> Observation<'a> {
-    pub fn begin(shards: &Shards, command: Observed<'a>) -> Observation<'a> {
+    pub fn begin(shards: &Shards, mut command: Observed<'a>) -> Observation<'a> {
         let (mut keys, mut notice_offsets) =
             (SmallVec::new(), SmallVec::<[(usize, usize); 2]>::new());
         for (at, db) in command.keys() {
@@ -65,6 +65,9 @@ impl<'a> Observation<'a> {
             let Some(shard) = shards.get(shard_index) else { continue };
             if notice_offsets.iter().all(|(marked, _)| *marked != shard_index) {
                 notice_offsets.push((shard_index, shard.notices.len()));
+            }
+            if let Some(streamed) = shard.streamed_classes().filter(|_| !command.spec.is_read()) {
+                command.classes = command.classes | streamed | Classes::KEYSPACE;
             }
             let before = command.classes.has_channel().then(|| command.shape(shards, db, at));
             keys.push(Key { arg_index: at, db, before: before.flatten() });
@@ -123,7 +126,8 @@ impl<'a> Observation<'a> {
         }
         for (key, class, name) in events {
             if command.classes.has(class) {
-                self.push_notice(shards, &key, Notice::Event(class, name));
+                let text = command.args.at(key.arg_index);
+                shards.of_key(text).0.record_event((class, name), key.db, text, command.now_ms);
             }
         }
     }

@@ -7,6 +7,7 @@ use crate::command::call::Call;
 use crate::command::parse::integer;
 use crate::command::table::unknown_or_arity;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
+use crate::keyspace::event_stream;
 use crate::limits::PENDING_LISTED_IN_PLACE_MAX;
 use crate::reply::Reply;
 use crate::value::Stream;
@@ -228,4 +229,12 @@ fn idle_ms(since_ms: i64, now_ms: i64) -> i64 {
 fn named<'a, 'r>(reply: &'a mut Reply<'r>, name: &str) -> &'a mut Reply<'r> {
     reply.bulk(name.as_bytes());
     reply
+}
+
+/// EVENTSTREAMS.
+pub fn event_streams(call: &mut Call<'_, '_>) -> CommandResult {
+    let count = call.space.shards.count();
+    call.reply.array(count);
+    (0..count).for_each(|shard| call.reply.bulk(event_stream::key_of(shard, count).as_bytes()));
+    Ok(())
 }

@@ -168,14 +168,14 @@ commands! {
     "rename" "key newkey:key@1" {
         summary: "Gives a key another name.",
         group: "generic", since: "1.0.0", cost: "O(1)",
-        arity: 3, flags: [WRITE], acl: [KEYSPACE],
+        arity: 3, flags: [WRITE LINKED_KEYS], acl: [KEYSPACE],
         keys: [one(1) [RW ACCESS DELETE], one(2) [OW UPDATE]],
         run: Engine(generic::rename), place: Primary, frees: Nothing,
     }
     "renamenx" "key newkey:key@1" {
         summary: "Gives a key another name if that is free.",
         group: "generic", since: "1.0.0", cost: "O(1)",
-        arity: 3, flags: [WRITE FAST], acl: [KEYSPACE],
+        arity: 3, flags: [WRITE FAST LINKED_KEYS], acl: [KEYSPACE],
         keys: [one(1) [RW ACCESS DELETE], one(2) [OW INSERT]],
         run: Engine(generic::renamenx), place: Primary, frees: Nothing,
     }

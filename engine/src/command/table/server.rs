@@ -161,6 +161,16 @@ commands! {
                 run: Server(ClientCommand), place: Session,
                 help: ["REPLY (ON|OFF|SKIP)", "    Whether this connection gets replies."],
             }
+            "rollback" "(ON | OFF):enabled" {
+                summary: "Sets whether a failed command rolls its transaction back.",
+                group: "connection", since: "7.4.0", cost: "O(1)",
+                arity: 3, flags: [NOSCRIPT LOADING STALE NO_MULTI], acl: [CONNECTION], keys: [],
+                run: Server(ClientCommand), place: SessionChange,
+                help: [
+                    "ROLLBACK (ON|OFF)",
+                    "    Whether EXEC undoes a transaction in which a command fails.",
+                ],
+            }
             "setinfo" "(LIB-NAME libname | LIB-VER libver):attr" {
                 summary: "Names the client's library.",
                 group: "connection", since: "7.2.0", cost: "O(1)",

@@ -9,6 +9,12 @@ use crate::command::stream::{add, claim, consume, delete, group, info, read, rel
 const HALF: Find = Find::Range { last: -1, step: 1, limit: 2 };
 
 commands! {
+    "eventstreams" "" {
+        summary: "Returns the keys of the streams that receive keyspace events.",
+        group: "stream", since: "7.4.0", cost: "O(N), N the number of shards",
+        arity: 1, flags: [FAST], acl: [STREAM], keys: [],
+        run: Engine(info::event_streams), place: Node,
+    }
     "xadd" "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED]:condition [IDMPAUTO pid | IDMP (pid \
             iid):named]:idmp [(MAXLEN | MINID):strategy [==equal | ~=approximately]:operator \
             threshold [LIMIT count:int]]:trim (*=auto-id | id):id-selector (field value):data..." {

@@ -12,7 +12,7 @@ mod idempotence;
 mod lag;
 mod node;
 mod sequence;
-mod sorted;
+pub(crate) mod sorted;
 mod walk;
 
 pub use edit::Edit;

@@ -11,7 +11,7 @@ use crate::defrag::{Defrag, Relocate};
 use crate::limits::STREAM_CHUNK_LEN;
 use crate::table::alloc_size;
 
-pub(super) trait Item: Clone {
+pub(crate) trait Item: Clone {
     type Key: Ord + ?Sized;
 
     fn key(&self) -> &Self::Key;
@@ -28,7 +28,7 @@ pub(super) trait Item: Clone {
 }
 
 #[derive(Clone)]
-pub(super) struct Sorted<T> {
+pub(crate) struct Sorted<T> {
     chunks: VecDeque<Chunk<T>>,
     len: usize,
     /// Memory used by the chunks and their items.
@@ -227,7 +227,7 @@ impl<T: Item> Sorted<T> {
 }
 
 /// The allocation size of an `Arc` that holds `bytes`.
-pub(super) const fn arc_bytes(bytes: usize) -> usize {
+pub(crate) const fn arc_bytes(bytes: usize) -> usize {
     alloc_size(2 * size_of::<usize>() + bytes)
 }
 

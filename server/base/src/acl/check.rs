@@ -74,10 +74,23 @@ impl<'a> Request<'a> {
         Ok(())
     }
 
+    /// Whether the command may read a key that it does not name or, with `None`, every key.
+    pub fn may_read(self, user: &User, key: Option<&[u8]>) -> bool {
+        user.all_selectors().any(|it| {
+            key.map_or(it.has_all_keys(READ), |key| it.has_key(key, READ))
+                && self.denial_by(it).is_none()
+        })
+    }
+
     /// A command on an index needs permission for every key that the index may have.
     pub fn check_index(self, user: &User, catalog: &Catalog) -> Result<(), CommandError> {
         let Request { spec, args, .. } = self;
         let (name_positions, proposed) = match spec.name {
+            _ if spec.group == "timeseries" => {
+                const ERROR: &str = "NOPERM TSDB: in a transaction or script, a label query needs \
+                                     read permission for all keys";
+                return self.may_read(user, None).then_some(()).ok_or(CommandError::new(ERROR));
+            }
             "ft.create" => (0..0, Catalog::proposed(args)),
             "ft.config" => (0..0, None),
             "ft.cursor" => (2..3, None),

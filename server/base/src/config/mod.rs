@@ -42,6 +42,7 @@ use std::path::PathBuf;
 use cluster::{Cluster, Token};
 use discovery::Discovery;
 use engine::classes::Classes;
+use engine::keyspace::event_stream;
 use engine::settings::{EntryLimits, Eviction, Settings};
 use engine::value::limits::EncodingLimits;
 use io_backend::Io;
@@ -196,6 +197,9 @@ pub struct Config {
     pub latency_tracking: bool,
     /// `notify-keyspace-events`.
     pub notified: Classes,
+    pub event_streams: event_stream::EventStreams,
+    /// The cores of a node share it through their copies.
+    pub series_links: std::sync::Arc<engine::types::series::links::LinkTable>,
     /// `tracking-table-max-keys`; 0 for any number.
     pub tracked_keys_max: usize,
     /// The percentiles in INFO latencystats.
@@ -348,6 +352,8 @@ impl Default for Config {
             latency_threshold_ms: 0,
             latency_tracking: false,
             notified: Classes::default(),
+            event_streams: Default::default(),
+            series_links: Default::default(),
             tracked_keys_max: 1_000_000,
             latency_percentiles: vec![50.0, 99.0, 99.9],
             enable_debug: DebugAccess::No,
@@ -448,6 +454,10 @@ impl Config {
     }
 
     pub fn engine_settings(&self) -> Settings {
+        let mut entry = self.entry;
+        if self.event_streams.are_on() {
+            entry.words_bytes_max /= event_stream::LOG_BYTES_FACTOR;
+        }
         Settings {
             encoding: self.encoding,
             string_bytes_max: self.proto_max_bulk_len,
@@ -462,7 +472,7 @@ impl Config {
             maxmemory_bytes: self.maxmemory_bytes,
             has_log: self.durability != Durability::None,
             eviction: self.eviction,
-            entry: self.entry,
+            entry,
             shared_bytes_min: self.large.string_bytes,
             tiering: self.tiering.clone(),
         }

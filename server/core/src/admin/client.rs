@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use engine::args::Args;
 use engine::number::parse_i64;
 use engine::reply::Protocol;
+use replication::version::Version;
 
 use super::pause::client_pause;
 use crate::clients::Clients;
@@ -14,13 +15,13 @@ use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode, Transaction};
 use crate::context::Context;
-use crate::replica::leadership::Leadership;
+use crate::replica::Replication;
 use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
 use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 pub(crate) fn client_command(
     context: &Context,
-    leadership: &Leadership,
+    replication: &Replication,
     fan_outs: &mut FanOuts,
     connection: &mut Connection,
     subcommand: &str,
@@ -65,11 +66,21 @@ pub(crate) fn client_command(
         "kill" => client_kill(context, fan_outs, connection, args),
         "no-evict" => set_client_flag(connection, args, |c, on| c.no_evict = on),
         "no-touch" => set_client_flag(connection, args, |c, on| c.no_touch = on),
+        // An older leader would ignore the flag.
+        "rollback"
+            if context.config.has_port_for_nodes()
+                && replication.roster().version < Version::ROLLBACK =>
+        {
+            connection
+                .reply(|it| it.error(engine::error::version_not_raised(Version::ROLLBACK.0).0))
+        }
+        "rollback" => set_client_flag(connection, args, |c, on| c.rolls_back = on),
         "reply" => client_reply(connection, args),
         "unblock" => client_unblock(fan_outs, connection, args),
         // Otherwise clients get the unknown-subcommand error, as from Redis.
         "maint_notifications"
-            if leadership.routes_by_slot() && context.config.discovery.has_move_notices =>
+            if replication.leadership.routes_by_slot()
+                && context.config.discovery.has_move_notices =>
         {
             set_client_flag(connection, args, |c, on| c.hears_moves = on)
         }

@@ -72,7 +72,9 @@ fn check_restricted_user(
     };
     let (request, user) = (Request { spec, args, db }, connection.login.user());
     let Err(denial) = request.check(user) else {
-        return if is_queued { Ok(()) } else { check_indirect_keys(context, &request, user) };
+        // The search route checks the keys that a label query has found.
+        let is_deferred = is_queued || call_site == CheckSite::Direct && spec.group == "timeseries";
+        return if is_deferred { Ok(()) } else { check_indirect_keys(context, &request, user) };
     };
     // Clients send it unprompted. While it is disabled, it fails as an unknown subcommand.
     if spec.name == "maint_notifications" && !context.config.discovery.has_move_notices {

@@ -16,7 +16,7 @@ pub(crate) const DISCARDED_BECAUSE: &str = "EXECABORT Transaction discarded beca
 pub(crate) fn multi(connection: &mut Connection) {
     let is_nested = connection.transaction.is_some();
     if !is_nested {
-        connection.transaction = Some(Transaction::default());
+        connection.transaction.insert(Transaction::default()).rolls_back = connection.rolls_back;
     }
     connection.reply(|reply| match is_nested {
         true => reply.error("ERR MULTI calls can not be nested"),

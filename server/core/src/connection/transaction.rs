@@ -79,6 +79,8 @@ pub struct Transaction {
     /// Includes WAIT or WAITAOF.
     pub waits: bool,
     pub has_script: bool,
+    /// A command that fails undoes the others.
+    pub(crate) rolls_back: bool,
     /// The highest class of any queued command.
     pub cost_class: CostClass,
     /// An upper bound on the zeros that SETRANGE, SETBIT and BITFIELD may add to strings.

@@ -320,7 +320,7 @@ impl Core {
             aligning.into_iter().for_each(|gather| self.on_shards_collected(gather));
         }
         system::drive(self);
-        if self.searches.is_active {
+        if self.searches.is_active || self.replication.spread.has_searches() {
             self.drive_searches();
         }
         self.waiting.wake_polled(&mut self.clients.connections);

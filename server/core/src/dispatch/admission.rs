@@ -281,6 +281,7 @@ impl Core {
     ) {
         if spec.has(INDEX)
             && let Some(command) = command_of(spec)
+            && !crate::routes::search::needs_all_shards(self, connection, spec, args)
         {
             return crate::routes::search::start(self, connection, (spec, command), args);
         }

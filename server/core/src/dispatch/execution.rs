@@ -334,6 +334,7 @@ impl Core {
     pub(crate) fn begin_operation(&mut self, needed: &[u16]) {
         if needed.len() > 1 {
             self.close_sealed_entries(needed);
+            self.store.mark_operation(needed, true);
         }
         for shard in needed {
             if let Some(shard_data) = self.store.shards.get_mut(usize::from(*shard)) {

@@ -77,7 +77,7 @@ impl Core {
             }
             Command::Unwatch => self.unwatch(connection),
             Command::ClientCommand => {
-                client_command(context, &replication.leadership, fan_outs, connection, name, args)
+                client_command(context, replication, fan_outs, connection, name, args)
             }
             Command::Config => {
                 config_command(context, replication, fan_outs, connection, name, args, in_exec)
@@ -171,7 +171,7 @@ impl Core {
         connection.name.clear();
         connection.no_evict = false;
         connection.no_touch = false;
-        connection.hears_moves = false;
+        (connection.hears_moves, connection.rolls_back) = (false, false);
         (connection.reads_replica, connection.session_flags.reads_follower_shards) = (false, false);
         connection.login = self.context.auth.initial_login();
         connection.reply(|reply| reply.simple("RESET"));

@@ -41,6 +41,7 @@ impl Core {
             return connection.reply(|reply| reply.error([prefix, &*error].concat()));
         }
         if transaction.has_script
+            || transaction.rolls_back
             || self.store.shards.may_have_cold_values
                 && crate::routes::cold::may_meet_cold_value(
                     &self.store.shards,

@@ -4,6 +4,7 @@ use base::limits::HOUSEKEEPING_PERIOD_NS;
 use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
 use engine::command::table::find_command;
+use engine::types::series;
 use replication::group::NodeId;
 
 use crate::admin::transaction::on_unwatch;
@@ -176,9 +177,13 @@ impl Core {
             return false;
         }
         match waiting.leave(&mut connection) {
-            Waiting::Key(blocked) => {
-                waiting.end_key_wait(context, store, &mut connection, &blocked, error)
-            }
+            Waiting::Key(blocked) => match series::without_block(blocked.command.as_args()) {
+                Some(command) if error.is_none() => {
+                    waiting.unregister_blocked(context, store, connection.db, &blocked);
+                    waiting.enter(&mut connection, Waiting::Release { command });
+                }
+                _ => waiting.end_key_wait(context, store, &mut connection, &blocked, error),
+            },
             Waiting::Nodes(wait) => {
                 end_node_wait(context, replication, &mut connection, &wait, error)
             }

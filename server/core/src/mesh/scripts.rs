@@ -72,6 +72,8 @@ pub struct Flags {
     pub no_writes: bool,
     pub allow_oom: bool,
     pub no_cluster: bool,
+    /// A script that ends with an error is undone.
+    pub rolls_back: bool,
 }
 
 impl Flags {
@@ -81,6 +83,7 @@ impl Flags {
             b"no-writes" => self.no_writes = true,
             b"allow-oom" => self.allow_oom = true,
             b"no-cluster" => self.no_cluster = true,
+            b"rollback" => self.rolls_back = true,
             // Every script may do both.
             b"allow-stale" | b"allow-cross-slot-keys" => {}
             _ => return false,

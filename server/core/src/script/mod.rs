@@ -190,6 +190,7 @@ impl Scripts {
             db,
             lacks_memory: job.lacks_memory,
             accepts_copies: job.accepts_copies,
+            rollback: job.rollback.take(),
             ..Job::default()
         };
         self.is_active = true;

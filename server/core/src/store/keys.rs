@@ -8,7 +8,9 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServedBy, ServerCommand};
 use engine::command::keys::{key_positions, needs_all_shards};
 use engine::command::scan;
-use engine::command::spec::flag::{PUBSUB, SHARD_CURSOR, SYSTEM};
+use engine::command::spec::flag::{
+    ALL_SHARDS, LINKED_KEYS, PATTERN_KEYS, PUBSUB, SHARD_CURSOR, SYSTEM,
+};
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use engine::keyspace::{Shard, ValueRef};
 use engine::system::SYSTEM_SHARD;
@@ -25,7 +27,13 @@ impl Store {
     #[inline(always)]
     pub(crate) fn single_key_shard(&self, spec: &CommandSpec, args: Args<'_>) -> Option<u16> {
         let position = single_key_position(spec).filter(|position| *position < args.len())?;
-        (!needs_all_shards(spec, args)).then(|| self.shards.shard_of(args.at(position)) as u16)
+        let needs_more = spec.has(ALL_SHARDS | PATTERN_KEYS | LINKED_KEYS)
+            && (needs_all_shards(spec, args)
+                || self
+                    .shards
+                    .links()
+                    .is_some_and(|it| it.leaves_shard((spec, args), self.shards.count())));
+        (!needs_more).then(|| self.shards.shard_of(args.at(position)) as u16)
     }
 
     pub(crate) fn shards_needed(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
@@ -51,7 +59,25 @@ impl Store {
         for position in key_positions(spec, args).unwrap_or_default() {
             add_shard(&mut needed, self.shards.shard_of(args.at(position as usize)) as u16);
         }
+        if spec.has(LINKED_KEYS)
+            && let Some(links) = self.shards.links()
+        {
+            links
+                .for_each_shard((spec, args), self.shards.count(), |it| add_shard(&mut needed, it));
+        }
         needed
+    }
+
+    /// Marks the shards that a compaction rule may write to while an operation runs.
+    #[inline(never)]
+    pub(crate) fn mark_operation(&mut self, shards: &[u16], is_running: bool) {
+        for &shard in shards {
+            let is_usable = is_running && !self.is_reserved(shard);
+            self.shards
+                .get_mut(shard.into())
+                .into_iter()
+                .for_each(|it| it.is_in_operation = is_usable);
+        }
     }
 
     /// With per-shard leaders, only the shards that this node leads.

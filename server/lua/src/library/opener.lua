@@ -3,7 +3,7 @@
 -- That code sees only `redis.register_function` and its like. Its functions see all globals.
 local flag_bits = {
   ["no-writes"] = 1, ["allow-oom"] = 2, ["allow-stale"] = 4, ["no-cluster"] = 8,
-  ["allow-cross-slot-keys"] = 16,
+  ["allow-cross-slot-keys"] = 16, rollback = 32,
 }
 local field_types = {
   function_name = "string", description = "string", callback = "function", flags = "table",

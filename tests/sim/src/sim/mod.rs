@@ -46,6 +46,8 @@ mod checker_tests;
 #[cfg(test)]
 mod cold_values;
 #[cfg(test)]
+mod event_streams;
+#[cfg(test)]
 mod log_bounds;
 #[cfg(test)]
 mod manual_node;
@@ -58,9 +60,13 @@ mod prefixes;
 #[cfg(test)]
 mod published;
 #[cfg(test)]
+mod rollbacks;
+#[cfg(test)]
 mod routes;
 #[cfg(test)]
 mod scans;
+#[cfg(test)]
+mod series;
 #[cfg(test)]
 mod stages;
 #[cfg(test)]

@@ -117,3 +117,11 @@ pub fn classes(letters: &str) -> Result<Classes, String> {
     Classes::parse(letters.as_bytes())
         .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
 }
+
+/// Drops `K` and `E`, so that a value of `notify-keyspace-events` can be copied.
+pub(super) fn streamed_classes(letters: &str) -> Result<Classes, String> {
+    if letters.contains('m') {
+        return Err("Key misses (m) cannot be streamed, since reads write nothing".into());
+    }
+    classes(&letters.replace(['K', 'E'], ""))
+}

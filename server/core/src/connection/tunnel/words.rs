@@ -6,9 +6,9 @@
 //! | `\0client id peer local age_ms` | identifies the client; sent once, first |
 //! | `\0session db protocol name lib-name lib-ver flags` | session state for the next commands |
 //!
-//! The flags are `e` (NO-EVICT), `t` (NO-TOUCH), `r` (CAPA redirect), `k` (the follower has applied
-//! the next CLIENT KILL) or `-`. Others are ignored. A subscriber's flags end with the bits of
-//! its node's `notify-keyspace-events` as a decimal number.
+//! The flags are `e` (NO-EVICT), `t` (NO-TOUCH), `u` (ROLLBACK), `r` (CAPA redirect), `k` (the
+//! follower has applied the next CLIENT KILL) or `-`. Others are ignored. A subscriber's flags end
+//! with the bits of its node's `notify-keyspace-events` as a decimal number.
 //!
 //! The user's name and generation follow the flags, except for an unrestricted `default` user.
 //! An older binary without ACLs disconnects such a client, whose permissions it could not check.

@@ -42,7 +42,7 @@ impl Core {
         if !self.replication.leadership.leads() && any_has_flag(WRITE | SYSTEM) {
             return Some(CommandError::new(READ_ONLY));
         }
-        self.context.config.entry.check_words(transaction.effect_bytes).err()
+        self.context.settings.entry.check_words(transaction.effect_bytes).err()
     }
 
     /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can

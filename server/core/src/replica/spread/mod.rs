@@ -176,6 +176,11 @@ impl Spread {
         self.are_replies_paused = true;
     }
 
+    #[inline]
+    pub(crate) fn has_searches(&self) -> bool {
+        !self.searches.is_empty()
+    }
+
     pub(crate) fn take_searches(&mut self) -> Vec<(NodeId, u16, u8, Vec<u8>)> {
         std::mem::take(&mut self.searches)
     }

@@ -27,7 +27,6 @@ use crate::replica::lead::Handover;
 use crate::replica::lead::single_leader::propose_marker;
 use crate::replica::leadership::Mode;
 use crate::replica::shard::Replica;
-use crate::routes::search::messages::{RETRY_ERROR, error_message};
 use crate::store::Store;
 
 impl Replication {
@@ -123,13 +122,6 @@ impl Replication {
             CUT => CutMessage::decode(body).map(|message| {
                 context.send_spread_update(context.id, SpreadMessage::Cut(from, message))
             }),
-            // Without a search index, nothing drains the queue of search messages.
-            SEARCH_REQUEST | SEARCH_RESULT if context.settings.catalog.schemas().len() == 0 => {
-                if let Some(id) = body.first_chunk().filter(|_| kind == SEARCH_REQUEST) {
-                    self.links.send(from, shard, &error_message(*id, RETRY_ERROR));
-                }
-                Some(())
-            }
             SEARCH_REQUEST | SEARCH_RESULT => context
                 .local_shards()
                 .contains(&shard.0)

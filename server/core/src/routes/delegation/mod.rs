@@ -184,6 +184,7 @@ fn commit_and_reply(core: &mut Core, delegation: &Delegation, job: &mut Job) {
     let (origin, head) = (delegation.origin, &delegation.head);
     let (mut buffer, mut body) = (std::mem::take(&mut core.waiting.forwards.reply_buffer), None);
     match delegation.transaction {
+        Some(_) if job.rollback.is_some() => {}
         Some(_) => Reply::new(&mut buffer, head.protocol).array(job.ends.len()),
         None => body = take_long_body(&mut job.replies, core.context.settings.shared_bytes_min),
     }

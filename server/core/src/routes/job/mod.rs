@@ -299,6 +299,7 @@ impl Core {
         let edit_ticket = transaction.edits_system.then(|| system::begin_edits(self, connection));
         let part = connection.replies.begin_part();
         connection.reply(|reply| match job.watches {
+            _ if job.rollback.is_some() => reply.raw(&job.replies),
             WatchState::Changed => reply.null_array(),
             _ => reply.array(job.ends.len()),
         });

@@ -4,6 +4,7 @@
 
 mod client;
 mod memory;
+mod rollback;
 mod survey;
 
 use base::acl::check::Request;
@@ -108,7 +109,8 @@ impl<'a> JobSlice<'a> {
             }
             &mut JobClient::Remote { delegation, .. } => delegation.transaction.as_ref(),
         };
-        let result = match transaction {
+        let mut result = match transaction {
+            _ if self.job.rollback.is_some() => Ok(()),
             Some(transaction) => {
                 let result = self.run_transaction(transaction);
                 self.core.context.close_draft();
@@ -120,6 +122,9 @@ impl<'a> JobSlice<'a> {
             }
             None => self.run_queued(spec, args),
         };
+        if self.job.rollback.is_some() {
+            result = self.roll_back(transaction.is_some(), db);
+        }
         if let JobClient::Local(connection) = &mut self.client {
             (connection.transaction, connection.reply_mode) = (taken, reply_mode);
         }
@@ -153,7 +158,11 @@ impl<'a> JobSlice<'a> {
         {
             *self.client.db() = self.job.db;
             self.run_queued(find_command(args).map_err(Halt::Failed)?, args)?;
+            if transaction.rolls_back {
+                self.check_for_failure();
+            }
             match self.job.replies.len() {
+                _ if self.job.rollback.is_some() => break,
                 len @ ..=REPLY_BYTES_MAX => self.job.ends.push(len),
                 len => return Err(Halt::Failed(reply_too_long(len))),
             }
@@ -256,6 +265,9 @@ impl<'a> JobSlice<'a> {
         }
         if self.job.run.is_some() {
             self.resume_script(protocol)?;
+            if self.job.script.is_some_and(|script| script.flags.rolls_back) {
+                self.check_for_failure();
+            }
         }
         if let Some(text) = self.job.replies[start..].strip_prefix(b"-") {
             self.core.context.measures.calls.fail(spec);

@@ -49,6 +49,8 @@ pub(crate) struct BatchPlan<'a> {
     pub unsized_max: usize,
     orders_writes: bool,
     may_be_cold: bool,
+    /// Compaction rules may lead a command to further shards.
+    has_links: bool,
     /// Keys that may wake blocked clients. Those are served only after the batch has run, so later
     /// operations on these keys must wait. The first `earlier_waking_keys` belong to earlier
     /// operations.
@@ -76,10 +78,12 @@ impl<'a> BatchPlan<'a> {
             orders_writes,
             waking_keys,
             earlier_waking_keys: 0,
+            has_links: core.store.shards.links().is_some(),
             may_be_cold: core.store.shards.may_have_cold_values,
         };
         match &connection.transaction {
             None => plan.add(context, spec, args)?,
+            Some(queued) if queued.rolls_back => return None,
             Some(queued) => {
                 plan.push(
                     KeyLayout::without_keys(spec, Merge::Exec(queued.commands().len())),
@@ -140,7 +144,7 @@ impl<'a> BatchPlan<'a> {
             self.add(context, spec, args)?;
             return Some(self.totals.parts > parts + 1);
         }
-        if !connection.watched.is_empty() || connection.watch_lost {
+        if !connection.watched.is_empty() || connection.watch_lost || connection.rolls_back {
             return None;
         }
         (0..2).for_each(|_| self.push(KeyLayout::without_keys(spec, Merge::Multi(0)), args));
@@ -164,6 +168,11 @@ impl<'a> BatchPlan<'a> {
 
     fn add(&mut self, context: &Context, spec: &'static CommandSpec, args: Args<'a>) -> Option<()> {
         let key_layout = key_layout_of(spec, args)?;
+        if self.has_links
+            && context.config.series_links.leaves_shard((spec, args), context.shard_count())
+        {
+            return None;
+        }
         let totals = &mut self.totals;
         totals.parts += key_layout.key_count;
         totals.bytes += bytes_of_words(args);
@@ -178,7 +187,7 @@ impl<'a> BatchPlan<'a> {
         if totals.parts > SCATTER_PARTS_MAX
             || totals.bytes > scatter_bytes_max(context)
             || totals.writes && totals.may_be_large
-            || context.config.entry.check_words(totals.bytes).is_err()
+            || context.settings.entry.check_words(totals.bytes).is_err()
             || !earlier.is_empty()
                 && key_layout.key_positions().any(|at| earlier.contains(&args.at(at)))
             || !is_permitted(self.connection, spec, args, self.connection.db)

@@ -25,7 +25,7 @@ use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_injected};
 use search::Budget;
 
-pub(crate) use origin::{on_merged, start};
+pub(crate) use origin::{needs_all_shards, on_merged, start};
 
 use self::messages::SearchMessage;
 use self::state::{OVERSHOOT_DIVISOR, Requester, SLICE_NS, TICK_NS, Task};
@@ -36,6 +36,7 @@ impl Core {
     /// Runs one turn's (event loop iteration's) share of indexing, backfills and queries.
     #[inline(never)]
     pub(crate) fn drive_searches(&mut self) {
+        self.searches.is_active = true;
         let slice_ns = buggify::limit(Point::TurnShort, SLICE_NS, 2000);
         // Backfills and compaction can take long, so they leave most of a turn to clients.
         let [mut indexing_budget, mut query_budget, mut upkeep_budget] =

@@ -4,11 +4,13 @@
 
 use std::sync::Arc;
 
+use base::acl::check::Request;
 use base::machine::large::{LargeMerge, LargeWork};
 use engine::args::{Args, OwnedArgs};
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 use engine::number::parse_i64;
+use engine::types::series;
 use replication::fault::{Fault, is_injected};
 use search::aggregate::OVER_BUDGET;
 use search::limits::RESULT_BYTES_MAX;
@@ -33,6 +35,20 @@ const CANCELS_PER_TICK_MAX: usize = 16;
 
 /// A client that has closed its side may still read, so its query may run for this long.
 const HALF_CLOSED_NS: u64 = 1_000_000_000;
+
+/// Whether a label query takes a trip instead, since LATEST may read a source in another shard.
+#[inline(never)]
+pub(crate) fn needs_all_shards(
+    core: &Core,
+    connection: &Connection,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+) -> bool {
+    spec.group == "timeseries"
+        && core.store.shards.links().is_some()
+        && series::links::wants_latest(args)
+        && Request { spec, args, db: connection.db }.may_read(connection.login.user(), None)
+}
 
 #[inline(never)]
 pub(crate) fn start(
@@ -139,13 +155,30 @@ fn fan_out_query(core: &mut Core, id: u64, query: Query) {
 
 pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
     let Some(PendingQuery {
-        query: Some(query), pending_shards, partial, protocol, began_ns, ..
+        query: Some(query),
+        pending_shards,
+        partial,
+        protocol,
+        began_ns,
+        conn,
+        spec,
     }) = core.searches.pending.get_mut(&id)
     else {
         return;
     };
     match result {
-        Ok(shard_result) => partial.merge(shard_result),
+        Ok(mut found) => {
+            if let Some(client) =
+                core.clients.connections.get(*conn).filter(|it| it.login.is_limited())
+            {
+                let request = Request { spec, args: query.command.as_args(), db: client.db };
+                let may_read = |key: &[u8]| request.may_read(client.login.user(), Some(key));
+                if let Err(text) = series::query::check_keys(&query.request, &mut found, may_read) {
+                    return finish(core, id, Err(text.into()));
+                }
+            }
+            partial.merge(found)
+        }
         Err(_) if is_injected(Fault::SearchPartial) => {}
         Err(failure) => return finish(core, id, Err(failure)),
     }

@@ -162,10 +162,12 @@ fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
     let (statistics, arg_cells) = split_numbers(cells);
     let command = Some(OwnedArgs::from_words(arg_cells.map(Cell::text)))
         .filter(|it| it.as_args().len() >= 2)?;
-    let request = context
-        .settings
-        .search_request(command_of(find_command(command.as_args()).ok()?)?, 0, command.as_args())
-        .ok()?;
+    let args = command.as_args();
+    let kind = command_of(find_command(args).ok().filter(|spec| spec.arity_fits(args.len()))?)?;
+    // A label query has its database in place of an index id.
+    let db = if kind == search::request::Command::Labels { u16::from(*index.first()?) } else { 0 };
+    let db = Some(db).filter(|db| usize::from(*db) < engine::limits::DATABASE_COUNT)?;
+    let request = context.settings.search_request(kind, db, args).ok()?;
     (request.parser_id().to_le_bytes() == index).then(|| Query {
         request: Arc::new(request.with_memory_check(context.settings.can_spare)),
         command: Arc::new(command),

@@ -116,7 +116,8 @@ impl Task {
         let (leadership, query) = (&replication.leadership, &self.query);
         match () {
             () if query.epoch != leadership.epoch()
-                || !context.settings.catalog.contains(&query.request.schema) =>
+                || query.request.command != search::request::Command::Labels
+                    && !context.settings.catalog.contains(&query.request.schema) =>
             {
                 None
             }

@@ -54,6 +54,18 @@ pub struct Job {
     pub unmeasured_commands: usize,
     pub memory_bytes: usize,
     pub stats_request: Option<Box<CoreStatsRequest>>,
+    /// Set once the job is to be rolled back. It outlasts the attempt.
+    pub rollback: Option<Box<Rollback>>,
+}
+
+/// The failure of a script or transaction that asked for a rollback.
+#[derive(Clone)]
+pub struct Rollback {
+    pub(crate) error: Vec<u8>,
+    /// The position of the failed command in its transaction, from 1.
+    pub(crate) command_number: usize,
+    /// The shards on which the error depends.
+    pub(crate) shards: ShardSet,
 }
 
 /// The statistics of the other cores, for a script that calls INFO.

@@ -37,7 +37,7 @@ pub const OVERSHOOT_DIVISOR: u64 = 64;
 
 #[derive(Default)]
 pub(crate) struct Searches {
-    /// An index has existed. Until then, turns skip all of this.
+    /// There has been an index or a query. Until then, turns skip all of this.
     pub is_active: bool,
     /// Writes come faster than they are indexed.
     pub is_indexing_behind: bool,

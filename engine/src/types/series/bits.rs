@@ -1,0 +1,62 @@
+//! Bit strings, from the least significant bit of each byte.
+
+use crate::table::alloc_size;
+
+/// Appends the low `width` bits of `value`, at most 120, to `bytes`, which have `len` bits.
+/// The capacity is the allocator's size for the length, so memory can be derived from the length.
+#[inline]
+pub fn put(bytes: &mut Vec<u8>, len: &mut u32, value: u128, width: u32) {
+    let offset = *len % 8;
+    let partial = if offset == 0 { 0 } else { bytes.pop().unwrap_or(0) };
+    let word = (value & ((1 << width) - 1)) << offset | u128::from(partial);
+    *len += width;
+    let end = len.div_ceil(8) as usize;
+    if bytes.capacity() - bytes.len() >= size_of::<u128>() {
+        bytes.extend_from_slice(&word.to_le_bytes());
+        return bytes.truncate(end);
+    }
+    bytes.reserve_exact(alloc_size(end) - bytes.len());
+    bytes.extend_from_slice(&word.to_le_bytes()[..end - bytes.len()]);
+}
+
+/// Reads zeros beyond the end, which [`Reader::has_overrun`] then reports.
+pub struct Reader<'a> {
+    bytes: &'a [u8],
+    position: usize,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(bytes: &'a [u8]) -> Reader<'a> {
+        Reader { bytes, position: 0 }
+    }
+
+    /// Up to 64 bits.
+    #[inline]
+    pub fn take(&mut self, width: u32) -> u64 {
+        let value = self.peek() & ((1u128 << width) - 1) as u64;
+        self.position += width as usize;
+        value
+    }
+
+    /// Counts ones, up to a zero or to `max` of them.
+    #[inline]
+    pub fn ones(&mut self, max: u32) -> u32 {
+        let count = self.peek().trailing_ones().min(max);
+        self.position += (count + 1).min(max) as usize;
+        count
+    }
+
+    pub fn has_overrun(&self) -> bool {
+        self.position > 8 * self.bytes.len()
+    }
+
+    #[inline]
+    fn peek(&self) -> u64 {
+        let rest = self.bytes.get(self.position / 8..).unwrap_or_default();
+        let word = match rest.first_chunk() {
+            Some(bytes) => u128::from_le_bytes(*bytes),
+            None => rest.iter().rfold(0, |word, byte| word << 8 | u128::from(*byte)),
+        };
+        (word >> (self.position % 8)) as u64
+    }
+}

@@ -1,0 +1,293 @@
+//! Creates compaction rules, and writes their results to the destinations.
+//!
+//! Invariant: a rule is in force only while its two series name each other. So deleting, copying
+//! or restoring one of them needs no change of the other.
+
+use std::borrow::Cow;
+
+use super::data::{Details, RULE_KEY_BYTES_MAX, RULES_MAX, Series};
+use super::options::{Words, parse_aggregation, parse_time, require};
+use super::rule::Rule;
+use super::scan::Range;
+use super::stats::{Aggregation, Buckets, Sample};
+use super::{TYPE, edits, error};
+use crate::command::call::Call;
+use crate::error::{CommandError, CommandResult, WRONG_TYPE};
+use crate::keyspace::{Missing, Space};
+use crate::types::{Editor, Extension};
+
+/// The work of decoding or rewriting a chunk, in elements of a collection.
+const CHUNK_ELEMENTS: usize = 100;
+/// Bounds the log bytes of a rule's state and of one command's changes to its destination, except
+/// for the key, which they name up to five times.
+const RULE_LOG_BYTES: usize = 512;
+
+/// Changes of destinations, by key.
+pub type Outputs = Vec<(Box<[u8]>, Output)>;
+
+pub enum Output {
+    Put(Sample),
+    Delete((i64, i64)),
+}
+
+pub fn existing(found: Result<Option<&Extension>, CommandError>) -> Result<&Series, CommandError> {
+    match found {
+        Ok(value) => value.map(Series::of).ok_or(error!("the key does not exist")),
+        Err(error) if error == WRONG_TYPE => {
+            Err(CommandError::from_text([b"ERR ", &*error.0].concat()))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+pub fn create_rule(call: &mut Call<'_, '_>) -> CommandResult {
+    let (words, space) = (Words::new(call.args, 3), &mut call.space);
+    if call.args.len() > 7 || !call.args.is(3, "aggregation") {
+        return Err(words.wrong_arity());
+    }
+    let (functions, duration) = parse_aggregation(&words, &(4..5))?;
+    let alignment = call.args.get(6).map_or(Some(0), parse_time);
+    let alignment = alignment.ok_or(error!("Couldn't parse alignTimestamp"))?;
+    let [aggregation] = functions[..] else {
+        return Err(error!("CREATERULE requires exactly one aggregation type"));
+    };
+    let (from, to, buckets) = (words.at(1), words.at(2), Buckets { duration, alignment });
+    require(from != to, error!("the source key and destination key should be different"))?;
+    let mut source = details_in_force(space, from)?;
+    require(source.source.is_none(), error!("the source key already has a source rule"))?;
+    let mut destination = details_in_force(space, to)?;
+    require(destination.rules.is_empty(), error!("the destination key already has a dst rule"))?;
+    require(destination.source.is_none(), error!("the destination key already has a src rule"))?;
+    let rule =
+        Rule { destination: to.into(), aggregation, buckets, open: None, includes_last: false };
+    source.rules.push(rule);
+    destination.source = Some(from.into());
+    let changes = plan(space, vec![(from, source), (to, destination)])?;
+    apply(space, &changes);
+    notify(space, from, "ts.createrule:src");
+    notify(space, to, "ts.createrule:dest");
+    call.reply.ok();
+    Ok(())
+}
+
+pub fn delete_rule(call: &mut Call<'_, '_>) -> CommandResult {
+    let (from, to, space) = (call.args.at(1), call.args.at(2), &mut call.space);
+    let mut source = details_in_force(space, from)?;
+    let position = source.rules.iter().position(|rule| *rule.destination == *to);
+    source.rules.remove(position.ok_or(error!("compaction rule does not exist"))?);
+    let destination = Details { source: None, ..details_in_force(space, to)? };
+    let changes = plan(space, vec![(from, source), (to, destination)])?;
+    apply(space, &changes);
+    notify(space, from, "ts.deleterule:src");
+    notify(space, to, "ts.deleterule:dest");
+    call.reply.ok();
+    Ok(())
+}
+
+/// As [`Space::rename`]. The rules of a series stay in force.
+pub fn rename(space: &mut Space<'_>, from: &[u8], to: &[u8]) -> Result<bool, CommandError> {
+    if series_at(space, from).is_none_or(|series| !series.has_labels_or_rules()) {
+        return space.rename(from, to);
+    }
+    let (own, mut others) = (details_in_force(space, from)?, Vec::new());
+    for key in own.linked_keys().filter(|key| *key != to) {
+        let Some(other) = linked(space, from, key)? else { continue };
+        let mut details = other.details().clone();
+        details.rules.retain(|rule| *rule.destination != *to);
+        let destinations = details.rules.iter_mut().map(|rule| &mut rule.destination);
+        let names = destinations.chain(&mut details.source);
+        names.filter(|name| ***name == *from).for_each(|name| *name = to.into());
+        others.push((key, details));
+    }
+    let changes = plan(space, others)?;
+    space.rename(from, to).inspect(|_| apply(space, &changes))
+}
+
+/// A series' details, without the rules that are known to have ended.
+pub fn details_in_force(space: &mut Space<'_>, key: &[u8]) -> Result<Details, CommandError> {
+    let mut details = existing(space.peek_extension(key, &TYPE))?.details().clone();
+    let mut has_ended = |other: &[u8], holds: &dyn Fn(&Series) -> bool| {
+        linked(space, key, other).is_ok_and(|series| !series.is_some_and(holds))
+    };
+    details.rules.retain(|rule| !has_ended(&rule.destination, &|it| has_source(it, key)));
+    details.source.take_if(|source| has_ended(source, &|it| rule_to(it, key).is_some()));
+    Ok(details)
+}
+
+/// The series at the other end of a rule of `key`.
+pub fn linked<'s>(
+    space: &'s mut Space<'_>,
+    key: &[u8],
+    other: &[u8],
+) -> Result<Option<&'s Series>, CommandError> {
+    space.shards.check_link(key, other)?;
+    Ok(series_at(space, other))
+}
+
+/// The result so far of the open bucket of the rule from `source` to `key`.
+pub fn open_result(source: Option<&Series>, key: &[u8]) -> Option<Sample> {
+    rule_to(source?, key)?.result(source?.last()?, None)
+}
+
+pub fn with_latest(series: &Series, latest: Option<Sample>) -> Cow<'_, Series> {
+    let mut series = Cow::Borrowed(series);
+    latest.into_iter().for_each(|sample| series.to_mut().put(sample));
+    series
+}
+
+/// Whether a sample needs more of the rules than [`Rule::on_append`].
+#[inline]
+pub fn is_affected(rules: &[Rule], last: Sample, sample: Sample) -> bool {
+    rules.iter().any(|rule| match sample.time - last.time {
+        ..0 => true,
+        0 => rule.includes_last || rule.aggregation == Aggregation::Twa,
+        1.. => sample.time > rule.buckets.around(last.time).1,
+    })
+}
+
+/// Fails unless a change of these times can update all destinations. Returns the work of the
+/// change. `may_be_late`: it may precede the last sample, even if it does not now.
+pub fn prepare(
+    space: &mut Space<'_>,
+    key: &[u8],
+    (from, to): (i64, i64),
+    may_be_late: bool,
+) -> Result<usize, CommandError> {
+    let Some(series) = series_at(space, key) else { return Ok(0) };
+    let Details { rules, labels, .. } = series.details();
+    let chunks = |(from, to)| series.chunks_from(from).take_while(|it| it.first_time <= to).count();
+    let mut work = 0;
+    if may_be_late || series.last().is_some_and(|last| from <= last.time) {
+        work = CHUNK_ELEMENTS + chunks((from, to));
+        for rule in rules {
+            let each = if rule.aggregation.needs_samples() { CHUNK_ELEMENTS } else { 1 };
+            let [first, last] = [from, to].map(|time| chunks(rule.buckets.around(time)));
+            work += CHUNK_ELEMENTS + each * (first + last);
+        }
+    }
+    let keys = Vec::from_iter(rules.iter().map(|rule| rule.destination.clone()));
+    let bytes = keys.iter().fold(labels.len(), |sum, key| sum + 5 * key.len() + RULE_LOG_BYTES);
+    for other in &keys {
+        space.shards.check_link(key, other)?;
+        [key, other].into_iter().try_for_each(|key| space.check_room(key, bytes))?;
+    }
+    Ok(work + keys.len())
+}
+
+pub fn closed_buckets(rules: &[Rule], last: Sample, next: Sample) -> Outputs {
+    let closed = rules.iter().filter(|rule| next.time > rule.buckets.around(last.time).1);
+    let output =
+        |rule: &Rule| Some((rule.destination.clone(), Output::Put(rule.result(last, Some(next))?)));
+    closed.filter_map(output).collect()
+}
+
+/// Computes buckets anew from the samples, after those from `from` to `to` have changed.
+pub fn recompute(
+    editor: &mut Editor<'_, '_>,
+    (from, to): (i64, i64),
+    is_deletion: bool,
+) -> Outputs {
+    let (series, all) = (Series::of(editor), Range::new(0, i64::MAX));
+    let (mut details, mut outputs, mut is_reopened) = (series.details().clone(), vec![], false);
+    for rule in &mut details.rules {
+        let Rule { buckets, aggregation, .. } = *rule;
+        let neighbor = |time, is_before| {
+            (aggregation == Aggregation::Twa).then(|| all.neighbor(series, time, is_before))?
+        };
+        let open = series.last().map(|last| buckets.around(last.time));
+        let mut edges = vec![buckets.around(from), buckets.around(to)];
+        if is_deletion {
+            let first = open.map_or(edges[0], |open| open.min(edges[0]));
+            outputs.push((rule.destination.clone(), Output::Delete((first.0, edges[1].0))));
+        }
+        edges.dedup();
+        for bucket in edges.into_iter().filter(|bucket| Some(*bucket) < open) {
+            let neighbors = [neighbor(bucket.0, true), neighbor(bucket.1, false)];
+            let result = rule.result_of(series.stats(bucket, aggregation), bucket.0, neighbors);
+            outputs.extend(result.map(|it| (rule.destination.clone(), Output::Put(it))));
+        }
+        if open.is_none_or(|open| to >= open.0) {
+            let stats =
+                |it| series.stats(it, aggregation).extended([neighbor(it.0, true), None], it);
+            (rule.open, rule.includes_last, is_reopened) = (open.map(stats), open.is_some(), true);
+        }
+    }
+    if is_reopened {
+        editor.edit(&edits::configuration(series.options, &details));
+    }
+    outputs
+}
+
+/// Call only after [`prepare`].
+pub fn deliver(space: &mut Space<'_>, source: &[u8], outputs: Outputs) {
+    for (key, output) in outputs {
+        if !series_at(space, &key).is_some_and(|series| has_source(series, source)) {
+            continue;
+        }
+        edit(space, &key, |editor| match output {
+            Output::Put(sample) if sample.time < Series::of(editor).horizon() => {}
+            Output::Put(sample) => edits::put(editor, sample),
+            Output::Delete(times) => {
+                edits::delete_expired(editor);
+                edits::delete(editor, times);
+            }
+        });
+        if let Output::Put(_) = output {
+            notify(space, &key, "ts.add:dest");
+        }
+    }
+}
+
+/// Checked edits, by key.
+type Plan<'k> = Vec<(&'k [u8], Vec<u8>)>;
+
+fn plan<'k>(
+    space: &mut Space<'_>,
+    all: Vec<(&'k [u8], Details)>,
+) -> Result<Plan<'k>, CommandError> {
+    let (mut plan, mut bytes) = (Plan::new(), 0);
+    for (key, details) in all {
+        if !details.is_within_limits() {
+            return Err(CommandError::from_text(format!(
+                "ERR TSDB: a series has at most {RULES_MAX} rules, between keys of at most \
+                 {RULE_KEY_BYTES_MAX} bytes"
+            )));
+        }
+        let options = existing(space.peek_extension(key, &TYPE))?.options;
+        let edit = edits::configuration(options, &details);
+        bytes += edit.len();
+        space.check_room(key, bytes)?;
+        plan.push((key, edit));
+    }
+    Ok(plan)
+}
+
+fn apply(space: &mut Space<'_>, plan: &Plan<'_>) {
+    plan.iter().for_each(|(key, bytes)| edit(space, key, |editor| editor.edit(bytes)));
+}
+
+fn edit(space: &mut Space<'_>, key: &[u8], change: impl FnOnce(&mut Editor<'_, '_>)) {
+    let edited = space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
+        change(editor);
+        Ok(())
+    });
+    assert!(edited == Ok(Some(())), "the key was found to be a series");
+}
+
+/// `None` for a cold series too, which has no rules.
+fn series_at<'s>(space: &'s mut Space<'_>, key: &[u8]) -> Option<&'s Series> {
+    Series::in_value(space.peek(key)?.resident()?)
+}
+
+fn has_source(series: &Series, key: &[u8]) -> bool {
+    series.details().source.as_deref() == Some(key)
+}
+
+fn rule_to<'s>(series: &'s Series, key: &[u8]) -> Option<&'s Rule> {
+    series.details().rules.iter().find(|rule| *rule.destination == *key)
+}
+
+fn notify(space: &mut Space<'_>, key: &[u8], name: &'static str) {
+    let (db, now_ms) = (space.db(), space.now_ms());
+    space.shards.of_key(key).0.record_event((TYPE.event_class, name), db, key, now_ms);
+}

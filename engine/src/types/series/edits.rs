@@ -1,0 +1,155 @@
+//! The edits of `FORMAT.md`. Applying one must never panic on corrupt input.
+
+use super::TYPE;
+use super::chunk::Chunk;
+use super::data::{Details, Options, Policy, Series};
+use super::gorilla;
+use super::rule::Rule;
+use super::stats::{Aggregation, Buckets, Sample, Stats, is_ascending};
+use crate::types::{Editor, Edits, Extension};
+use crate::value::stream::Element;
+
+const CONFIGURE: u8 = 1;
+const PUT: u8 = 2;
+const DELETE: u8 = 3;
+const TAIL: u8 = 4;
+const CHUNK: u8 = 5;
+
+pub fn changes_labels_or_rules(edit: &[u8]) -> bool {
+    edit.first() == Some(&CONFIGURE)
+}
+
+pub fn put(editor: &mut Editor<'_, '_>, sample: Sample) {
+    let mut edit = [PUT; 1 + Sample::BYTES];
+    edit[1..].copy_from_slice(&sample.to_bytes());
+    editor.edit_with(&[&edit], |value, _| value.with_object(|it: &mut Series| it.put(sample)));
+}
+
+pub fn delete(editor: &mut Editor<'_, '_>, (from, to): (i64, i64)) {
+    let mut edit = vec![DELETE];
+    [from, to].into_iter().for_each(|time| (time as u64).put(&mut edit));
+    editor.edit(&edit);
+}
+
+/// Deletes what retention hides. Call before a change that would reveal it.
+pub fn delete_expired(editor: &mut Editor<'_, '_>) {
+    if let horizon @ 1.. = Series::of(editor).horizon() {
+        delete(editor, (0, horizon - 1));
+    }
+}
+
+pub fn configuration(options: Options, details: &Details) -> Vec<u8> {
+    let mut edit = vec![CONFIGURE];
+    let numbers = |out: &mut Vec<u8>, all: &[u64]| all.iter().for_each(|it| it.put(out));
+    let Options { retention_ms, chunk_bytes, duplicates, is_compressed } = options;
+    numbers(&mut edit, &[retention_ms as u64, chunk_bytes.into(), duplicates as u64]);
+    numbers(&mut edit, &[is_compressed.into(), details.ignored.0 as u64]);
+    numbers(&mut edit, &[details.ignored.1.to_bits(), details.source.is_some().into()]);
+    details.source.iter().for_each(|source| source[..].put(&mut edit));
+    details.labels[..].put(&mut edit);
+    for Rule { destination, aggregation, buckets, open, includes_last } in &details.rules {
+        destination[..].put(&mut edit);
+        let state = open.map_or(0, |_| 1 + u64::from(*includes_last));
+        let [duration, alignment] = [buckets.duration, buckets.alignment].map(|it| it as u64);
+        numbers(&mut edit, &[*aggregation as u64, duration, alignment, state]);
+        if let Some(it) = open {
+            let sums = [it.sum, it.scaled_sum, it.sum_of_squares, it.area];
+            numbers(
+                &mut edit,
+                &[it.count, it.nan_count, it.first.time as u64, it.last.time as u64],
+            );
+            numbers(&mut edit, &[it.first.value, it.last.value, it.min, it.max].map(f64::to_bits));
+            numbers(&mut edit, &sums.map(f64::to_bits));
+        }
+    }
+    edit
+}
+
+pub fn image(value: &Extension) -> Edits {
+    let (series, mut next_time) = (Series::of(value).clone(), 0);
+    let head = configuration(series.options, series.details());
+    let tail = series.last().map(|last| {
+        let count = series.tail.count.to_le_bytes();
+        [&[TAIL][..], &last.to_bytes(), &count, &series.tail.bytes].concat()
+    });
+    Box::new([head].into_iter().chain(tail).chain(std::iter::from_fn(move || {
+        let chunk = series.chunks_from(next_time).next()?;
+        next_time = chunk.last_time + 1;
+        Some([&[CHUNK], &*chunk.bytes].concat())
+    })))
+}
+
+pub fn apply(value: &mut Extension, edit: &[u8], _: &mut Vec<Extension>) -> Option<()> {
+    let (&kind, mut bytes) = edit.split_first()?;
+    if kind != CONFIGURE {
+        return value.with_object(|series| change_samples(series, kind, bytes))?;
+    }
+    let (options, details) = parse_configuration(&mut bytes)?;
+    if value.is_blank() {
+        *value = Extension::object(&TYPE, Series::new(options));
+    }
+    value.with_object(|series: &mut Series| {
+        series.options = options;
+        series.set_details(&details);
+    })
+}
+
+fn change_samples(series: &mut Series, kind: u8, mut bytes: &[u8]) -> Option<()> {
+    match kind {
+        PUT if bytes.len() == Sample::BYTES => {
+            series.put(Sample::all_in(bytes).find(|sample| sample.time >= 0)?)
+        }
+        DELETE => series.delete(time(&mut bytes)?, time(&mut bytes)?),
+        TAIL if series.last().is_none() => {
+            let (last, mut samples) = (bytes.split_off(..Sample::BYTES)?, Vec::new());
+            let (count, bits) = bytes.split_first_chunk()?;
+            gorilla::decode(bits, u16::from_le_bytes(*count).into(), &mut samples)?;
+            samples.extend(Sample::all_in(last));
+            is_ascending(&samples).then(|| samples.iter().for_each(|it| series.append(*it)))?
+        }
+        CHUNK => {
+            let chunk = Chunk::parse(bytes).filter(|it| it.last_time < series.open_time())?;
+            let is_next = series.chunks_from(chunk.first_time).next().is_none();
+            is_next.then(|| series.insert_chunk(chunk))?
+        }
+        _ => return None,
+    }
+    Some(())
+}
+
+fn parse_configuration(bytes: &mut &[u8]) -> Option<(Options, Details)> {
+    let options = Options {
+        retention_ms: time(bytes)?,
+        chunk_bytes: u64::take(bytes)?.try_into().ok()?,
+        duplicates: Policy::by_number(u64::take(bytes)?)?,
+        is_compressed: u64::take(bytes)? != 0,
+    };
+    let ignored = (time(bytes)?, f64::from_bits(u64::take(bytes)?));
+    let source = if u64::take(bytes)? != 0 { Some(<&[u8]>::take(bytes)?.into()) } else { None };
+    let labels = <&[u8]>::take(bytes)?.into();
+    let mut details = Details { ignored, source, labels, rules: Vec::new() };
+    while !bytes.is_empty() && details.rules.len() <= super::data::RULES_MAX {
+        let destination = <&[u8]>::take(bytes)?.into();
+        let aggregation = Aggregation::by_number(u64::take(bytes)?)?;
+        let buckets = Buckets { duration: time(bytes)?, alignment: time(bytes)? };
+        let state = u64::take(bytes)?;
+        let open = if state == 0 { None } else { Some(parse_stats(bytes)?) };
+        let includes_last = state == 2;
+        details.rules.push(Rule { destination, aggregation, buckets, open, includes_last });
+    }
+    details.is_within_limits().then_some((options, details))
+}
+
+fn parse_stats(bytes: &mut &[u8]) -> Option<Stats> {
+    let mut numbers = [0; 12];
+    numbers.iter_mut().try_for_each(|number| u64::take(bytes).map(|it| *number = it))?;
+    let [count, nan_count, first_time, last_time, floats @ ..] = numbers;
+    let [first, last, min, max, sum, scaled_sum, sum_of_squares, area] = floats.map(f64::from_bits);
+    let first = Sample { time: first_time as i64, value: first };
+    let last = Sample { time: last_time as i64, value: last };
+    Some(Stats { count, nan_count, sum, scaled_sum, sum_of_squares, min, max, first, last, area })
+}
+
+fn time(bytes: &mut &[u8]) -> Option<i64> {
+    u64::take(bytes)?.try_into().ok()
+}

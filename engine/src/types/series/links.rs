@@ -1,0 +1,128 @@
+//! Tells every core which shards a command on a series may need because of compaction rules.
+//!
+//! The table only grows until a restart. A superfluous shard costs time, and changes no result.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, OnceLock};
+
+use super::data::Series;
+use crate::args::Args;
+use crate::command::keys::key_positions;
+use crate::command::spec::CommandSpec;
+use crate::command::spec::flag::{LINKED_KEYS, WRITE};
+use crate::error::{CommandError, CommandResult};
+use crate::keyspace::Shards;
+use crate::slot::{SLOT_COUNT, shard_of_slot, slot_of};
+
+const SLOTS_PER_BIT: u16 = (SLOT_COUNT / u64::BITS) as u16;
+
+const OTHER_SHARD: &str = "CROSSSLOT TSDB: a compaction rule connects this series with another \
+    shard. Give both keys the same hash tag";
+const NEW_RULE: &str = "TRYAGAIN TSDB: a compaction rule was created while this command waited";
+
+/// For each slot, the ranges of slots that its rules lead to. All cores of a node share it.
+#[derive(Debug, Default)]
+pub struct LinkTable(OnceLock<Box<[AtomicU64]>>);
+
+/// A shard's access to the table.
+#[derive(Default)]
+pub(crate) struct ShardLinks {
+    table: Option<Arc<LinkTable>>,
+    /// The links that were found before the shard reached a core.
+    unpublished: BTreeMap<u16, u64>,
+}
+
+impl LinkTable {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.get().is_none()
+    }
+
+    /// Whether a command on one key may need another shard.
+    #[inline(never)]
+    pub fn leaves_shard(&self, command: (&CommandSpec, Args<'_>), shard_count: usize) -> bool {
+        let own = || shard_of_slot(slot_of(command.1.at(1)), shard_count) as u16;
+        let mut is_found = false;
+        self.for_each_shard(command, shard_count, |shard| is_found |= shard != own());
+        is_found
+    }
+
+    /// Visits the further shards that a command may need, some perhaps twice.
+    #[inline(never)]
+    pub fn for_each_shard(
+        &self,
+        (spec, args): (&CommandSpec, Args<'_>),
+        shard_count: usize,
+        mut visit: impl FnMut(u16),
+    ) {
+        let Some(masks) = self.0.get().filter(|_| spec.has(LINKED_KEYS)) else { return };
+        if !spec.has(WRITE) && spec.name != "ts.info" && !wants_latest(args) {
+            return;
+        }
+        let mask_at = |at: u32| masks[usize::from(slot_of(args.at(at as usize)))].load(Acquire);
+        let positions = key_positions(spec, args).unwrap_or_default();
+        let mut mask = positions.into_iter().fold(0, |mask, at| mask | mask_at(at));
+        while mask != 0 {
+            let slot = mask.trailing_zeros() as u16 * SLOTS_PER_BIT;
+            let shard = |slot| shard_of_slot(slot, shard_count) as u16;
+            (shard(slot)..=shard(slot + SLOTS_PER_BIT - 1)).for_each(&mut visit);
+            mask &= mask - 1;
+        }
+    }
+}
+
+pub fn wants_latest(args: Args<'_>) -> bool {
+    (1..args.len()).any(|at| args.is(at, "latest"))
+}
+
+pub(super) const fn other_shard() -> CommandError {
+    CommandError::new(OTHER_SHARD)
+}
+
+impl ShardLinks {
+    #[inline]
+    pub fn attach(&mut self, table: &Arc<LinkTable>) {
+        if self.table.is_none() {
+            self.table = Some(table.clone());
+            self.publish();
+        }
+    }
+
+    pub fn add(&mut self, key: &[u8], series: &Series) {
+        for other in series.details().linked_keys().map(slot_of).filter(|it| *it != slot_of(key)) {
+            *self.unpublished.entry(slot_of(key)).or_default() |= 1 << (other / SLOTS_PER_BIT);
+        }
+        self.publish();
+    }
+
+    pub fn for_child(&self) -> ShardLinks {
+        ShardLinks { table: self.table.clone(), unpublished: self.unpublished.clone() }
+    }
+
+    fn publish(&mut self) {
+        let Some(table) = &self.table else { return };
+        for (slot, mask) in std::mem::take(&mut self.unpublished) {
+            let masks = table.0.get_or_init(|| (0..SLOT_COUNT).map(|_| 0.into()).collect());
+            masks[usize::from(slot)].fetch_or(mask, Release);
+        }
+    }
+}
+
+impl Shards {
+    /// Fails unless the running operation, which has the shard of `key`, also has that of `other`.
+    pub(super) fn check_link(&self, key: &[u8], other: &[u8]) -> CommandResult {
+        let shard = self.shard_of(other);
+        // Outside a server, every operation has all shards.
+        let is_included = |it: &crate::keyspace::Shard| {
+            it.is_in_operation || it.undo.is_on || it.links.table.is_none()
+        };
+        match () {
+            () if shard == self.shard_of(key) => Ok(()),
+            () if self.are_spread() => Err(other_shard()),
+            () if self.get(shard).is_some_and(is_included) => Ok(()),
+            () => Err(CommandError::new(NEW_RULE)),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Time series, with the commands and dumps of Redis 8 (ADR 97). `FORMAT.md` has the bytes.
+//!
+//! - `rows`, `write`, `read`, `options`: commands on keys. `query`, `filter`: label queries.
+//! - `data`: a series in memory. `chunk`, `gorilla`, `decimal`, `bits`: compression.
+//! - `scan`, `stats`: ranges and aggregations. `rule`, `compaction`: compaction rules.
+//! - `index`: series by label. `links`: the shards that rules connect.
+//! - `edits`, `rdb`: the log and dumps.
+
+mod bits;
+mod chunk;
+mod compaction;
+mod data;
+mod decimal;
+mod edits;
+mod filter;
+mod gorilla;
+pub(crate) mod index;
+pub mod links;
+mod options;
+pub mod query;
+mod rdb;
+mod read;
+mod rows;
+mod rule;
+mod scan;
+mod stats;
+#[cfg(test)]
+mod tests;
+mod write;
+
+pub(crate) use compaction::rename;
+pub(crate) use data::Series;
+pub(crate) use edits::changes_labels_or_rules;
+pub use read::without_block;
+
+use super::ValueType;
+use crate::classes::Classes;
+
+/// An error with the prefix of Redis's module.
+macro_rules! error {
+    ($text:literal) => {
+        $crate::error::CommandError::new(concat!("ERR TSDB: ", $text))
+    };
+}
+use error;
+
+pub static TYPE: ValueType = ValueType {
+    id: 8,
+    name: "TSDB-TYPE",
+    module: ("timeseries", 81000),
+    cluster_version: 9,
+    category: "timeseries",
+    commands: rows::COMMANDS,
+    event_class: Classes::MODULE,
+    event: |command| match command {
+        // Their handlers name an event for each of the two keys.
+        "ts.createrule" | "ts.deleterule" => None,
+        "ts.madd" => Some("ts.add"),
+        _ => Some(command),
+    },
+    apply: edits::apply,
+    edits: edits::image,
+    rdb_versions: &[9, 8, 7, 6, 5, 4, 3, 2, 1, 0],
+    read_rdb: rdb::read,
+    write_rdb: rdb::write,
+    load_commands: None,
+    samples: &[
+        "TS.CREATE k LABELS round #",
+        "TS.ADD k #1 1.#",
+        "TS.INCRBY k 0.# TIMESTAMP #2",
+        "TS.MADD k #3 #e30 k #5 3.#e-40 k #4 nan k #6 -7.#",
+        "TS.DECRBY k 1 TIMESTAMP #7",
+        "TS.DEL k #3 #3",
+        "TS.ALTER k RETENTION 1#000",
+        "TS.CREATE {k}sum",
+        "TS.CREATERULE k {k}sum AGGREGATION sum 10",
+        "TS.DELETERULE k {k}sum",
+        "DEL {k}sum",
+    ],
+};

@@ -1,0 +1,304 @@
+//! Compares series with a sorted map, and checks the replies that Redis documents.
+
+use std::collections::BTreeMap;
+
+use search::Budget;
+
+use super::chunk::Chunk;
+use super::data::{Options, Series};
+use super::gorilla::Encoder;
+use super::scan::{Range, Scan};
+use super::stats::{Aggregation, Buckets, Sample};
+use crate::command::testing::Fixture;
+use crate::reply::Protocol;
+use crate::rng::Rng;
+
+type Model = BTreeMap<i64, f64>;
+
+fn run_all(fixture: &mut Fixture, lines: &str) {
+    for line in lines.split(';') {
+        let reply = fixture.run(line);
+        assert!(!reply.starts_with('-'), "{line}: {reply}");
+    }
+}
+
+fn is_close(a: f64, b: f64) -> bool {
+    a.is_nan() && b.is_nan() || (a - b).abs() <= 1e-5 * (1.0 + a.abs())
+}
+
+#[test]
+fn chunks_keep_every_bit_and_are_never_larger_than_gorilla() {
+    let rng = &mut Rng::new(1);
+    for _ in 0..3000 {
+        let (step_max, scale) = (1 << rng.below(56), 10f64.powi(rng.below(12) as i32));
+        let (mut time, spread, odd) = (0, 1 << rng.below(54), rng.below(9));
+        let samples = Vec::from_iter((0..=rng.below(100)).map(|_| {
+            time += 1 + rng.below(step_max) as i64;
+            let rare = [f64::NAN, -0.0, f64::MAX, f64::from_bits(rng.next_u64())];
+            let usual = (rng.below(spread) as f64 - 9.0) / scale;
+            Sample {
+                time,
+                value: if rng.below(16) < odd { rare[time as usize % 4] } else { usual },
+            }
+        }));
+        let gorilla = Encoder::of(&samples);
+        for encoder in [Some(&gorilla), None] {
+            let (mut bytes, mut decoded) = (Chunk::new(&samples, encoder).bytes.to_vec(), vec![]);
+            Chunk::parse(&bytes).unwrap().decode(&mut decoded);
+            assert!(
+                decoded.iter().map(|it| it.to_bytes()).eq(samples.iter().map(|it| it.to_bytes()))
+            );
+            assert!(encoder.is_none() || bytes.len() <= 3 + gorilla.bytes.len());
+            assert!(Chunk::parse(&bytes[..bytes.len() - 1]).is_none());
+            let at = rng.below(bytes.len() as u64) as usize;
+            bytes[at] ^= 1 << rng.below(8);
+            Chunk::parse(&bytes).into_iter().for_each(|chunk| chunk.decode(&mut decoded));
+        }
+    }
+}
+
+/// The rows of a range with one aggregation, from their definitions.
+fn expected_rows(model: &Model, range: &Range) -> Vec<(i64, f64)> {
+    use Aggregation::*;
+    let passes = |value: &f64| range.values.is_none_or(|(min, max)| (min..=max).contains(value));
+    let all = Vec::from_iter(model.clone().into_iter().filter(|it| passes(&it.1)));
+    let between = |from, to| all.iter().copied().filter(move |it| it.0 >= from && it.0 <= to);
+    let numbers = |from, to| between(from, to).filter(|it| !it.1.is_nan());
+    let [function] = range.aggregations[..] else { return between(range.from, range.to).collect() };
+    let mut buckets = Vec::from_iter((range.from..=range.to).map(|it| range.buckets.around(it)));
+    buckets.dedup();
+    let row = |(start, end): (i64, i64)| {
+        let (from, to) = (start.max(range.from), end.min(range.to));
+        let (before, after) = (numbers(0, from - 1).next_back(), numbers(to + 1, i64::MAX).next());
+        let values = Vec::from_iter(numbers(from, to).map(|it| it.1));
+        let (count, total) = (values.len() as f64, between(from, to).count() as f64);
+        let sum: f64 = values.iter().sum();
+        let squares: f64 = values.iter().map(|it| (it - sum / count).powi(2)).sum();
+        let [min, max] =
+            [f64::min, f64::max].map(|pick| values.iter().copied().fold(f64::NAN, pick));
+        let input_count = match function {
+            CountNan => total - count,
+            CountAll => total,
+            _ => count,
+        };
+        let points = Vec::from_iter(before.into_iter().chain(numbers(from, to)).chain(after));
+        let value = match function {
+            Count | CountNan | CountAll => input_count,
+            Sum => sum,
+            Last => values.last().copied().or(before.map(|it| it.1)).unwrap_or(f64::NAN),
+            Twa => mean_height(&points, from, range.to.min(end + 1)),
+            _ if values.is_empty() => f64::NAN,
+            Min => min,
+            Max => max,
+            Range => max - min,
+            Avg => sum / count,
+            First => values[0],
+            VarP => squares / count,
+            StdP => (squares / count).sqrt(),
+            VarS => squares / (count - 1.0).max(1.0),
+            StdS => (squares / (count - 1.0).max(1.0)).sqrt(),
+        };
+        let is_inside = (before.is_some() || between(range.from, to).count() > 0)
+            && (after.is_some() || between(from, range.to).count() > 0);
+        let has_line = count > 0.0 || before.and(after).is_some() || function != Twa;
+        (input_count > 0.0 || range.has_empty_buckets && is_inside)
+            .then_some((start, if has_line { value } else { f64::NAN }))
+    };
+    buckets.into_iter().filter_map(row).collect()
+}
+
+/// The mean height of the lines through `points`, measured in the middle of each millisecond.
+fn mean_height(points: &[(i64, f64)], from: i64, to: i64) -> f64 {
+    let height = |x: f64| {
+        let pair = points.windows(2).find(|it| it[0].0 as f64 <= x && x <= it[1].0 as f64)?;
+        let (a, b) = (pair[0], pair[1]);
+        Some(a.1 + (b.1 - a.1) * (x - a.0 as f64) / (b.0 - a.0) as f64)
+    };
+    let heights = Vec::from_iter((from..to).filter_map(|x| height(x as f64 + 0.5)));
+    match heights.len() {
+        0 => height(from as f64).or(points.first().map(|it| it.1)).unwrap_or(f64::NAN),
+        count => heights.iter().sum::<f64>() / count as f64,
+    }
+}
+
+#[test]
+fn sliced_scans_equal_the_definitions_after_any_edits() {
+    for seed in 0..40 {
+        let mut rng = Rng::new(seed);
+        let mut below = |max: u64| rng.below(max) as i64;
+        let options = Options { is_compressed: seed % 4 > 0, ..Options::default() };
+        let (mut series, mut model) = (Series::new(options), Model::new());
+        for step in 0..200 {
+            let time = if below(3) == 0 { below(2 * step + 1) } else { 2 * step as i64 };
+            let value = if below(12) == 0 { f64::NAN } else { below(2000) as f64 / 100.0 };
+            series.put(Sample { time, value });
+            model.insert(time, value);
+            if let (0, span) = (below(25), below(30)) {
+                series.delete(time - span, time + span);
+                model.retain(|at, _| (at - time).abs() > span);
+            }
+            let (from, duration_max) = (below(2 * step + 9), 1 << below(8));
+            let range = Range {
+                is_reversed: below(2) == 0,
+                values: (below(4) == 0).then_some((3.0, 9.0)),
+                aggregations: Aggregation::by_number(below(18) as u64).into_iter().collect(),
+                buckets: Buckets { duration: 1 + below(duration_max), alignment: below(50) },
+                has_empty_buckets: below(2) == 0,
+                ..Range::new(from, from + below(200))
+            };
+            let has_empty_buckets = range.has_empty_buckets && !range.aggregations.is_empty();
+            let range = Range { has_empty_buckets, ..range };
+            let (mut scan, mut rows) = (Scan::new(&series, &range), Vec::new());
+            while !scan.run(&series, &range, &mut Budget(1), &mut |t, v| rows.push((t, v[0]))) {}
+            if range.is_reversed {
+                rows.reverse();
+            }
+            let expected = expected_rows(&model, &range);
+            let agree = rows.iter().zip(&expected).all(|(a, b)| a.0 == b.0 && is_close(a.1, b.1));
+            let context = (seed, step, &range.aggregations);
+            assert!(agree && rows.len() == expected.len(), "{context:?}\n{rows:?}\n{expected:?}");
+            assert_eq!(series.stored_count(), model.len());
+        }
+    }
+}
+
+#[test]
+fn compactions_equal_queries_through_late_samples_deletions_and_dumps() {
+    for (name, function) in Aggregation::ALL {
+        let (mut fixture, mut rng) = (Fixture::new(4), Rng::new(function as u64));
+        run_all(&mut fixture, "TS.CREATE a DUPLICATE_POLICY sum;TS.CREATE b");
+        run_all(&mut fixture, &format!("TS.CREATERULE a b AGGREGATION {name} 10 3"));
+        for time in (40..400).step_by(2) {
+            let (late, value) = (time - rng.below(30), rng.below(100));
+            // As in Redis, a late sample does not update the `twa` of neighboring buckets.
+            match rng.below(if function == Aggregation::Twa { 4 } else { 9 }) {
+                0 => {
+                    let entry = fixture.shards().entry(0, b"a").unwrap();
+                    let dump = crate::rdb::dump(entry.resident().unwrap());
+                    let words: [&[u8]; 5] = [b"RESTORE", b"a", b"0", &dump, b"REPLACE"];
+                    assert_eq!(fixture.run_words(&words), b"+OK\r\n");
+                }
+                1..=3 => run_all(&mut fixture, &format!("TS.ADD a {time} {value}")),
+                4 => run_all(&mut fixture, &format!("TS.MADD a {time} {value} a {time} 1")),
+                5 => run_all(&mut fixture, &format!("TS.ADD a {time} nan")),
+                6 => run_all(&mut fixture, &format!("TS.DEL a {late} {}", late + value / 4)),
+                _ => drop(fixture.run(&format!("TS.ADD a {late} {value}"))),
+            }
+            let query = format!("TS.RANGE a - + ALIGN 3 AGGREGATION {name} 10");
+            let [expected, found] = [&query, "TS.RANGE b - + LATEST"].map(|line| {
+                let reply = fixture.run_flat(line);
+                Vec::from_iter(reply.split_whitespace().map(|it| it[1..].parse().unwrap()))
+            });
+            let agree = found.iter().zip(&expected).all(|(a, b)| is_close(*a, *b));
+            assert!(agree && found.len() == expected.len(), "{name}\n{found:?}\n{expected:?}");
+        }
+    }
+}
+
+#[test]
+fn rules_follow_renames_and_end_with_either_key() {
+    let mut fixture = Fixture::new(4);
+    run_all(
+        &mut fixture,
+        "TS.CREATE a RETENTION 1;TS.CREATE b;TS.CREATERULE a b AGGREGATION sum 10",
+    );
+    run_all(&mut fixture, "TS.ADD a 1 1;RENAME a c;TS.ADD c 8 2;RENAME b d;COPY c copy");
+    run_all(&mut fixture, "TS.ADD c 10 4;TS.ADD copy 9 50;TS.ADD copy 10 50");
+    fixture.check_flat(&[
+        ("TS.RANGE d - +", ":0 +3"),
+        ("TS.GET d LATEST", ":10 +4"),
+        ("TS.DELETERULE copy d", "-ERR TSDB: compaction rule does not exist"),
+    ]);
+    run_all(&mut fixture, "DEL d;TS.CREATE d;TS.ADD c 20 1");
+    fixture.check_flat(&[("TS.GET d", ""), ("TS.CREATERULE c d AGGREGATION max 5", "+OK")]);
+}
+
+#[test]
+fn retention_hides_samples_for_good_and_frees_their_chunks() {
+    let mut fixture = Fixture::new(1);
+    (0..500).for_each(|time| drop(fixture.run(&format!("TS.ADD k {time} {time}.1 RETENTION 1"))));
+    assert!(fixture.shards().entry(0, b"k").unwrap().memory_bytes() < 1200);
+    fixture.check_flat(&[
+        ("TS.ADD k 497 1", "-ERR TSDB: Timestamp is older than retention"),
+        ("TS.DEL k 499 +", ":1"),
+        ("TS.ALTER k RETENTION 0", "+OK"),
+        ("TS.RANGE k - +", ":498 +498.1"),
+    ]);
+}
+
+#[test]
+fn label_index_follows_every_change_of_a_key() {
+    let (mut fixture, mut rng) = (Fixture::new(1), Rng::new(1));
+    let lines = "TS.ADD # 1 1 LABELS a x;TS.CREATE # LABELS b y a x;TS.ALTER # LABELS a z;DEL #;\
+        TS.ALTER # LABELS a x;SET # v;RENAME # @;COPY # @ REPLACE;MOVE # 1;SWAPDB 0 1;PEXPIRE # 3;\
+        SUNIONSTORE # none;TS.ALTER # LABELS";
+    let lines = Vec::from_iter(lines.split(';'));
+    for step in 1..1500 {
+        let [key, other] = [0; 2].map(|_| rng.below(5).to_string());
+        let line =
+            lines[rng.below(lines.len() as u64) as usize].replace('#', &key).replace('@', &other);
+        let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+        match step % 400 {
+            0 => fixture.split(2 * fixture.shards().count()),
+            200 => drop(fixture.run("FLUSHDB")),
+            _ if step % 5 == 0 => fixture.try_undone(&[words], 0).unwrap(),
+            _ => drop(fixture.run_words(&words)),
+        }
+        fixture.advance_ms(1);
+        let found = fixture.run_flat("TS.QUERYINDEX a=x");
+        let infos = [0, 1, 2, 3, 4].map(|key| fixture.run_flat(&format!("TS.INFO {key}")));
+        let keys = (0..5).filter(|key| infos[*key].contains(" a x ")).map(|key| key.to_string());
+        assert_eq!(found, Vec::from_iter(keys).join(" "), "{line}");
+        let indexes = fixture.shards().held().flat_map(|shard| &shard.database(0).labels);
+        let indexed = indexes.flat_map(|index| index.keys(None, None)).count();
+        assert_eq!(indexed, infos.iter().filter(|info| info.contains(" a ")).count(), "{line}");
+    }
+}
+
+#[test]
+fn label_queries_filter_select_and_group() {
+    let mut fixture = Fixture::new(4);
+    run_all(&mut fixture, "TS.ADD a 1 1.5 LABELS m t room x;TS.ADD b 1 2 LABELS m t room y");
+    run_all(&mut fixture, "TS.ADD b 2 5;TS.CREATE c LABELS m t");
+    let group = "TS.MREVRANGE - + WITHLABELS FILTER m=t GROUPBY m REDUCE sum";
+    fixture.check_flat(&[
+        ("TS.QUERYINDEX m=t room!=x", "b c"),
+        ("TS.QUERYINDEX m=t room=", "c"),
+        ("TS.QUERYINDEX m=(u,t) room!= room!=(y,z)", "a"),
+        ("TS.QUERYLABELS VALUES room", "x y"),
+        ("TS.MGET SELECTED_LABELS room FILTER m=t room!=x", "b room y :2 +5 c room $-1"),
+        ("TS.MRANGE 2 + EXCLUDEEMPTY AGGREGATION min,count 9 FILTER m=t", "b :0 +5 +1"),
+        (group, "m=t m t __reducer__ sum __source__ a,b,c :2 +5 :1 +3.5"),
+        ("TS.NRANGE 2 a b - +", ":1 +1.5 +2 :2 +NaN +5"),
+    ]);
+    fixture.protocol = Protocol::Resp3;
+    fixture.check_flat(&[(group, "%1 m=t %1 m t %1 reducers sum %1 sources a b c :2 ,5 :1 ,3.5")]);
+}
+
+#[test]
+fn bad_input_gets_its_error_and_changes_nothing() {
+    let mut fixture = Fixture::new(2);
+    run_all(&mut fixture, "TS.ADD k 5 1;TS.ADD k 9223372036854775807 1;SET s v");
+    fixture.settings.can_spare = |_| false;
+    for (line, error) in [
+        ("TS.ADD new 1 inf", "invalid value"),
+        ("TS.ADD new -1 1", "must be a nonnegative integer"),
+        ("TS.ADD new 1 1 LABELS a (b)", "Couldn't parse LABELS"),
+        ("TS.INCRBY new 1 CHUNK_SIZE 50", "multiple of 8"),
+        (&format!("TS.ALTER k LABELS a {}", "b".repeat(70_000)), "limited to 65536 bytes"),
+        ("TS.ADD k 5 2", "BLOCK mode"),
+        ("TS.ADD k 5 nan ON_DUPLICATE max", "value is NaN"),
+        ("TS.ADD s 1 1", "not a TSDB key"),
+        ("TS.GET s", "ERR WRONGTYPE"),
+        ("TS.CREATERULE k new AGGREGATION avg 1", "the key does not exist"),
+        ("TS.RANGE k - + AGGREGATION avg 0", "greater than zero"),
+        ("TS.RANGE k - + AGGREGATION avg 1 EMPTY", "OOM"),
+        ("TS.NRANGE 9223372036854775807 k - +", "wrong number"),
+        ("TS.MGET FILTER a!=b", "at least one matcher"),
+    ] {
+        let reply = fixture.run(line);
+        assert!(reply.starts_with('-') && reply.contains(error), "{line}: {reply}");
+        assert_eq!(fixture.logged_bytes(line), 0, "{line}");
+    }
+    assert_eq!(fixture.run_flat("DBSIZE"), ":2");
+}

@@ -1,0 +1,56 @@
+//! Rolls back a script or transaction that asked for it, after an error in it (ADR 98).
+//!
+//! Invariant: the error may show data that the job has read, so it waits like the reply of a read.
+
+use base::placement::ShardSet;
+use engine::reply::Reply;
+use replication::fault::{Fault, is_injected};
+
+use super::{Halt, JobSlice};
+use crate::routes::job::state::job::Rollback;
+
+const ROLLED_BACK: &str = "EXECABORT Transaction rolled back because command";
+
+impl JobSlice<'_> {
+    /// Marks the job for a rollback if the reply of its current command is an error.
+    #[cold]
+    pub(super) fn check_for_failure(&mut self) {
+        let start = self.job.ends.last().copied().unwrap_or(0);
+        if let Some(text) = self.job.replies[start..].strip_prefix(b"-") {
+            let (error, shards) = (text.trim_ascii_end().to_vec(), self.job.touched.clone());
+            let command_number = self.job.ends.len() + 1;
+            self.job.rollback = Some(Box::new(Rollback { error, shards, command_number }));
+        }
+    }
+
+    /// Undoes the job, which then ends with the error as its only reply.
+    #[cold]
+    pub(super) fn roll_back(&mut self, is_transaction: bool, db: u16) -> Result<(), Halt> {
+        let Some(rollback) = self.job.rollback.clone() else { return Ok(()) };
+        let huge = self.core.context.config.large.huge_elements();
+        let shards =
+            self.job.touched.iter().filter_map(|it| self.core.store.shards.get((*it).into()));
+        if (1..=shards.map(|shard| shard.undo_elements(huge)).sum()).contains(&huge) {
+            // A thread undoes it. The job keeps its error, and returns here with the shards.
+            return Err(Halt::NeedsShards { shards: ShardSet::new(), can_resume: false });
+        }
+        if is_injected(Fault::RollbackSkipped) {
+            self.core.drop_undo_logs(&self.job.touched);
+        }
+        self.core.undo_job(self.job, db);
+        self.enlist_shards(&rollback.shards, true)?;
+        for shard in rollback.shards.iter().filter(|_| !is_injected(Fault::RollbackUnfenced)) {
+            self.core
+                .store
+                .shards
+                .get_mut((*shard).into())
+                .into_iter()
+                .for_each(|it| it.observe_all());
+        }
+        let prefix = format!("{ROLLED_BACK} {} failed: ", rollback.command_number);
+        let prefix = if is_transaction { prefix.as_bytes() } else { b"" };
+        Reply::new(&mut self.job.replies, *self.client.protocol())
+            .error([prefix, &rollback.error].concat());
+        Ok(())
+    }
+}
