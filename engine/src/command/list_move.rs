@@ -9,7 +9,7 @@ use crate::number::{parse_f64, parse_i64};
 use crate::value::List;
 use crate::value::list::End;
 
-fn parse_end(text: &[u8]) -> Result<End, CommandError> {
+pub(super) fn parse_end(text: &[u8]) -> Result<End, CommandError> {
     match text.to_ascii_lowercase().as_slice() {
         b"left" => Ok(End::Head),
         b"right" => Ok(End::Tail),
@@ -90,12 +90,8 @@ fn move_element(call: &mut Call<'_, '_>, from: End, to: End) -> Result<bool, Com
     call.reply.bulk(element);
     call.space.settings.check_growth(start, call.reply.position())?;
     if source == target {
-        // In one update, so that a list of one element is not deleted in between. The element is
-        // taken first, as in Redis: the list must not look longer than it ever is.
         call.space.update(source, Missing::Skip, |list: &mut Update<'_, List>| {
-            let at = if from == End::Head { 0 } else { list.len() - 1 };
-            list.remove_range(at, 1);
-            push_one(list, to, element);
+            rotate(list, from, to, &taken);
         })?;
     } else {
         drop_from(call, source, from, 1)?;
@@ -104,6 +100,19 @@ fn move_element(call: &mut Call<'_, '_>, from: End, to: End) -> Result<bool, Com
         })?;
     }
     Ok(true)
+}
+
+/// Removes as many elements at one end as it then pushes. Removal comes first, as in Redis, since
+/// the greatest length decides the encoding.
+pub(super) fn rotate(list: &mut Update<'_, List>, from: End, to: End, mut pushed: &[Vec<u8>]) {
+    if pushed.len() == list.len() {
+        // One element stays: a replay would delete an empty list, and its expiry time with it.
+        list.set(if from == End::Head { pushed.len() - 1 } else { 0 }, &pushed[0]);
+        pushed = &pushed[1..];
+    }
+    let at = if from == End::Head { 0 } else { list.len() - pushed.len() };
+    list.remove_range(at, pushed.len());
+    pushed.iter().for_each(|element| push_one(list, to, element));
 }
 
 pub fn blpop(call: &mut Call<'_, '_>) -> CommandResult {
