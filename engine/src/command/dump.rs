@@ -4,8 +4,8 @@ use super::call::Call;
 use super::parse::{TimeForm, integer};
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, STRING_TOO_LONG, SYNTAX, invalid_expire};
+use crate::keyspace::Value;
 use crate::keyspace::access::Usage;
-use crate::keyspace::{Space, Value};
 use crate::rdb::{self, RdbError, input::Input};
 
 #[derive(Default)]
@@ -38,7 +38,7 @@ pub fn restore(call: &mut Call<'_, '_>) -> CommandResult {
         }
     };
     call.bound.admit(args.at(3).len() / crate::limits::ELEMENT_BYTES_USUAL)?;
-    let value = read_payload(&call.space, args.at(3))?;
+    let value = read_payload(call, args.at(3))?;
     call.space.check_room_for(key, value.view())?;
     call.space.put(key, value, expires_at_ms);
     if let Some(usage) = usage {
@@ -72,11 +72,19 @@ fn parse_options(mut args: Args<'_>) -> Result<Options, CommandError> {
     Ok(options)
 }
 
-fn read_payload(space: &Space<'_>, payload: &[u8]) -> Result<Value, CommandError> {
+fn read_payload(call: &mut Call<'_, '_>, payload: &[u8]) -> Result<Value, CommandError> {
     let Some((encoding, bytes)) = rdb::unseal(payload) else {
         return Err(CommandError::new("ERR DUMP payload version or checksum are wrong"));
     };
-    let settings = space.settings;
+    let (space, settings) = (&call.space, call.space.settings);
+    if let Some(len) = encoding.bitmap_bytes(bytes) {
+        if len > settings.string_bytes_max {
+            return Err(STRING_TOO_LONG);
+        }
+        call.bound.admit(len / crate::limits::ELEMENT_BYTES_USUAL)?;
+        // The value, and a copy while it is built or logged.
+        settings.check_growth(0, 2 * len)?;
+    }
     let mut input = Input::new(bytes, settings.entry.copied_bytes_max as u64);
     match rdb::build(&mut input, encoding, &settings.encoding, &space.shards.hasher()) {
         Ok(Some(Value::Raw(text))) if text.len() > settings.string_bytes_max => {

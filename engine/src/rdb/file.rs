@@ -3,11 +3,15 @@
 use std::borrow::Cow;
 
 use super::input::Input;
-use super::{Encoding, RdbError, Result, is_known, kind, module};
+use super::{Encoding, RdbError, Result, VALKEY_9, foreign, is_known, kind, module, template};
 
 /// Types count up from 0, and opcodes down from 255. A type is followed by the name of its key.
 const TYPE_MAX: u8 = 63;
 
+/// Redis and Valkey number their later opcodes independently.
+const TEMPLATE: u8 = 242;
+const VALKEY_COMMAND: u8 = 242;
+const VALKEY_SLOT_IMPORT: u8 = 243;
 const SLOT_SIZES: u8 = 244;
 pub(super) const FUNCTIONS: u8 = 245;
 const MODULE_STATE: u8 = 247;
@@ -36,6 +40,10 @@ pub enum Record<'a> {
     Dictionaries(Vec<(Vec<u8>, Vec<Vec<u8>>)>),
     /// The checksum, if the writer made one, covers all bytes before its own eight.
     End { checksum: Option<u64> },
+    /// A key of a built-in type that Quoring lacks. The value is skipped.
+    ForeignKey { name: Cow<'a, [u8]>, description: &'static str },
+    /// The encoded field names of later hashes, for [`template::Templates`].
+    Template { id: u64, names: &'a [u8] },
 }
 
 /// Reads the start of a file and returns its version.
@@ -66,6 +74,7 @@ pub fn property(start: &[u8], wanted: &str) -> Option<String> {
 pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
     let mut expires_at_ms = None;
     loop {
+        foreign::skip_attributes(input, version)?;
         match input.byte()? {
             EXPIRY_MS => expires_at_ms = Some(input.signed(8)?),
             EXPIRY_S => expires_at_ms = Some(input.signed(4)? * 1000),
@@ -78,6 +87,18 @@ pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
                 dictionaries if dictionaries.is_empty() => {}
                 dictionaries => return Ok(Record::Dictionaries(dictionaries)),
             },
+            TEMPLATE if version < VALKEY_9 => {
+                return Ok(Record::Template {
+                    id: input.length()?,
+                    names: template::names(input)?,
+                });
+            }
+            VALKEY_COMMAND => {
+                return Err(RdbError::Unsupported("commands of a forkless sync; use SAVE"));
+            }
+            VALKEY_SLOT_IMPORT => {
+                return Err(RdbError::Unsupported("a slot migration; use SAVE after its end"));
+            }
             DATABASE => return input.length().map(Record::Database),
             FUNCTIONS => return input.string().map(Record::Functions),
             END if version < FIRST_VERSION_WITH_CHECKSUM => {
@@ -92,6 +113,9 @@ pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
                 let (name, encoding) = (input.string()?, Encoding { kind, version });
                 if kind == kind::MODULE && module::find(input.clone().length()?).is_none() {
                     return module::skip(input).map(|()| Record::ModuleKey(name));
+                }
+                if let Some(description) = foreign::skip_value(input, encoding)? {
+                    return Ok(Record::ForeignKey { name, description });
                 }
                 return Ok(Record::Key { name, expires_at_ms, encoding });
             }

@@ -2,20 +2,27 @@
 //!
 //! - [`input`]: lengths and strings; `packed`: the containers inside strings.
 //! - [`walk`], with `stream` and [`module`]: a value of any encoding as a sequence of items.
+//! - [`template`], `bitmap`: hashes with shared field names, and compressed bitmaps.
+//! - [`foreign`]: what Quoring lacks, and skips. [`compressed`]: files that are compressed whole.
 //! - `build`: items into a value; `write`: a value into plain encodings.
 //! - [`file`](mod@file): the records of a file. [`writer`]: keys into a file.
 //! - [`libraries`]: the payload of FUNCTION DUMP. [`aof`]: append-only files.
 //!
 //! Invariant: a count or length in the input never reserves memory. Only decoded content does.
+//! The trailing zeros of a bitmap are content, within the reader's budget.
 
 pub mod aof;
+mod bitmap;
 mod build;
+pub mod compressed;
 pub mod file;
+pub mod foreign;
 pub mod input;
 pub mod libraries;
 pub mod module;
 mod packed;
 mod stream;
+pub mod template;
 pub mod walk;
 mod write;
 pub mod writer;
@@ -31,6 +38,9 @@ const REDIS_7_0: u16 = 10;
 const REDIS_7_2: u16 = 11;
 const REDIS_7_4: u16 = 12;
 const REDIS_8_8: u16 = 14;
+const REDIS_8_10: u16 = 15;
+/// Its previews wrote 16, and the release writes 17.
+const REDIS_8_12: u16 = 16;
 const VALKEY_9: u16 = 80;
 
 /// How far beyond the known versions input is read. A changed layout always gets a new type byte.
@@ -65,6 +75,17 @@ mod kind {
     pub const HASH_TRIPLES_2: u8 = 25;
     pub const STREAM_4: u8 = 26;
     pub const STREAM_5: u8 = 27;
+    pub const ARRAY: u8 = 28;
+    pub const TEMPLATE_PACKED: u8 = 29;
+    pub const TEMPLATE_PACKED_BY_ID: u8 = 30;
+    pub const TEMPLATE_PLAIN: u8 = 31;
+    pub const TEMPLATE_PLAIN_BY_ID: u8 = 32;
+    pub const BITMAP: u8 = 33;
+    pub const SET_PAIRS: u8 = 34;
+    pub const SET_DELAYS: u8 = 35;
+    pub const RATE_LIMITER: u8 = 36;
+    /// In Valkey's numbering.
+    pub const PATH_HASH: u8 = 23;
 
     pub const STREAMS: [u8; 5] = [STREAM_1, STREAM_2, STREAM_3, STREAM_4, STREAM_5];
 }
@@ -94,6 +115,17 @@ impl Encoding {
         let id = (self.kind == kind::MODULE).then(|| input::Input::new(value, 0).length())?;
         module::find(id.ok()?).map(|(kind, _)| kind)
     }
+
+    /// The length of the string that a compressed bitmap with this encoding becomes.
+    pub(crate) fn bitmap_bytes(self, value: &[u8]) -> Option<usize> {
+        let is_bitmap = self.kind == kind::BITMAP && self.is_since(REDIS_8_12);
+        is_bitmap.then(|| input::Input::new(value, 0).length())?.ok().map(|len| len as usize)
+    }
+
+    /// Whether Redis wrote the value, in this version or a later one.
+    fn is_since(self, version: u16) -> bool {
+        (version..VALKEY_9).contains(&self.version)
+    }
 }
 
 /// A reason to refuse the input. [`input::Input::offset`] gives the position.
@@ -109,6 +141,8 @@ pub enum RdbError {
     UnknownVersion(u16),
     /// The content is larger than the reader's budget.
     TooLarge,
+    /// The named feature is valid, and cannot be read.
+    Unsupported(&'static str),
 }
 
 impl std::fmt::Display for RdbError {
@@ -119,6 +153,7 @@ impl std::fmt::Display for RdbError {
             RdbError::UnknownType(kind) => write!(f, "type {kind} is not supported"),
             RdbError::UnknownVersion(version) => write!(f, "version {version} is not supported"),
             RdbError::TooLarge => write!(f, "the value is too large"),
+            RdbError::Unsupported(feature) => write!(f, "no support for {feature}"),
         }
     }
 }
@@ -136,14 +171,21 @@ pub fn seal(bytes: &mut Vec<u8>, version: u16) {
 /// The encoding and the value of a payload; `None` if its version or checksum is wrong.
 pub fn unseal(payload: &[u8]) -> Option<(Encoding, &[u8])> {
     let (version, content) = checked_content(payload)?;
-    content.split_first().map(|(&kind, value)| (Encoding { kind, version }, value))
+    let mut input = input::Input::new(content, u64::MAX);
+    let skipped = foreign::skip_attributes(&mut input, version);
+    skipped
+        .map_or(content, |()| input.rest())
+        .split_first()
+        .map(|(&kind, value)| (Encoding { kind, version }, value))
 }
 
 fn checked_content(payload: &[u8]) -> Option<(u16, &[u8])> {
     let (summed, checksum) = payload.split_last_chunk()?;
     let (content, version) = summed.split_last_chunk()?;
     let version = u16::from_le_bytes(*version);
-    (is_known(version) && CHECKSUM.checksum(summed) == u64::from_le_bytes(*checksum))
+    // Redis replicates HIMPORT as a RESTORE without a checksum.
+    let is_omitted = *checksum == [0; 8] && (REDIS_8_10..VALKEY_9).contains(&version);
+    (is_known(version) && (is_omitted || CHECKSUM.checksum(summed).to_le_bytes() == *checksum))
         .then_some((version, content))
 }
 
@@ -156,5 +198,7 @@ fn require(holds: bool, part: &'static str) -> Result<()> {
     if holds { Ok(()) } else { Err(RdbError::Malformed(part)) }
 }
 
+#[cfg(test)]
+mod newer_tests;
 #[cfg(test)]
 mod tests;

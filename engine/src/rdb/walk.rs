@@ -3,7 +3,10 @@
 use super::input::Input;
 use super::packed::Container::{self, Intset, Listpack, Ziplist, Zipmap};
 use super::packed::Packed;
-use super::{Encoding, RdbError, Result, VALKEY_9, kind, module, require, stream};
+use super::{
+    Encoding, REDIS_8_10, REDIS_8_12, RdbError, Result, VALKEY_9, bitmap, kind, module, require,
+    stream, template,
+};
 use crate::number::parse_f64;
 use crate::types::Extension;
 use crate::value::expiring_hash::DEADLINE_MS_MAX;
@@ -71,6 +74,10 @@ pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Resu
         kind::HASH_TRIPLES_2 => {
             input.take(8).and_then(|_| read_packed(input, Listpack, triple, visit))
         }
+        kind::TEMPLATE_PACKED | kind::TEMPLATE_PLAIN if encoding.is_since(REDIS_8_10) => {
+            template::walk(input, encoding.kind, visit)
+        }
+        kind::BITMAP if encoding.is_since(REDIS_8_12) => visit(Item::String(&bitmap::read(input)?)),
         kind if encoding.is_stream() => stream::walk(input, kind, visit),
         kind => Err(RdbError::UnknownType(kind)),
     }
