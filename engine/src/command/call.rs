@@ -98,7 +98,7 @@ pub struct Block {
     /// The reply inside a transaction, where commands never block. A timeout always replies with a
     /// null array.
     pub in_transaction: NothingReply,
-    /// What the command waits to read from each key, if the keys are streams.
+    /// What the command waits to read from each key, if a non-empty key is not enough.
     pub readings: Vec<Reading>,
     /// Replacement arguments for the retry, with `$` resolved to a stream id.
     pub resolved: Option<OwnedArgs>,

@@ -36,6 +36,7 @@ pub mod list;
 pub mod list_move;
 pub mod memory;
 pub mod migrate;
+mod move_many;
 mod overlay;
 pub mod parse;
 pub mod place;

@@ -41,6 +41,18 @@ pub fn sdiffstore(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn sintercard(call: &mut Call<'_, '_>) -> CommandResult {
+    count_combined(call, Operation::Intersection)
+}
+
+pub(super) fn sunioncard(call: &mut Call<'_, '_>) -> CommandResult {
+    count_combined(call, Operation::Union)
+}
+
+pub(super) fn sdiffcard(call: &mut Call<'_, '_>) -> CommandResult {
+    count_combined(call, Operation::Difference)
+}
+
+fn count_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResult {
     let args = call.args;
     let too_few = || CommandError::new("ERR numkeys should be greater than 0");
     let key_count = integer(args.at(1)).ok().filter(|count| *count > 0).ok_or_else(too_few)?;
@@ -51,6 +63,11 @@ pub fn sintercard(call: &mut Call<'_, '_>) -> CommandResult {
     let mut limit = 0;
     let mut at = 2 + key_count;
     while at < args.len() {
+        // The exact count also serves as the estimate.
+        if operation == Operation::Union && args.is(at, "approx") {
+            at += 1;
+            continue;
+        }
         let Some(value) = args.get(at + 1).filter(|_| args.is(at, "limit")) else {
             return Err(SYNTAX);
         };
@@ -61,10 +78,28 @@ pub fn sintercard(call: &mut Call<'_, '_>) -> CommandResult {
     let keys: Vec<&[u8]> = args.iter_from(2).take(key_count).collect();
     check_sets(&mut call.space, &keys)?;
     let sets = borrow_sets(&call.space, &keys);
-    let (smallest, others) = split_smallest(&sets);
-    let candidates =
-        smallest.into_iter().flat_map(Set::iter).map(|member| is_in_all(&others, &member));
-    let count = call.bound.count_matches(smallest.map_or(0, Set::len), limit, candidates)?;
+    let work = work_of(&sets, operation);
+    let count = match operation {
+        Operation::Intersection => {
+            let (smallest, others) = split_smallest(&sets);
+            let members = smallest.into_iter().flat_map(Set::iter);
+            call.bound.count_matches(work, limit, members.map(|it| is_in_all(&others, &it)))?
+        }
+        Operation::Union => {
+            let (limits, hasher) = (&call.space.settings.encoding, call.space.shards.hasher());
+            let (members, mut seen) = (sets.iter().flatten().flat_map(|it| it.iter()), Set::new());
+            call.bound.count_matches(
+                work,
+                limit,
+                members.map(|it| seen.add(&it, limits, &hasher)),
+            )?
+        }
+        Operation::Difference => {
+            let is_kept = |member: &[u8]| !sets[1..].iter().flatten().any(|it| it.contains(member));
+            let members = sets[0].into_iter().flat_map(Set::iter);
+            call.bound.count_matches(work, limit, members.map(|it| is_kept(&it)))?
+        }
+    };
     call.reply.count(count);
     Ok(())
 }

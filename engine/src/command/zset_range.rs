@@ -50,7 +50,7 @@ fn parse_wanted<'a>(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Wanted<'a>, 
     })
 }
 
-fn score_bound(text: &[u8]) -> Result<Bound<f64>, CommandError> {
+pub(super) fn score_bound(text: &[u8]) -> Result<Bound<f64>, CommandError> {
     // Out-of-range values become infinity or 0 here, not an error.
     let parse = |text| match parse_f64_leniently(text) {
         Some((score, _)) => Ok(score),

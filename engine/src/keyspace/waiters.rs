@@ -31,6 +31,7 @@ impl Awaited {
         match (reading, value) {
             (None, Some(ValueRef::List(_))) => self == Awaited::List,
             (None, Some(ValueRef::ZSet(_))) => self == Awaited::ZSet,
+            (Some(Reading::Elements(count)), Some(ValueRef::List(list))) => list.len() >= *count,
             (Some(Reading::After(id)), Some(ValueRef::Stream(stream))) => stream.top_id() > *id,
             (Some(Reading::Group(name, claim_ms)), Some(ValueRef::Stream(stream))) => {
                 stream.group(name).is_none_or(|group| stream.has_news(group, *claim_ms, now_ms))
@@ -41,12 +42,14 @@ impl Awaited {
     }
 }
 
-/// The entries that a blocked reader of a stream waits for.
+/// The entries that a blocked reader of a stream or list waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reading {
     After(Id),
     /// Entries that the group has not read and, with CLAIM, entries idle for this many ms.
     Group(Arc<[u8]>, Option<i64>),
+    /// At least this many elements of a list.
+    Elements(usize),
 }
 
 /// Identifies a blocked client.

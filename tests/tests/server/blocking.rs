@@ -48,6 +48,35 @@ fn woken_blmove_wakes_the_client_of_its_target() {
 }
 
 #[test]
+fn blmovem_waits_for_its_count_and_holds_up_nobody() {
+    with_placements(|[mover, popper, pusher], from, to| {
+        mover.send(&["BLMOVEM", from, to, "LEFT", "LEFT", "0", "EXACTLY", "3", "BULK"]).unwrap();
+        pusher.await_reply("INFO clients", "blocked_clients:1\r").unwrap();
+        popper.send(&["BLPOP", from, "0"]).unwrap();
+        pusher.await_reply("INFO clients", "blocked_clients:2\r").unwrap();
+        run_all(pusher, &format!("RPUSH {from} a b"));
+        assert_eq!(popper.read().unwrap().flat(), format!("{from} a"));
+        run_all(pusher, &format!("RPUSH {from} d; LINSERT {from} AFTER b c"));
+        assert_eq!(mover.read().unwrap().flat(), "b c d");
+        assert_eq!(run_all(pusher, &format!("LPOP {to} 9")), "b c d");
+    });
+}
+
+#[test]
+fn moves_of_several_elements_have_one_event_for_each_key() {
+    with_cores(&["--notify-keyspace-events", "Elz"], |server| {
+        let [mut client, mut subscriber] = [(); 2].map(|()| server.client().unwrap());
+        run_all(&mut subscriber, "PSUBSCRIBE *");
+        run_all(&mut client, "RPUSH k a b; BLMOVEM k {k}l RIGHT LEFT 0 COUNT 2 OBO");
+        run_all(&mut client, "ZADD k 1 a 2 b; ZMOVE k {k}z MIN COUNT 2");
+        for event in ["rpush k", "lpush {k}l", "rpop k", "zadd k", "zpopmin k", "zadd {k}z"] {
+            let expected = format!("pmessage * __keyevent@0__:{event}");
+            assert_eq!(subscriber.read().unwrap().flat(), expected);
+        }
+    });
+}
+
+#[test]
 fn woken_blpop_takes_from_its_first_key() {
     with_placements(|[popper, pusher, _], high, low| {
         popper.send(&["BLPOP", high, low, "0"]).unwrap();

@@ -14,7 +14,9 @@ const COMMANDS: &str = "HGETALL h; HKEYS h; HVALS h; SMEMBERS s; LRANGE l 0 -1; 
     COPY z z2 DB 1; SORT z; XRANGE x - +; HSCAN h 0; SSCAN s 0; ZSCAN z 0; ZPOPMIN y 2
     GEOSEARCH geo FROMMEMBER a BYRADIUS 1 km; LREM l 0 1; LPOP l 2; MOVE g 2
     XREAD STREAMS x 0; BZMPOP 0 1 v MIN COUNT 2; XINFO STREAM x FULL
-    XTRIM p MAXLEN 2 DELREF; XADD p MAXLEN 1 ACKED 4 a b";
+    XTRIM p MAXLEN 2 DELREF; XADD p MAXLEN 1 ACKED 4 a b
+    SUNIONCARD 2 s t; SDIFFCARD 2 s t; ZMOVE z y MAX COUNT 2; ZMOVEMEMBER y z MEMBERS 2 c d
+    LMOVEM sorted l LEFT LEFT COUNT 2 OBO; BLMOVEM l sorted LEFT LEFT 0 EXACTLY 2 BULK";
 
 fn commands(text: &str) -> impl Iterator<Item = &str> {
     text.split([';', '\n']).map(str::trim)

@@ -159,9 +159,16 @@ impl Observed<'_> {
                 let option = (3..args.len()).rfind(|at| args.is(*at, "db"));
                 [(1, db), (2, option.map_or(db, |at| database(at + 1)))].into()
             }
-            "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => [(2, db), (1, db)].into(),
+            _ if self.is_list_move() => [(2, db), (1, db)].into(),
             _ => key_positions(spec, args).iter().flatten().map(|at| (*at as usize, db)).collect(),
         }
+    }
+
+    fn is_list_move(&self) -> bool {
+        matches!(
+            self.spec.name,
+            "lmove" | "blmove" | "lmovem" | "blmovem" | "rpoplpush" | "brpoplpush"
+        )
     }
 
     fn shape(&self, shards: &Shards, db: u16, at: usize) -> Option<Shape> {

@@ -80,7 +80,7 @@ impl Observed<'_> {
     pub(super) fn notifies_per_mention(&self) -> bool {
         self.spec.name.starts_with("mset")
             || self.spec.name.ends_with(".mset")
-            || matches!(self.spec.name, "lmove" | "blmove" | "rpoplpush" | "brpoplpush")
+            || self.is_list_move()
     }
 
     fn class(&self) -> Classes {
@@ -126,8 +126,10 @@ impl Observed<'_> {
             "brpop" => "rpop",
             "lmpop" | "blmpop" => either(ends_with("left"), "lpop", "rpop"),
             "rpoplpush" | "brpoplpush" => either(key.arg_index == 1, "rpop", "lpush"),
-            "lmove" | "blmove" if key.arg_index == 1 => either(args.is(3, "left"), "lpop", "rpop"),
-            "lmove" | "blmove" => either(args.is(4, "left"), "lpush", "rpush"),
+            "lmove" | "blmove" | "lmovem" | "blmovem" => match key.arg_index {
+                1 => either(args.is(3, "left"), "lpop", "rpop"),
+                _ => either(args.is(4, "left"), "lpush", "rpush"),
+            },
             "smove" => either(key.arg_index == 1, "srem", "sadd"),
 
             "hmset" | "hsetnx" | "hsetex" => "hset",
@@ -144,6 +146,10 @@ impl Observed<'_> {
             "bzpopmin" => "zpopmin",
             "bzpopmax" => "zpopmax",
             "zmpop" | "bzmpop" => either(ends_with("min"), "zpopmin", "zpopmax"),
+            "zmove" if key.arg_index == 1 && !args.is(3, "byscore") => {
+                either(args.is(3, "min"), "zpopmin", "zpopmax")
+            }
+            "zmove" | "zmovemember" => either(key.arg_index == 1, "zrem", "zadd"),
             "geoadd" => "zadd",
             "georadius" | "georadiusbymember" => "georadiusstore",
 

@@ -195,3 +195,18 @@ fn a_difference_and_what_spop_leaves_have_redis_s_form() {
     fixture.run("SPOP big 45");
     fixture.check(&[("SCARD big", ":5\r\n"), ("OBJECT ENCODING big", "$8\r\nlistpack\r\n")]);
 }
+
+#[test]
+fn sunioncard_and_sdiffcard_count_up_to_their_limit() {
+    Fixture::new(2).check_flat(&[
+        ("SADD k 1 2 3 4", ":4"),
+        ("SADD x 4 a", ":2"),
+        ("SUNIONCARD 4 none k x k", ":5"),
+        ("SUNIONCARD 2 k x LIMIT 2 APPROX", ":2"),
+        ("SDIFFCARD 3 k none x LIMIT 0", ":3"),
+        ("SDIFFCARD 2 k x LIMIT 2", ":2"),
+        ("SDIFFCARD 2 k k", ":0"),
+        ("SDIFFCARD 2 none k", ":0"),
+        ("SDIFFCARD 1 k APPROX", "-ERR syntax error"),
+    ]);
+}

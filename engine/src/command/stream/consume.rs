@@ -16,12 +16,13 @@ use crate::value::stream::{Delivery, Edit, Element, Id, Ids, Sequence, UNKNOWN};
 
 pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
     let now_ms = call.space.now_ms();
-    let read = Read::parse(call.args, now_ms)?;
+    let mut read = Read::parse(call.args, now_ms)?;
     let (group, consumer) =
         read.reader.ok_or(CommandError::new("ERR Missing GROUP option for XREADGROUP"))?;
     let starts = check_streams(call, &read, group, consumer)?;
     let (reply, settings) = (&mut call.reply, call.space.settings);
     check_reply_length(reply)?;
+    read.begin(reply);
     let (head, mut served) = (reply.array_later(), 0);
     for ((key, _), start) in read.streams().zip(starts) {
         let position = reply.position();
@@ -33,13 +34,16 @@ pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
             }
             let has_deliverable =
                 stream.group(group).is_some_and(|it| stream.has_news(it, read.claim_ms, now_ms));
-            if (has_deliverable || start.is_some()) && batch.has_room(stream, reply) {
+            if (has_deliverable || start.is_some())
+                && read.has_room(reply)
+                && batch.has_room(stream, reply)
+            {
                 write::stream_name(reply, key);
                 let entries = reply.array_later();
                 let len = match start {
-                    None => deliver_new(stream, &read, &mut batch, reply, settings)?,
+                    None => deliver_new(stream, &mut read, &mut batch, reply, settings)?,
                     Some(start) => {
-                        deliver_again(stream, start, read.count, &mut batch, reply, settings)?
+                        deliver_again(stream, start, &mut read, &mut batch, reply, settings)?
                     }
                 };
                 reply.finish_array(entries, len);
@@ -123,7 +127,7 @@ fn parse_start(id: &[u8]) -> Result<Option<Id>, CommandError> {
 /// Returns the number of entries in the reply.
 fn deliver_new(
     stream: &mut StreamUpdate<'_>,
-    read: &Read<'_>,
+    read: &mut Read<'_>,
     batch: &mut Batch<'_>,
     reply: &mut Reply<'_>,
     settings: &Settings,
@@ -133,6 +137,9 @@ fn deliver_new(
     let now_ms = batch.now_ms;
     if let Some(idle_ms) = read.claim_ms {
         for (entry, before) in stream.claimable(group, now_ms - idle_ms) {
+            if !read.admit_entry(reply) {
+                return Ok(len);
+            }
             len += 1;
             let position = reply.position();
             write::claimed_entry(reply, entry, now_ms - before.at_ms, before.count);
@@ -144,6 +151,9 @@ fn deliver_new(
         }
     }
     for entry in stream.entries_after(last_id).take(read.count - len) {
+        if !read.admit_entry(reply) {
+            break;
+        }
         entries_read = stream.entries_read_at(entry.id, last_id, entries_read);
         last_id = entry.id;
         len += 1;
@@ -168,7 +178,7 @@ fn deliver_new(
 fn deliver_again(
     stream: &StreamUpdate<'_>,
     start: Id,
-    count: usize,
+    read: &mut Read<'_>,
     batch: &mut Batch<'_>,
     reply: &mut Reply<'_>,
     settings: &Settings,
@@ -176,7 +186,10 @@ fn deliver_again(
     let Some(group) = stream.group(batch.group) else { return Ok(0) };
     let Some(consumer) = group.consumer(batch.consumer) else { return Ok(0) };
     let mut len = 0;
-    for pending in group.pending_of(consumer, start).take(count) {
+    for pending in group.pending_of(consumer, start).take(read.count) {
+        if !read.admit_entry(reply) {
+            break;
+        }
         let Delivery { id, count, .. } = pending.delivery;
         len += 1;
         let position = reply.position();

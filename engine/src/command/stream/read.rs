@@ -9,11 +9,15 @@ use crate::command::call::{Block, Call, check_reply_length};
 use crate::command::parse::integer;
 use crate::error::{CommandError, CommandResult, SYNTAX, TIMEOUT_NEGATIVE};
 use crate::keyspace::waiters::Reading;
+use crate::reply::Reply;
 use crate::value::Stream;
 use crate::value::stream::Id;
 
 const IDLE_NEGATIVE: CommandError =
     CommandError::new("ERR min-idle-time must be a positive integer");
+
+/// No entry is shorter in a reply, so MAXSIZE also bounds the work.
+const ENTRY_BYTES_MIN: usize = 16;
 
 pub fn xlen(call: &mut Call<'_, '_>) -> CommandResult {
     let len = call.space.stream(call.args.at(1))?.map_or(0, Stream::len);
@@ -60,12 +64,15 @@ fn range(call: &mut Call<'_, '_>, descending: bool) -> CommandResult {
 }
 
 pub fn xread(call: &mut Call<'_, '_>) -> CommandResult {
-    let read = Read::parse(call.args, call.space.now_ms())?;
+    let mut read = Read::parse(call.args, call.space.now_ms())?;
+    read.begin(&call.reply);
     let (head, mut served, mut unserved) = (call.reply.array_later(), 0, Vec::new());
     for (key, id) in read.streams() {
         let stream = call.space.stream(key)?;
         let after = resolve(id, stream)?;
-        let Some(stream) = stream.filter(|stream| stream.top_id() > after) else {
+        let Some(stream) =
+            stream.filter(|stream| stream.top_id() > after && read.has_room(&call.reply))
+        else {
             unserved.push(after);
             continue;
         };
@@ -74,7 +81,15 @@ pub fn xread(call: &mut Call<'_, '_>) -> CommandResult {
         // Keys may repeat, so check the reply length for each.
         check_reply_length(&call.reply)?;
         write::stream_name(&mut call.reply, key);
-        write::array(&mut call.reply, stream.entries_after(after).take(read.count), write::entry);
+        let (entries, mut len) = (call.reply.array_later(), 0);
+        for entry in stream.entries_after(after).take(read.count) {
+            if !read.admit_entry(&call.reply) {
+                break;
+            }
+            write::entry(&mut call.reply, entry);
+            len += 1;
+        }
+        call.reply.finish_array(entries, len);
     }
     match read.timeout_ms {
         _ if served > 0 => write::finish_streams(&mut call.reply, head, served),
@@ -120,12 +135,34 @@ pub(super) struct Read<'a> {
     pub timeout_ms: Option<u64>,
     /// The argument position of the timeout.
     timeout_at: Option<usize>,
+    /// The most entries of one stream.
     pub count: usize,
+    totals: Option<Totals>,
     /// A group and a consumer.
     pub reader: Option<(&'a [u8], &'a [u8])>,
     pub no_ack: bool,
     /// CLAIM: pending entries idle for at least this long are delivered first.
     pub claim_ms: Option<i64>,
+}
+
+/// MAXCOUNT and MAXSIZE, which bound the reply over all streams.
+struct Totals {
+    count: usize,
+    count_max: usize,
+    /// After [`Read::begin`], it includes earlier replies in the buffer.
+    bytes_max: usize,
+}
+
+impl Totals {
+    const UNLIMITED: Totals = Totals { count: 0, count_max: usize::MAX, bytes_max: usize::MAX };
+
+    /// Lowers COUNT to the most entries that can fit.
+    fn bound(&self, count: usize) -> Result<usize, CommandError> {
+        if count != usize::MAX && count > self.count_max {
+            return Err(CommandError::new("ERR MAXCOUNT must be greater than or equal to COUNT"));
+        }
+        Ok(count.min(self.count_max).min(self.bytes_max.div_ceil(ENTRY_BYTES_MIN)))
+    }
 }
 
 impl<'a> Read<'a> {
@@ -137,7 +174,7 @@ impl<'a> Read<'a> {
             if has_group { Ok(()) } else { Err(error_with(text, &[option])) }
         };
         let mut options = Options::new(args, 1);
-        let (mut timeout_ms, mut timeout_at) = (None, None);
+        let (mut timeout_ms, mut timeout_at, mut totals) = (None, None, None);
         let (mut count, mut reader, mut no_ack, mut claim_ms) = (0, None, false, None);
         while !options.accept("streams", 1) {
             if options.accept("group", 2) {
@@ -157,6 +194,12 @@ impl<'a> Read<'a> {
             } else if options.accept("noack", 0) {
                 check_group(b"NOACK")?;
                 no_ack = true;
+            } else if options.accept("maxcount", 1) {
+                totals.get_or_insert(Totals::UNLIMITED).count_max =
+                    parse_total(options.word(), b"MAXCOUNT")?;
+            } else if options.accept("maxsize", 1) {
+                totals.get_or_insert(Totals::UNLIMITED).bytes_max =
+                    parse_total(options.word(), b"MAXSIZE")?;
             } else {
                 return Err(SYNTAX);
             }
@@ -174,7 +217,32 @@ impl<'a> Read<'a> {
         }
         let keys = options.at..options.at + options.left() / 2;
         let count = if count > 0 { count as usize } else { usize::MAX };
-        Ok(Read { args, keys, timeout_ms, timeout_at, count, reader, no_ack, claim_ms })
+        let count = totals.as_ref().map_or(Ok(count), |totals| totals.bound(count))?;
+        Ok(Read { args, keys, timeout_ms, timeout_at, count, totals, reader, no_ack, claim_ms })
+    }
+
+    /// Call before the reply's first byte.
+    pub fn begin(&mut self, reply: &Reply<'_>) {
+        if let Some(totals) = &mut self.totals {
+            totals.bytes_max = totals.bytes_max.saturating_add(reply.position());
+        }
+    }
+
+    /// Whether MAXCOUNT and MAXSIZE allow another entry. They always allow the first.
+    #[inline]
+    pub fn has_room(&self, reply: &Reply<'_>) -> bool {
+        self.totals.as_ref().is_none_or(|it| {
+            let bytes = reply.position() + reply.left_out_bytes();
+            it.count == 0 || it.count < it.count_max && bytes < it.bytes_max
+        })
+    }
+
+    /// As [`Read::has_room`], and counts the entry.
+    #[inline]
+    pub fn admit_entry(&mut self, reply: &Reply<'_>) -> bool {
+        let has_room = self.has_room(reply);
+        self.totals.iter_mut().for_each(|totals| totals.count += 1);
+        has_room
     }
 
     /// Each key with its id.
@@ -188,6 +256,13 @@ impl<'a> Read<'a> {
         let mut command = OwnedArgs::from_words(self.args.iter_from(0).take(self.keys.end));
         ids.iter().for_each(|id| command.push(id.to_string().as_bytes()));
         Some(command)
+    }
+}
+
+fn parse_total(text: &[u8], option: &[u8]) -> Result<usize, CommandError> {
+    match integer(text)? {
+        ..=0 => Err(error_with("ERR {} must be a positive integer", &[option])),
+        total => Ok(total as usize),
     }
 }
 

@@ -129,3 +129,38 @@ fn claim_takes_the_longest_idle_entries_before_new_ones() {
     ]);
     assert_eq!(fixture.run(claim), "*-1\r\n");
 }
+
+#[test]
+fn maxcount_and_maxsize_bound_a_read_over_all_streams() {
+    // The long values make XREAD measure its reply first.
+    for len in [1000, crate::limits::REPLY_UNMEASURED_BYTES_MAX] {
+        let (mut fixture, value) = (Fixture::new(2), "v".repeat(len));
+        for entry in ["k 1", "k 2", "x 3", "x 4"] {
+            fixture.run(&format!("XADD {entry} f {value}"));
+        }
+        let size = format!("MAXSIZE {}", len * 5 / 2);
+        for (group, (options, ids)) in [
+            ("MAXCOUNT 3", "k 1-0 2-0 x 3-0"),
+            ("COUNT 1 MAXCOUNT 3", "k 1-0 x 3-0"),
+            ("MAXSIZE 1", "k 1-0"),
+            (&size, "k 1-0 2-0 x 3-0"),
+            ("MAXSIZE 0", "-ERR MAXSIZE must be a positive integer"),
+            ("MAXCOUNT 1 COUNT 2", "-ERR MAXCOUNT must be greater than or equal to COUNT"),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let mut run =
+                |line: String| fixture.run_flat(&line).replace(&format!(" f {value}"), "");
+            assert_eq!(run(format!("XREAD {options} STREAMS k x 0 0")), ids);
+            _ = ["k", "x"].map(|key| run(format!("XGROUP CREATE {key} {group} 0")));
+            let read = format!("XREADGROUP GROUP {group} c");
+            assert_eq!(run(format!("{read} {options} STREAMS k x > >")), ids);
+            let rest = run(format!("{read} STREAMS k x > >"));
+            assert_eq!(rest.matches("-0").count(), 4 - ids.matches("-0").count());
+            assert_eq!(run(format!("{read} {options} STREAMS k x 0 0")), ids);
+            let claimed = run(format!("{read} CLAIM 0 {options} STREAMS k x > >"));
+            assert_eq!(claimed.matches("-0").count(), ids.matches("-0").count());
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::row::commands;
 use crate::command::spec::{first_word, last_word};
-use crate::command::{list, list_move};
+use crate::command::{list, list_move, move_many};
 
 commands! {
     "blmove" "source:key destination:key@1 (LEFT | RIGHT):wherefrom (LEFT | RIGHT):whereto \
@@ -12,6 +12,15 @@ commands! {
         arity: 6, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
         run: Engine(list_move::blmove), place: Primary, timeout: Seconds(last_word),
+    }
+    "blmovem" "source:key destination:key@1 (LEFT | RIGHT):wherefrom (LEFT | RIGHT):whereto \
+               timeout:double \
+               [(COUNT count:int | EXACTLY exactly:int):selector (OBO | BULK):ordering]:how-many" {
+        summary: "Moves several elements between lists, waiting for them.",
+        group: "list", since: "8.10.0", cost: "O(N), N the elements moved",
+        arity: -6, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        run: Engine(move_many::blmovem), place: Primary, timeout: Seconds(|_| Some(5)),
     }
     "blmpop" "timeout:double numkeys:int key... (LEFT | RIGHT):where [COUNT count:int]" {
         summary: "Takes elements off the first list that has some, waiting for one.",
@@ -66,6 +75,14 @@ commands! {
         arity: 5, flags: [WRITE DENYOOM], acl: [LIST],
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
         run: Engine(list_move::lmove), place: Primary,
+    }
+    "lmovem" "source:key destination:key@1 (LEFT | RIGHT):wherefrom (LEFT | RIGHT):whereto \
+              [(COUNT count:int | EXACTLY exactly:int):selector (OBO | BULK):ordering]:how-many" {
+        summary: "Moves several elements between lists.",
+        group: "list", since: "8.10.0", cost: "O(N), N the elements moved",
+        arity: -5, flags: [WRITE DENYOOM], acl: [LIST],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        run: Engine(move_many::lmovem), place: Primary,
     }
     "lmpop" "numkeys:int key... (LEFT | RIGHT):where [COUNT count:int]" {
         summary: "Takes elements off the first list that has some.",

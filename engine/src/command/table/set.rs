@@ -93,6 +93,13 @@ commands! {
         arity: -2, flags: [READONLY], acl: [SET], keys: [rest(1) [RO ACCESS]],
         run: Engine(set_store::sunion), place: Read, tips: ["nondeterministic_output_order"],
     }
+    "sunioncard" "numkeys:int key... [APPROX] [LIMIT limit:int]" {
+        summary: "Counts the members of any of the sets.",
+        group: "set", since: "8.10.0",
+        cost: "O(N), N the members of all sets",
+        arity: -3, flags: [READONLY], acl: [SET], keys: [counted(1, 1) [RO ACCESS]],
+        run: Engine(set_store::sunioncard), place: Read,
+    }
     "sunionstore" "destination:key key@1..." {
         summary: "Stores the members of any of the sets.",
         group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
@@ -105,6 +112,13 @@ commands! {
         group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
         arity: -2, flags: [READONLY], acl: [SET], keys: [rest(1) [RO ACCESS]],
         run: Engine(set_store::sdiff), place: Read, tips: ["nondeterministic_output_order"],
+    }
+    "sdiffcard" "numkeys:int key... [LIMIT limit:int]" {
+        summary: "Counts the members that only the first set has.",
+        group: "set", since: "8.10.0",
+        cost: "O(N*M), N the first set's members, M the number of sets",
+        arity: -3, flags: [READONLY], acl: [SET], keys: [counted(1, 1) [RO ACCESS]],
+        run: Engine(set_store::sdiffcard), place: Read,
     }
     "sdiffstore" "destination:key key@1..." {
         summary: "Stores the members of a set that others lack.",

@@ -87,7 +87,8 @@ commands! {
         arity: -4, flags: [READONLY], acl: [STREAM], keys: [one(1) [RO ACCESS]],
         run: Engine(read::xrevrange), place: Read,
     }
-    "xread" "[COUNT count:int] [BLOCK milliseconds:int] STREAMS (key... id...):streams" {
+    "xread" "[COUNT count:int] [MAXCOUNT maxcount:int] [MAXSIZE maxsize:int] \
+             [BLOCK milliseconds:int] STREAMS (key... id...):streams" {
         summary: "Returns the entries above an id of each stream, and may wait for some.",
         group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
         arity: -4, flags: [READONLY BLOCKING], acl: [STREAM],
@@ -95,7 +96,8 @@ commands! {
         run: Engine(read::xread), place: Primary,
         timeout: Millis(read::timeout_position),
     }
-    "xreadgroup" "GROUP (group consumer):group-block [COUNT count:int] [BLOCK milliseconds:int] \
+    "xreadgroup" "GROUP (group consumer):group-block [COUNT count:int] \
+                  [MAXCOUNT maxcount:int] [MAXSIZE maxsize:int] [BLOCK milliseconds:int] \
                   [CLAIM min-idle-time:int] [NOACK] STREAMS (key... id...):streams" {
         summary: "Delivers new or pending entries to a consumer, and may wait for some.",
         group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",

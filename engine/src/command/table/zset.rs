@@ -2,7 +2,7 @@
 
 use super::row::commands;
 use crate::command::spec::{first_word, last_word};
-use crate::command::{zset, zset_pop, zset_store};
+use crate::command::{move_many, zset, zset_pop, zset_store};
 
 commands! {
     "bzmpop" "timeout:double numkeys:int key... (MIN | MAX):where [COUNT count:int]" {
@@ -89,6 +89,25 @@ commands! {
         arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
         keys: [one(1) [OW UPDATE], counted(2, 1) [RO ACCESS]],
         run: Engine(zset_store::zinterstore), place: Primary,
+    }
+    "zmove" "source:key destination:key@1 \
+             (MIN | MAX | BYSCORE (score-min:double score-max:double):score-range):selection \
+             [COUNT count:int]" {
+        summary: "Moves members between sorted sets, from one end or by score.",
+        group: "sorted-set", since: "8.12.0",
+        cost: "O(M*log(N)), N the members of the larger set, M those moved",
+        arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW UPDATE]],
+        run: Engine(move_many::zmove), place: Primary,
+    }
+    "zmovemember" "source:key destination:key@1 [NX | XX]:condition \
+                   MEMBERS (num-members:int member...):members" {
+        summary: "Moves named members between sorted sets.",
+        group: "sorted-set", since: "8.12.0",
+        cost: "O(M*log(N)), N the members of the larger set, M those named",
+        arity: -6, flags: [WRITE DENYOOM], acl: [SORTEDSET],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW UPDATE]],
+        run: Engine(move_many::zmovemember), place: Primary,
     }
     "zmpop" "numkeys:int key... (MIN | MAX):where [COUNT count:int]" {
         summary: "Takes members off the first sorted set that has some.",

@@ -55,7 +55,7 @@ impl WaitingRoom {
                 );
             }
         }
-        if matches!(spec.name, "blmove" | "brpoplpush")
+        if matches!(spec.name, "blmove" | "blmovem" | "brpoplpush")
             && context.settings.tiering.mode != engine::tier::Mode::No
             && let (key, pin) = destination_pin(&command, waiter)
             && let Some(shard_data) = store.shards.get_mut(store.shards.shard_of(key))

@@ -158,7 +158,8 @@ impl Store {
         spec: &CommandSpec,
         args: Args<'a>,
     ) -> Option<(&'a [u8], Cause)> {
-        let destination = matches!(spec.name, "blmove" | "brpoplpush").then(|| args.at(2))?;
+        let destination =
+            matches!(spec.name, "blmove" | "blmovem" | "brpoplpush").then(|| args.at(2))?;
         self.peek_value(context, db, destination)
             .filter(|(shard_data, value)| value.is_none() && !shard_data.waiters.is_empty())?;
         let (source, _) = self.peek_value(context, db, args.at(1))?;

@@ -17,7 +17,8 @@ const RECORD_FIELDS: u8 = 10;
 
 /// Commands whose second word is not a key. Their first word with `<key>` decides the slot.
 const LATE_KEY_COMMANDS: &str = "bitop blmpop bzmpop eval eval_ro evalsha evalsha_ro fcall \
-    fcall_ro lmpop memory msetex object sintercard xgroup xinfo xread xreadgroup zdiff zinter \
+    fcall_ro lmpop memory msetex object sdiffcard sintercard sunioncard \
+    xgroup xinfo xread xreadgroup zdiff zinter \
     zintercard zmpop zunion";
 
 pub struct Template {
