@@ -6,7 +6,7 @@
 //! - `source`: the file, record by record. `commands`: a key as commands.
 //! - `pipeline`: a connection. `routes`: all of them.
 //! - `progress`: the file from which an import resumes.
-//! - `support`: the search data that the target would refuse.
+//! - `support`: the data that the target would refuse.
 //! - `offline`: into a new directory instead. `stores`: files in S3.
 //! - `aof`: append-only files. `replay`: commands that must not be repeated.
 
@@ -21,6 +21,7 @@ pub(super) mod source;
 pub(super) mod stores;
 pub(super) mod support;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
@@ -29,7 +30,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use commands::Arrival;
 use engine::hash::Hasher64;
-use engine::limits::DATABASE_COUNT;
 use engine::rdb::{self, file::Record};
 use engine::value::limits::EncodingLimits;
 use pipeline::{Moved, Pipeline};
@@ -57,7 +57,7 @@ const MOVE_WAIT: Duration = Duration::from_millis(250);
 #[command(group(clap::ArgGroup::new("online").multiple(true).conflicts_with("dir")
     .args(["check", "replace", "resume", "rate", "progress_file"])))]
 pub struct Options {
-    /// An RDB file of Redis up to 8.8 or Valkey up to 9, also as s3://BUCKET/PREFIX/NAME; or an
+    /// An RDB file of Redis up to 8.12 or Valkey up to 9.2, also as s3://BUCKET/PREFIX/NAME; or an
     /// AOF: its directory, its manifest or its single file
     file: PathBuf,
     /// More RDB files, such as those of the other shards
@@ -108,6 +108,7 @@ struct FileSummary {
     key_count: u64,
     unsupported_count: u64,
     first_unsupported: Option<String>,
+    unsupported: BTreeSet<String>,
     checksum: u64,
 }
 
@@ -156,13 +157,16 @@ pub(super) fn import_sources(
     for (path, source) in options.paths().zip(opened) {
         let (mut source, mut summary) = (source?, FileSummary::default());
         let findings = check(&mut source, &mut summary, &mut support).map(|()| summary);
-        let Some(summary) = options.accept_file(path, findings, out)? else { return Ok(false) };
+        let Some(summary) = options.accept_file(path, findings, out)? else { continue };
         if options.check {
             writeln!(out, "{} is sound: {} keys", path.display(), summary.key_count)?;
         }
         total.key_count += summary.key_count;
         total.checksum = total.checksum.rotate_left(1) ^ summary.checksum;
         sources.push(source);
+    }
+    if sources.len() < options.paths().count() {
+        return Ok(false);
     }
     if options.check { Ok(true) } else { load(options, sources, (&total, support), server, out) }
 }
@@ -297,6 +301,7 @@ impl Options {
             result => result.with_context(|| name.to_string())?,
         };
         if let Some(first) = &summary.first_unsupported {
+            summary.unsupported.iter().try_for_each(|it| writeln!(out, "unsupported: {it}"))?;
             writeln!(out, "{name}: {} unsupported, first {first}", summary.unsupported_count)?;
             if !self.skip_unsupported {
                 writeln!(out, "Nothing was imported. --skip-unsupported imports the rest.")?;
@@ -315,25 +320,14 @@ impl FileSummary {
             return false;
         }
         support.add_dictionaries(entry).into_iter().for_each(|it| self.count_unsupported(it));
-        let unsupported = match &entry.record {
-            Record::Key { .. } if entry.database < DATABASE_COUNT as u64 => {
-                self.key_count += 1;
-                return true;
-            }
-            Record::Key { .. } => format!("a key of database {}", entry.database),
-            Record::ModuleKey(name) => {
-                format!("the key \"{}\" of a module", name.escape_ascii())
-            }
-            Record::Functions(_) | Record::Dictionaries(_) => return true,
-            Record::Database(_) | Record::End { .. } => return true,
-        };
-        self.count_unsupported(unsupported);
-        false
+        self.key_count += u64::from(matches!(entry.record, Record::Key { .. }));
+        true
     }
 
     fn count_unsupported(&mut self, what: String) {
         self.unsupported_count += 1;
-        self.first_unsupported.get_or_insert(what);
+        self.first_unsupported.get_or_insert_with(|| what.clone());
+        self.unsupported.insert(what);
     }
 }
 
@@ -377,7 +371,6 @@ impl Transfer {
         }
         source.read("importing", source::skip_checked_value, |entry| {
             if let Record::Key { ref name, expires_at_ms, encoding } = entry.record
-                && entry.database < DATABASE_COUNT as u64
                 && self.support.key_refusal(entry).is_none()
             {
                 count += u64::from(entry.offset >= self.start);

@@ -4,6 +4,7 @@
 //!
 //! - `options`: the flags. `shard`: the source's primaries. `feed`: a way to follow one.
 //! - `psync`, with `receiver`: as a replica. `scan`, with `events`: as a client.
+//! - `survey`: the unsupported keys of a source without a snapshot.
 
 mod events;
 mod feed;
@@ -12,6 +13,7 @@ mod psync;
 mod receiver;
 mod scan;
 mod shard;
+mod survey;
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -23,6 +25,7 @@ pub use options::Options;
 use psync::Psync;
 use scan::Scan;
 use shard::Shard;
+use survey::require_supported;
 
 use super::client::{self, Link, Server};
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
@@ -109,7 +112,8 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
         spool_file(&options.stores.spool)?;
     }
     let target = Info::parse(&client::command(server, &["INFO"])?);
-    let check_shard = |shard: &mut Shard| {
+    let (support, mut refused_count) = (Support::of(Some(server))?, 0);
+    let mut check_shard = |shard: &mut Shard| {
         let mut link = shard.connect()?;
         let info = shard::info(&mut link, "default")?;
         ensure!(info.data_id().ok() != Some(target.data_id()?), "the source is the target");
@@ -117,6 +121,7 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
             let paused = link.ask(&["CLIENT", "PAUSE", "0", "WRITE"]);
             paused.context("CLIENT PAUSE fails (see --no-pause)")?;
         }
+        refused_count += survey::run(options, &mut link, &info, &support)?;
         Ok(())
     };
     let found = shard::discover(&options.source.server()?);
@@ -127,22 +132,50 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
         "the target's keys are not those of an unfinished migration. After a cut-over they \
          include writes that the source lacks. To delete them anyway, add --yes-delete-live-data"
     );
-    Ok(shards)
+    require_supported(refused_count).map(|()| shards)
 }
 
 impl<W: Write> Migration<'_, W> {
     fn start(&mut self, mut scans: Vec<Scan>, replay: &mut Replay) -> Result<()> {
         let Options { psync_command, stores, .. } = self.options;
+        if self.options.scan {
+            self.load_snapshots(&mut scans, replay)?;
+            self.feeds.extend(scans.into_iter().map(|scan| Box::new(scan) as Box<dyn Feed>));
+            return Ok(());
+        }
+        let receive = |shard: &Shard| {
+            (
+                shard.clone(),
+                receiver::start(shard.clone(), psync_command.clone(), stores.spool.clone()),
+            )
+        };
+        let mut refused_count = 0;
+        // All shards send their snapshots at once.
+        for (shard, spool) in Vec::from_iter(self.shards.iter().map(receive)) {
+            let target = (Support::of(Some(self.target))?, self.options.skip_unsupported);
+            let (name, mut feed) = (shard.name(), Psync::new(shard, spool, target));
+            refused_count += loop {
+                if let Some(count) = feed.check_snapshot(replay).with_context(|| name.clone())? {
+                    break count;
+                }
+                replay.settle()?;
+                std::thread::sleep(IDLE_WAIT);
+                if self.reported_at.elapsed() > REPORT_EVERY {
+                    self.reported_at = Instant::now();
+                    self.report(&format!("{name}: {}", feed.lag()));
+                }
+            };
+            self.feeds.push(Box::new(feed));
+        }
+        self.begin_changes(refused_count, replay)
+    }
+
+    /// The target's data stays as it is until all snapshots are checked.
+    fn begin_changes(&self, refused_count: u64, replay: &mut Replay) -> Result<()> {
+        require_supported(refused_count)?;
         if self.options.flush_target {
             replay.run(0, &[b"FLUSHALL"])?;
             replay.run(0, &[b"FUNCTION", b"FLUSH"])?;
-        }
-        self.load_snapshots(&mut scans, replay)?;
-        self.feeds.extend(scans.into_iter().map(|scan| Box::new(scan) as Box<dyn Feed>));
-        for shard in self.shards.iter().filter(|_| !self.options.scan) {
-            let spool = receiver::start(shard.clone(), psync_command.clone(), stores.spool.clone());
-            let target = (Support::of(Some(self.target))?, self.options.skip_unsupported);
-            self.feeds.push(Box::new(Psync::new(shard.clone(), spool, target)));
         }
         Ok(())
     }
@@ -165,15 +198,19 @@ impl<W: Write> Migration<'_, W> {
         // Download all files before loading any key: no expiry time is deferred during a download,
         // so loaded keys could expire.
         let mut sources = snapshot.iter().map(|it| stores.open(it)).collect::<Result<Vec<_>>>()?;
-        let mut support = Support::of(Some(self.target))?;
+        let (mut support, mut refused_count) = (Support::of(Some(self.target))?, 0);
         for (source, path) in sources.iter_mut().zip(snapshot) {
             let name = path.display().to_string();
             ensure!(
                 Some(source.property("ctime").context(name.clone())?) > subscribed_at_s,
                 "{name} is not a snapshot from after this start, so changes would be missing"
             );
-            replay.prepare(source, &mut support, self.options.skip_unsupported).context(name)?;
+            let count =
+                replay.list_unsupported(source, &mut support, self.options.skip_unsupported);
+            refused_count += count.context(name)?;
         }
+        self.begin_changes(refused_count, replay)?;
+        replay.add_dictionaries(&support)?;
         for (mut source, path) in sources.into_iter().zip(snapshot) {
             let loaded = source.read("loading", skip_value, |entry| {
                 scans.iter_mut().for_each(|scan| scan.on_loaded(entry));

@@ -5,7 +5,7 @@ use harness::client::encode;
 use crate::Target;
 use crate::redis::{Redis, WRITES, contents};
 
-fn commands(script: &str) -> Vec<u8> {
+pub fn commands(script: &str) -> Vec<u8> {
     script.split("; ").flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect()
 }
 
@@ -44,7 +44,7 @@ fn a_cut_end_is_left_out_and_damage_loads_nothing() {
     let text = String::from_utf8(sound.clone()).unwrap();
     target.import(text.replace("$5", "$4").as_bytes(), &[], 1, "refused at offset 27");
     target.import(text.replace("$5", "$500").as_bytes(), &[], 1, "reaches over");
-    target.import(&commands("SET a 1; CF.ADD j 1; SHUTDOWN"), &[], 1, "2 unsupported");
+    target.import(&commands("SET a 1; ARSET j 0 a; SHUTDOWN"), &[], 1, "2 unsupported");
     assert_eq!(target.run("DBSIZE").flat(), "0");
     for (len, says) in [(30, "is cut off"), (sound.len() - 1, "has no EXEC")] {
         target.import(&sound[..len], &[], 0, says);

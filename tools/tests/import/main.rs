@@ -4,6 +4,7 @@
 mod aof;
 mod dictionaries;
 mod migrate;
+mod newer;
 mod redis;
 mod sync;
 
@@ -235,7 +236,7 @@ fn a_value_that_loses_its_first_parts_is_absent_or_an_error() {
 fn files_of_other_versions_load_unless_a_type_is_unknown() {
     let mut target = Target::start();
     let file = |start: &[u8]| [start, b"\xff", &[0; 8]].concat();
-    target.import(&file(b"REDIS0015\x1e\x01h\x00"), &[], 1, "not supported, in the key \"h\"");
+    target.import(&file(b"REDIS0018\x3e\x01h\x00"), &[], 1, "not supported, in the key \"h\"");
     // The last one has an empty stream with a stored length of 3.
     for start in [
         &b"REDIS0015\x00\x01k\x01v"[..],

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use engine::rdb::aof;
-use engine::rdb::file::Record;
 
 use super::replay::sequence::{Command, Sequence};
 use super::replay::{HOLD_MS_DEFAULT, Replay};
@@ -52,9 +51,9 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         return Ok(writeln!(out, "{name} is sound: {amount}").map(|()| true)?);
     }
     let mut replay = Replay::open(server, HOLD_MS_DEFAULT, options.rate)?;
-    let sent = replay.add_dictionaries(&support).and_then(|()| {
-        files.iter_mut().try_for_each(|source| send(source, &mut support, &mut replay))
-    });
+    let sent = replay
+        .add_dictionaries(&support)
+        .and_then(|()| files.iter_mut().try_for_each(|source| send(source, &support, &mut replay)));
     replay.end(sent).map_err(|error| anyhow!("{error:#}; FLUSHALL before the next import"))?;
     Ok(writeln!(out, "imported {amount}").map(|()| true)?)
 }
@@ -122,12 +121,10 @@ fn list_files(path: &Path) -> Result<Vec<PathBuf>> {
     Ok(names.iter().map(|name| path.with_file_name(OsStr::from_bytes(name))).collect())
 }
 
-fn send(source: &mut Source, support: &mut Support, replay: &mut Replay) -> Result<()> {
+fn send(source: &mut Source, support: &Support, replay: &mut Replay) -> Result<()> {
     if source.has_snapshot()? {
         source.read("importing", source::skip_value, |entry| {
-            let is_sent = !matches!(entry.record, Record::Dictionaries(_))
-                && FileSummary::default().count_entry(entry, support);
-            if is_sent { replay.load(entry) } else { Ok(()) }
+            if support.key_refusal(entry).is_none() { replay.load(entry) } else { Ok(()) }
         })?;
     }
     let mut apply = |command: &Command<'_>| match support.command_refusal(command) {

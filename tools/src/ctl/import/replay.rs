@@ -77,10 +77,11 @@ impl Replay {
                 key.send(entry.expanded_bytes, self).map(drop)
             }
             Record::Functions(ref source) => self.run(0, &[b"FUNCTION", b"LOAD", source]),
-            Record::ModuleKey(ref name) => {
-                bail!("unsupported: the key \"{}\" of a module", name.escape_ascii())
+            Record::ModuleKey(ref name) | Record::ForeignKey { ref name, .. } => {
+                bail!("unsupported: the key \"{}\"", name.escape_ascii())
             }
-            Record::Dictionaries(_) | Record::Database(_) | Record::End { .. } => Ok(()),
+            Record::Dictionaries(_) | Record::Template { .. } => Ok(()),
+            Record::Database(_) | Record::End { .. } => Ok(()),
         }
     }
 
@@ -89,25 +90,29 @@ impl Replay {
         self.settle()
     }
 
-    /// The first pass of a migration over a snapshot. Fails if the target would refuse a part of
-    /// it, unless that is a dictionary and `skips_dictionaries` is set. Sends the dictionaries.
-    pub(crate) fn prepare(
+    /// The first pass of a migration over a snapshot. Lists and counts the parts that the target
+    /// would refuse. With `skips_dictionaries`, dictionaries do not count.
+    pub(crate) fn list_unsupported(
         &mut self,
         source: &mut Source,
         support: &mut Support,
         skips_dictionaries: bool,
-    ) -> Result<()> {
-        let mut count = 0_u64;
+    ) -> Result<u64> {
+        let (mut count, mut refused_count) = (0_u64, 0);
         source.read("checking", source::skip_value, |entry| {
+            let mut refusals = Vec::from_iter(support.key_refusal(entry));
             for refusal in support.add_dictionaries(entry) {
-                ensure!(skips_dictionaries, "unsupported: {refusal}. --skip-unsupported omits it");
-                eprintln!("warning: NOT COPIED: {refusal}");
+                match skips_dictionaries {
+                    true => eprintln!("warning: NOT COPIED: {refusal}"),
+                    false => refusals.push(refusal + ". --skip-unsupported omits it"),
+                }
             }
-            support.key_refusal(entry).map_or(Ok(()), |it| bail!("unsupported: {it}"))?;
+            refusals.iter().for_each(|refusal| eprintln!("unsupported: {refusal}"));
+            refused_count += refusals.len() as u64;
             count += 1;
             if count.is_multiple_of(SETTLE_EVERY_RECORDS) { self.settle() } else { Ok(()) }
         })?;
-        self.add_dictionaries(support)
+        Ok(refused_count)
     }
 
     pub fn apply(&mut self, command: &Command<'_>) -> Result<()> {

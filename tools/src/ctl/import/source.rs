@@ -1,15 +1,17 @@
 //! An RDB file, read through a window that grows to hold its largest record.
 
+use std::borrow::Cow;
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{BufReader, ErrorKind, Seek};
 use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
 use engine::rdb::file::{self, Record};
 use engine::rdb::input::Input;
+use engine::rdb::template::Templates;
 use engine::rdb::walk::{skip_packed, walk};
-use engine::rdb::{self, CHECKSUM, Encoding, RdbError};
+use engine::rdb::{self, CHECKSUM, Encoding, RdbError, compressed};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::ctl::memory::DataFile;
@@ -51,6 +53,8 @@ pub struct Source {
     /// Commands may follow the snapshot, as in an AOF.
     has_commands: bool,
     snapshot_len: u64,
+    /// The outcome of decompression, if the file needed it.
+    expansion: Option<rdb::Result<()>>,
 }
 
 impl Source {
@@ -64,7 +68,29 @@ impl Source {
     }
 
     pub(in crate::ctl) fn of(file: DataFile) -> Result<Source> {
-        Ok(Source { len: file.size_bytes()?, file, has_commands: false, snapshot_len: 0 })
+        Ok(Source {
+            len: file.size_bytes()?,
+            file,
+            has_commands: false,
+            snapshot_len: 0,
+            expansion: None,
+        })
+    }
+
+    /// Replaces a compressed file by a plain temporary one. [`Source::read`] reports any damage.
+    pub fn expanded(self, spool: &Path) -> Result<Source> {
+        let is_compressed = self.first_bytes()?.starts_with(compressed::MAGIC);
+        let (true, DataFile::Plain(file)) = (is_compressed, &self.file) else { return Ok(self) };
+        let mut input = BufReader::new(file);
+        input.rewind()?;
+        let mut expand = || {
+            let mut plain = tempfile::tempfile_in(spool)?;
+            let expansion = compressed::expand(&mut input, &mut plain)?;
+            // The commands of an AOF may follow.
+            std::io::copy(&mut input, &mut plain).map(|_| (plain, Some(expansion)))
+        };
+        let (plain, expansion) = expand().context("cannot decompress into --spool")?;
+        Ok(Source { expansion, ..Source::of_file(plain)? })
     }
 
     pub fn with_commands(self) -> Source {
@@ -72,7 +98,8 @@ impl Source {
     }
 
     pub fn has_snapshot(&self) -> Result<bool> {
-        self.first_bytes().map(|start| start.starts_with(b"REDIS") || start.starts_with(b"VALKEY"))
+        let start = self.first_bytes()?;
+        Ok(self.expansion.is_some() || start.starts_with(b"REDIS") || start.starts_with(b"VALKEY"))
     }
 
     pub fn property<T: FromStr>(&self, name: &str) -> Result<T> {
@@ -126,23 +153,24 @@ impl Source {
         let bar = ProgressBar::new(self.len).with_style(style).with_message(activity);
         let (mut window, mut digest) = (self.first_bytes()?, CHECKSUM.digest());
         let mut input = Input::new(&window, 0);
-        let version =
-            file::header(&mut input).map_err(|error| Unreadable { offset: 0, error, key: None })?;
+        let header = self.expansion.unwrap_or(Ok(())).and_then(|()| file::header(&mut input));
+        let version = header.map_err(|error| Unreadable { offset: 0, error, key: None })?;
         let (mut window_offset, mut at, mut database) = (0, input.offset(), 0);
+        let mut templates = Templates::default();
         loop {
             let (mut input, offset) =
                 (Input::new(&window[at..], u64::MAX), window_offset + at as u64);
             let unread = self.len.saturating_sub(window_offset + window.len() as u64);
             let mut key = None;
-            let parsed = file::record(&mut input, version).and_then(|record| {
-                let (rest, mut exists) = (input.rest(), true);
-                if let Record::Key { encoding, ref name, .. } = record {
-                    exists = read_value(&mut input, encoding)
-                        .inspect_err(|_| key = Some(name.escape_ascii().to_string()))?;
-                }
-                Ok(exists.then_some((record, &rest[..rest.len() - input.rest().len()])))
+            let parsed = file::record(&mut input, version).and_then(|mut record| {
+                let Record::Key { encoding, name, .. } = &mut record else {
+                    return Ok(Some((record, Cow::default(), 0)));
+                };
+                let read = read_resolved(&mut input, encoding, &templates, &read_value)
+                    .inspect_err(|_| key = Some(name.escape_ascii().to_string()))?;
+                Ok(read.map(|(value, expanded_bytes)| (record, value, expanded_bytes)))
             });
-            let (end, expanded_bytes) = (at + input.offset(), input.expanded_bytes());
+            let end = at + input.offset();
             let refuse =
                 |error| Unreadable { offset: window_offset + end as u64, error, key: None };
             match parsed {
@@ -155,13 +183,11 @@ impl Source {
                     continue;
                 }
                 Err(error) => return Err(Unreadable { key, ..refuse(error) }.into()),
-                Ok(Some((Record::End { checksum }, _))) => {
+                Ok(Some((Record::End { checksum }, ..))) => {
                     digest.update(&window[..end - checksum.map_or(0, |sum| size_of_val(&sum))]);
                     let sum = digest.finalize();
-                    ensure!(
-                        checksum.unwrap_or(sum) == sum,
-                        refuse(RdbError::Malformed("checksum"))
-                    );
+                    let is_intact = checksum.unwrap_or(sum) == sum || self.expansion.is_some();
+                    ensure!(is_intact, refuse(RdbError::Malformed("checksum")));
                     self.snapshot_len = window_offset + end as u64;
                     let at_end = self.has_commands
                         || unread == 0 && end == window.len()
@@ -169,8 +195,11 @@ impl Source {
                     ensure!(at_end, refuse(RdbError::Malformed("end: more bytes follow")));
                     return Ok(sum);
                 }
-                Ok(Some((Record::Database(number), _))) => database = number,
-                Ok(Some((record, value))) => {
+                Ok(Some((Record::Database(number), ..))) => database = number,
+                Ok(Some((Record::Template { id, names }, ..))) => {
+                    templates.add(id, names).map_err(refuse)?
+                }
+                Ok(Some((record, ref value, expanded_bytes))) => {
                     visit(&Entry { record, offset, database, value, expanded_bytes })?
                 }
                 Ok(None) => {}
@@ -178,6 +207,23 @@ impl Source {
             at = end;
         }
     }
+}
+
+/// Reads the value of a key, unless it is empty. Returns it with the size of its compressed parts.
+/// A hash gets the field names of its template, so that it needs nothing else from the file.
+fn read_resolved<'a>(
+    input: &mut Input<'a>,
+    encoding: &mut Encoding,
+    templates: &Templates,
+    read_value: impl Fn(&mut Input<'_>, Encoding) -> rdb::Result<bool>,
+) -> rdb::Result<Option<(Cow<'a, [u8]>, u64)>> {
+    if let Some(value) = templates.resolve(input, encoding)? {
+        let mut input = Input::new(&value, u64::MAX);
+        let expanded_bytes = read_value(&mut input, *encoding)?.then(|| input.expanded_bytes());
+        return Ok(expanded_bytes.map(|bytes| (value.into(), bytes)));
+    }
+    let (rest, exists) = (input.rest(), read_value(input, *encoding)?);
+    Ok(exists.then(|| (rest[..rest.len() - input.rest().len()].into(), input.expanded_bytes())))
 }
 
 /// As [`skip_value`], for a file that was checked before.

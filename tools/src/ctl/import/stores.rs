@@ -15,7 +15,7 @@ const PART_BYTES: u64 = 16 << 20;
 
 #[derive(clap::Args, Default)]
 pub struct Stores {
-    /// The directory for data that is fetched and not yet loaded
+    /// The directory for data that is fetched or decompressed, and not yet loaded
     #[arg(long, value_name = "DIRECTORY", default_value = ".")]
     pub spool: PathBuf,
     #[command(flatten)]
@@ -40,7 +40,7 @@ impl Stores {
     /// An object is fetched whole first, since it is read twice.
     pub fn open(&self, path: &Path) -> Result<Source> {
         let source = if is_remote(path) { self.fetch(path) } else { Source::open(path) };
-        source.with_context(|| path.display().to_string())
+        source.and_then(|it| it.expanded(&self.spool)).with_context(|| path.display().to_string())
     }
 
     pub fn exists(&self, path: &Path) -> Result<bool> {

@@ -1,4 +1,4 @@
-//! Finds the search data that the target would refuse, before anything is sent.
+//! Finds the keys, commands and dictionaries that the target would refuse.
 //!
 //! Spelling dictionaries are tried on a scratch shard, which has the server's own limits.
 
@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use engine::args::OwnedArgs;
 use engine::keyspace::Shard;
-use engine::rdb::file::Record;
+use engine::limits::DATABASE_COUNT;
+use engine::rdb::{self, file::Record, input::Input};
 use engine::search::{Catalog, definition_edits};
 use engine::settings::Settings;
 use engine::system::Section;
@@ -15,9 +16,12 @@ use engine::types::ValueType;
 use storage::archive::random_hasher;
 
 use super::replay::sequence::Command;
-use super::source::Entry;
+use super::source::{Entry, skip_checked_value};
 use crate::ctl::client::{self, Server};
 use crate::ctl::status::Info;
+
+pub const NO_DATABASE: &str = "there is no such database";
+const MODULE_VALUE: &str = "a vector set, or another unknown module type or version";
 
 pub(crate) struct Support {
     /// Has the target's cluster version, and the dictionaries that fit.
@@ -61,11 +65,35 @@ impl Support {
         Catalog::commands(self.shard.system.records())
     }
 
-    /// Describes a key whose type needs a higher cluster version.
+    /// Describes a key that the target cannot hold.
     pub fn key_refusal(&self, entry: &Entry<'_>) -> Option<String> {
-        let Record::Key { name, encoding, .. } = &entry.record else { return None };
-        let cause = self.version_refusal(encoding.extension_type(entry.value)?)?;
-        Some(format!("the key \"{}\" ({cause})", name.escape_ascii()))
+        let (name, cause) = match &entry.record {
+            Record::ModuleKey(name) => (name, MODULE_VALUE.into()),
+            Record::ForeignKey { name, description } => (name, description.to_string()),
+            Record::Key { name, .. } if entry.database >= DATABASE_COUNT as u64 => {
+                (name, NO_DATABASE.into())
+            }
+            Record::Key { name, encoding, .. } => {
+                (name, self.version_refusal(encoding.extension_type(entry.value)?)?)
+            }
+            _ => return None,
+        };
+        Some(describe_key(entry.database, name, &cause))
+    }
+
+    /// The reason why the target would refuse the payload of a DUMP.
+    pub fn payload_refusal(&self, payload: &[u8]) -> Option<String> {
+        let Some((encoding, value)) = rdb::unseal(payload) else {
+            return Some("its payload has a wrong version or checksum".into());
+        };
+        if let Some(kind) = encoding.extension_type(value) {
+            return self.version_refusal(kind);
+        }
+        let input = &mut Input::new(value, u64::MAX);
+        match rdb::foreign::skip_value(&mut input.clone(), encoding) {
+            Ok(Some(description)) => Some(description.into()),
+            _ => skip_checked_value(input, encoding).err().map(|error| error.to_string()),
+        }
     }
 
     /// Whether the command edits a dictionary that is left out, or the target has none.
@@ -82,6 +110,10 @@ impl Support {
             Ok(spec) => spec,
             Err(error) => return Some(error.to_string()),
         };
+        if spec.name == "restore" {
+            let cause = self.payload_refusal(command.args.at(3))?;
+            return Some(describe_key(command.database as u64, command.args.at(1), &cause));
+        }
         let cause = match self.lacks_dictionary(command) {
             true => "the target cannot have its dictionary".into(),
             false => self.version_refusal(ValueType::of_command(spec)?)?,
@@ -89,11 +121,18 @@ impl Support {
         Some(format!("the command {} ({cause})", spec.name.to_uppercase()))
     }
 
-    fn version_refusal(&self, &ValueType { cluster_version, .. }: &ValueType) -> Option<String> {
+    pub fn version_refusal(
+        &self,
+        &ValueType { cluster_version, .. }: &ValueType,
+    ) -> Option<String> {
         (cluster_version > self.shard.cluster_version).then(|| {
             format!(
                 "it needs version {cluster_version} of the cluster: run quoring-ctl raise-version"
             )
         })
     }
+}
+
+pub fn describe_key(database: u64, name: &[u8], cause: &str) -> String {
+    format!("the key \"{}\" of database {database} ({cause})", name.escape_ascii())
 }

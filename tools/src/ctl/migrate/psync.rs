@@ -10,6 +10,7 @@ use engine::rdb::file::Record;
 use super::feed::{Feed, lock};
 use super::receiver::Spool;
 use super::shard::{self, Shard};
+use super::survey::require_supported;
 use crate::ctl::client::Link;
 use crate::ctl::import::replay::Replay;
 use crate::ctl::import::replay::sequence::{Command, Sequence};
@@ -25,6 +26,8 @@ pub struct Psync {
     support: Support,
     skips_dictionaries: bool,
     sequence: Sequence,
+    /// A snapshot that waits to be loaded, and its offset.
+    checked: Option<(Source, u64)>,
     is_loaded: bool,
     /// A replication id and an offset.
     goal: (Option<String>, u64),
@@ -37,8 +40,30 @@ impl Psync {
         spool: Arc<Mutex<Spool>>,
         (support, skips_dictionaries): (Support, bool),
     ) -> Psync {
-        let (sequence, is_loaded, goal, write_count) = Default::default();
-        Psync { shard, spool, support, skips_dictionaries, sequence, is_loaded, goal, write_count }
+        let (sequence, checked, is_loaded, goal, write_count) = Default::default();
+        Psync {
+            shard,
+            spool,
+            support,
+            skips_dictionaries,
+            sequence,
+            checked,
+            is_loaded,
+            goal,
+            write_count,
+        }
+    }
+
+    /// Takes a new snapshot, if there is one. Returns the number of its unsupported parts.
+    pub fn check_snapshot(&mut self, replay: &mut Replay) -> Result<Option<u64>> {
+        let mut spool = lock(&self.spool);
+        let Some(snapshot) = spool.snapshot.take() else {
+            return spool.failure.take().map_or(Ok(None), Err);
+        };
+        drop(spool);
+        let (source, _) = self.checked.insert(snapshot);
+        let count = replay.list_unsupported(source, &mut self.support, self.skips_dictionaries);
+        count.map(Some).context("the snapshot")
     }
 
     fn load(&mut self, mut source: Source, offset: u64, replay: &mut Replay) -> Result<()> {
@@ -48,8 +73,7 @@ impl Psync {
         }
         self.write_count += 1;
         self.sequence = Sequence::starting_at(offset);
-        let prepared = replay.prepare(&mut source, &mut self.support, self.skips_dictionaries);
-        prepared.context("the snapshot")?;
+        replay.add_dictionaries(&self.support).context("the snapshot")?;
         let loaded = source.read("loading", skip_value, |entry| {
             if let Record::Key { name, .. } = &entry.record {
                 self.shard.check_key(name)?;
@@ -63,7 +87,11 @@ impl Psync {
 impl Feed for Psync {
     fn step(&mut self, replay: &mut Replay) -> Result<bool> {
         let mut spool = lock(&self.spool);
-        if let Some((source, offset)) = spool.snapshot.take() {
+        if spool.snapshot.is_some() {
+            drop(spool);
+            return require_supported(self.check_snapshot(replay)?.unwrap_or(0)).map(|()| true);
+        }
+        if let Some((source, offset)) = self.checked.take() {
             drop(spool);
             return self.load(source, offset, replay).map(|()| true);
         }
@@ -98,6 +126,7 @@ impl Feed for Psync {
     fn lag(&self) -> String {
         match &*lock(&self.spool) {
             Spool { snapshot: Some(_), .. } => "the snapshot is there".into(),
+            _ if self.checked.is_some() => "the snapshot is checked".into(),
             Spool { is_streaming: true, offset, .. } => {
                 format!("lag {}", bytes(offset - self.sequence.offset))
             }
@@ -108,7 +137,7 @@ impl Feed for Psync {
 
     fn follows(&self) -> bool {
         let spool = lock(&self.spool);
-        spool.is_streaming && spool.snapshot.is_none()
+        spool.is_streaming && spool.snapshot.is_none() && self.checked.is_none()
     }
 
     fn set_goal(&mut self, primary: &mut Link) -> Result<()> {
@@ -119,7 +148,8 @@ impl Feed for Psync {
 
     fn has_reached_goal(&self) -> bool {
         let (spool, (id, offset)) = (lock(&self.spool), &self.goal);
-        spool.snapshot.is_none() && spool.replication_id == *id && self.sequence.offset >= *offset
+        let is_loaded = spool.snapshot.is_none() && self.checked.is_none();
+        is_loaded && spool.replication_id == *id && self.sequence.offset >= *offset
     }
 
     fn write_count(&self) -> u64 {

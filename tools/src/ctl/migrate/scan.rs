@@ -1,7 +1,7 @@
 //! Follows a source without PSYNC: each key is copied by DUMP, and again after each of its events.
 //!
 //! Some changes have no event. FLUSHALL, FLUSHDB and SWAPDB show in INFO and restart the copy, as a
-//! lost subscription does. Streams, for their groups, Bloom filters, suggestions and libraries are
+//! lost subscription does. Streams, for their groups, most extension types and libraries are
 //! copied at the cut-over.
 
 use std::collections::HashSet;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use engine::rdb::{self, file::Record};
-use engine::types::{bloom, suggestions};
+use engine::types::{TYPES, ValueType};
 
 use super::events::{self, Events, Name};
 use super::feed::{Feed, lock};
@@ -22,6 +22,9 @@ use crate::ctl::import::source::Entry;
 /// The source holds the payloads of this many keys at once.
 const STEP_KEYS: usize = 128;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The extension types whose modules announce every change.
+const TYPES_WITH_EVENTS: [&str; 2] = ["ReJSON-RL", "TSDB-TYPE"];
 
 pub struct Scan {
     shard: Shard,
@@ -134,9 +137,11 @@ impl Feed for Scan {
 
     fn complete(&mut self, replay: &mut Replay) -> Result<()> {
         let pass = self.pass.as_mut().context("the connection is lost")?;
-        let mut names = pass.keys_without_events("bf.", bloom::TYPE.name)?;
-        names.extend(pass.keys_without_events("ft.sug", suggestions::TYPE.name)?);
-        if pass.has_run("ft.dict")? || pass.has_run("ft.spellcheck")? {
+        let mut names = Vec::new();
+        for kind in TYPES.iter().filter(|kind| !TYPES_WITH_EVENTS.contains(&kind.name)) {
+            names.extend(pass.keys_without_events(kind)?);
+        }
+        if pass.has_run(["ft.dict", "ft.spellcheck"])? {
             eprintln!(
                 "warning: spelling dictionaries are NOT COPIED: use FT.DICTDUMP and FT.DICTADD"
             );
@@ -207,21 +212,21 @@ impl Pass {
         keys.items()?.into_iter().map(|key| Ok((database, key.bytes()?))).collect()
     }
 
-    /// Whether the source has run a command with this prefix.
-    fn has_run(&mut self, prefix: &str) -> Result<bool> {
-        let stats = self.link.ask(&["INFO", "commandstats"])?.text()?;
-        Ok(stats.to_lowercase().contains(&format!("cmdstat_{prefix}")))
+    /// Whether the source has run a command with one of these prefixes.
+    fn has_run(&mut self, prefixes: impl IntoIterator<Item = &'static str>) -> Result<bool> {
+        let stats = self.link.ask(&["INFO", "commandstats"])?.text()?.to_lowercase();
+        Ok(prefixes.into_iter().any(|prefix| stats.contains(&format!("cmdstat_{prefix}"))))
     }
 
-    /// All keys of a type that Redis creates and changes without events, if any command with that
-    /// prefix has run.
-    fn keys_without_events(&mut self, prefix: &str, type_name: &str) -> Result<Vec<Name>> {
+    /// All keys of a type that Redis creates and changes without events, if one of its commands
+    /// has run.
+    fn keys_without_events(&mut self, kind: &ValueType) -> Result<Vec<Name>> {
         let mut names = Vec::new();
-        if self.has_run(prefix)? {
+        if self.has_run(kind.commands.iter().map(|spec| spec.name))? {
             self.unscanned = first_cursors(&mut self.link)?;
         }
         while !self.unscanned.is_empty() {
-            names.extend(self.scan(&["TYPE", type_name])?);
+            names.extend(self.scan(&["TYPE", kind.name])?);
         }
         Ok(names)
     }
@@ -271,7 +276,7 @@ impl Pass {
 }
 
 /// Each database that has keys, with the cursor that starts its scan.
-fn first_cursors(link: &mut Link) -> Result<Vec<(usize, String)>> {
+pub fn first_cursors(link: &mut Link) -> Result<Vec<(usize, String)>> {
     let keyspace = link.ask(&["INFO", "keyspace"])?.text()?;
     let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
     Ok(keyspace.lines().filter_map(number).map(|one| (one, "0".into())).collect())

@@ -11,8 +11,9 @@ use engine::rdb::{RdbError, aof};
 
 use super::target::describe;
 
-/// XIDMPRECORD brings idempotent ids, which no command of Quoring sets.
-const IGNORED: [&str; 6] = ["PING", "REPLCONF", "PUBLISH", "SPUBLISH", "SCRIPT", "XIDMPRECORD"];
+/// XIDMPRECORD sets idempotent ids and BLESS prevents eviction. No command of Quoring does either.
+const IGNORED: [&str; 7] =
+    ["PING", "REPLCONF", "PUBLISH", "SPUBLISH", "SCRIPT", "XIDMPRECORD", "BLESS"];
 
 #[derive(Default)]
 pub struct Sequence {
@@ -72,7 +73,9 @@ impl State {
         if args.is_empty() || IGNORED.iter().any(|name| args.is(0, name)) {
             return Ok(());
         }
-        if args.is(0, "SELECT") {
+        if let Some(plain) = string_command(args) {
+            self.on_command(plain.as_args(), visit)?;
+        } else if args.is(0, "SELECT") {
             let number = args.get(1).and_then(parse_i64).and_then(|number| number.try_into().ok());
             self.database = number.context("SELECT has no number")?;
         } else if args.is(0, "MULTI") {
@@ -90,6 +93,16 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// Translates an internal command of Redis 8.12 for compressed bitmaps, which are strings here.
+fn string_command(args: Args<'_>) -> Option<OwnedArgs> {
+    if args.is(0, "BITCONVERT") && args.len() == 2 {
+        // It creates a missing key, and changes no bits.
+        return Some(OwnedArgs::from_words([b"APPEND", args.at(1), b""]));
+    }
+    let bitop = || OwnedArgs::from_words([&b"BITOP"[..]].into_iter().chain(args.iter_from(1)));
+    args.is(0, "BITROAROP").then(bitop)
 }
 
 impl Command<'_> {

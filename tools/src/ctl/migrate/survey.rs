@@ -1,0 +1,113 @@
+//! Lists a source's unsupported keys by SCAN, where no snapshot would show them. It only reads.
+
+use anyhow::{Result, ensure};
+use engine::limits::DATABASE_COUNT;
+use engine::types::TYPES;
+
+use super::options::Options;
+use super::scan::first_cursors;
+use crate::ctl::client::{Link, Refusal, Value, encode};
+use crate::ctl::import::support::{NO_DATABASE, Support, describe_key};
+use crate::ctl::status::Info;
+
+/// Types whose every value is supported, and that of a key that has gone.
+const PLAIN_TYPES: [&str; 7] = ["string", "list", "set", "zset", "hash", "stream", "none"];
+
+/// The source holds the payloads of about this many keys at once.
+const STEP_KEYS: &str = "256";
+
+pub fn require_supported(refused_count: u64) -> Result<()> {
+    ensure!(
+        refused_count == 0,
+        "{refused_count} unsupported: delete or convert them at the source"
+    );
+    Ok(())
+}
+
+/// Returns the number of keys listed. A source that forbids a command gets a warning.
+pub fn run(options: &Options, link: &mut Link, info: &Info, support: &Support) -> Result<u64> {
+    let is_since = |field, least: [u32; 2]| {
+        let numbers = info.text(field).unwrap_or_default().split('.');
+        numbers.map_while(|it| it.parse::<u32>().ok()).ge(least)
+    };
+    // PSYNC asks Valkey for the format of 9.0, which cannot hold newer types.
+    let is_needed =
+        if options.scan { options.snapshot.is_empty() } else { is_since("valkey_version", [9, 2]) };
+    if !is_needed {
+        return Ok(0);
+    }
+    // Only their payloads show expiring members, or excessive length.
+    let dumped: &[&str] = if is_since("redis_version", [8, 12]) { &["set", "bitmap"] } else { &[] };
+    eprintln!("checking the types of the source's keys");
+    let mut survey = Survey { link, support, dumped, refused_count: 0 };
+    match survey.scan() {
+        Err(error) if error.is::<Refusal>() => eprintln!("warning: types NOT CHECKED: {error}"),
+        outcome => outcome?,
+    }
+    Ok(survey.refused_count)
+}
+
+struct Survey<'a> {
+    link: &'a mut Link,
+    support: &'a Support,
+    /// The types that need a DUMP.
+    dumped: &'a [&'a str],
+    refused_count: u64,
+}
+
+impl Survey<'_> {
+    fn scan(&mut self) -> Result<()> {
+        for (database, mut cursor) in first_cursors(self.link)? {
+            self.link.ask(&["SELECT", &database.to_string()])?;
+            loop {
+                let [next, keys] = self.link.ask(&["SCAN", &cursor, "COUNT", STEP_KEYS])?.pair()?;
+                let keys = keys.items()?.into_iter().map(Value::bytes);
+                self.check_keys(database, keys.collect::<Result<_>>()?)?;
+                cursor = next.text()?;
+                if cursor == "0" {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_keys(&mut self, database: usize, keys: Vec<Vec<u8>>) -> Result<()> {
+        let mut doubtful = Vec::new();
+        self.send_each(b"TYPE", &keys)?;
+        for key in keys {
+            let name = self.link.read()?.text()?;
+            let cause = match TYPES.iter().find(|kind| kind.name == name) {
+                _ if database >= DATABASE_COUNT => Some(NO_DATABASE.into()),
+                Some(kind) => self.support.version_refusal(kind),
+                None if self.dumped.contains(&&*name) => {
+                    doubtful.push(key);
+                    continue;
+                }
+                None if PLAIN_TYPES.contains(&&*name) => None,
+                None => Some(format!("of type {}", name.escape_debug())),
+            };
+            self.report(database, &key, cause);
+        }
+        self.send_each(b"DUMP", &doubtful)?;
+        for key in doubtful {
+            if let Value::Text(payload) = self.link.read()?.checked()? {
+                self.report(database, &key, self.support.payload_refusal(&payload));
+            }
+        }
+        Ok(())
+    }
+
+    fn send_each(&mut self, command: &[u8], keys: &[Vec<u8>]) -> Result<()> {
+        let mut requests = Vec::new();
+        keys.iter().for_each(|key| encode(&mut requests, &[command, key]));
+        self.link.write(&requests)
+    }
+
+    fn report(&mut self, database: usize, key: &[u8], cause: Option<String>) {
+        if let Some(cause) = cause {
+            eprintln!("unsupported: {}", describe_key(database as u64, key, &cause));
+            self.refused_count += 1;
+        }
+    }
+}
