@@ -7,6 +7,7 @@ mod checkpoints;
 mod copies;
 mod core_ports;
 mod cores;
+mod delete_keys;
 mod discovery;
 mod encryption;
 mod events;

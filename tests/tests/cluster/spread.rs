@@ -28,6 +28,13 @@ fn leaders_spread_and_come_together_under_a_writer_that_sees_only_moved() {
     assert!(nodes.order("status").contains(" leads shard 0"));
     assert!(nodes.order("nodes").contains("see quoring-ctl shards"));
     assert!(nodes.order("balance --dry-run").contains("nothing to move"));
+    for key in (0..SHARDS).map(|shard| key_of(shard, "doomed")) {
+        assert_eq!(nodes.router().repeat(&format!("SET {key} 1")), "OK");
+    }
+    let dry_run = || nodes.order("delete-keys *doomed --dry-run");
+    assert!(dry_run().contains(&format!("would delete {SHARDS} keys")));
+    nodes.order("delete-keys *doomed");
+    assert!(dry_run().contains("would delete 0 keys"));
     assert_eq!(nodes.order("raise-version"), "OK\n");
     nodes.refuses("leaders together", "--replicas 3");
     nodes.refuses("move-shard 9 --to 2", "the shards are 0 to 3");

@@ -12,8 +12,8 @@ use tools::ctl::encryption::KeyFlags;
 use tools::ctl::server_flags::ServerFlags;
 use tools::ctl::shards::{self, Change, WaitFlags};
 use tools::ctl::{
-    archive, console, dev, doctor, encryption, events, export, grow, import, log, migrate, nodes,
-    promote, rescue, restore, rotate, status, token, undo_flush, unfinished, verify,
+    archive, console, delete, dev, doctor, encryption, events, export, grow, import, log, migrate,
+    nodes, promote, rescue, restore, rotate, status, token, undo_flush, unfinished, verify,
 };
 
 #[global_allocator]
@@ -82,6 +82,13 @@ enum Action {
     UndoFlush {
         #[command(flatten)]
         options: undo_flush::Options,
+        #[command(flatten)]
+        at: ServerFlags,
+    },
+    /// Delete the keys that match a pattern, in slices
+    DeleteKeys {
+        #[command(flatten)]
+        options: delete::Options,
         #[command(flatten)]
         at: ServerFlags,
     },
@@ -421,7 +428,7 @@ impl ArchiveAction {
 const SHOWN_BYTES_MAX: usize = 64;
 
 /// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
-const GROUPS: [(&str, &[&str]); 9] = [
+const GROUPS: [(&str, &[&str]); 10] = [
     ("Status", &["status", "ready", "nodes", "shards", "doctor"]),
     (
         "Cluster",
@@ -429,6 +436,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ),
     ("Scaling", &["grow", "leaders", "move-shard", "balance", "split"]),
     ("Backup", &["archive", "restore", "restore-shard", "undo-flush"]),
+    ("Key", &["delete-keys"]),
     ("Console", &["events", "console", "dev"]),
     ("Migration", &["import", "export", "migrate", "mirror", "changes"]),
     ("Standby", &["promote", "follow"]),
@@ -458,6 +466,7 @@ impl Action {
             Action::Log { .. }
                 | Action::Changes(_)
                 | Action::Events { .. }
+                | Action::DeleteKeys { options: delete::Options { dry_run: true, .. }, .. }
                 | Action::Nodes(_)
                 | Action::Shard(ShardAction::Shards(_))
                 | Action::Archive(ArchiveAction::List(_) | ArchiveAction::Describe(_))
@@ -493,6 +502,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Restore { options, at } => restore::restore(&options, &at.server()?, out),
         Action::UndoFlush { options, at } => undo_flush::run(&options, &at.server()?, out),
         Action::RestoreShard { options, at } => shards::restore::run(&options, &at.server()?, out),
+        Action::DeleteKeys { options, at } => delete::run(&options, &at.server()?, out),
         Action::Promote { options, at } => promote::promote(&options, &at.server()?, out),
         Action::Follow { options, at } => promote::follow(&options, &at.server()?, out),
         Action::Events { options, at } => events::print(&options, &at.server()?, out),
@@ -532,8 +542,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         }
         Action::CanStop { options, at } => tools::ctl::can_stop::run(&options, &at.server()?, out),
         Action::Drain { node, wait, at } => {
-            let server = at.server()?;
-            nodes::drain(&server, nodes::resolve(&server, &node)?, wait, out)
+            at.server().and_then(|it| nodes::drain(&it, nodes::resolve(&it, &node)?, wait, out))
         }
         Action::Undrain { node, at } => {
             at.server().and_then(|it| nodes::undrain(&it, nodes::resolve(&it, &node)?, out))

@@ -9,7 +9,7 @@
 //! - [`grow`]: converts a standalone server to a cluster. [`split`]: adds shards.
 //! - [`import`]: loads RDB and AOF files. [`export`]: writes an RDB file.
 //! - [`migrate`]: live migration from Redis or Valkey. [`mirror`]: the way back.
-//! - [`changes`]: the change feed.
+//! - [`changes`]: the change feed. [`delete`]: deletes keys by pattern.
 //! - [`archive`], [`restore`]: backups. [`destination`]: a new directory, built in [`parallel`].
 //! - [`memory`]: restores of more data than fits in memory.
 //! - [`undo_flush`]: reverts FLUSHALL. `unfinished`: markers of interrupted work.
@@ -27,6 +27,7 @@ pub mod changes;
 pub mod client;
 pub mod cluster;
 pub mod console;
+pub mod delete;
 pub mod destination;
 pub mod dev;
 pub mod doctor;
