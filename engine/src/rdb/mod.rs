@@ -106,6 +106,10 @@ impl Encoding {
         (kind::HASH_DEADLINES..=kind::HASH_TRIPLES_2).contains(&self.kind)
     }
 
+    pub fn is_bitmap(self) -> bool {
+        self.kind == kind::BITMAP && self.is_since(REDIS_8_12)
+    }
+
     pub fn is_stream(self) -> bool {
         kind::STREAMS.contains(&self.kind)
     }
@@ -118,8 +122,7 @@ impl Encoding {
 
     /// The length of the string that a compressed bitmap with this encoding becomes.
     pub(crate) fn bitmap_bytes(self, value: &[u8]) -> Option<usize> {
-        let is_bitmap = self.kind == kind::BITMAP && self.is_since(REDIS_8_12);
-        is_bitmap.then(|| input::Input::new(value, 0).length())?.ok().map(|len| len as usize)
+        self.is_bitmap().then(|| input::Input::new(value, 0).length())?.ok().map(|len| len as usize)
     }
 
     /// Whether Redis wrote the value, in this version or a later one.

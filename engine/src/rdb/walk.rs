@@ -4,8 +4,8 @@ use super::input::Input;
 use super::packed::Container::{self, Intset, Listpack, Ziplist, Zipmap};
 use super::packed::Packed;
 use super::{
-    Encoding, REDIS_8_10, REDIS_8_12, RdbError, Result, VALKEY_9, bitmap, kind, module, require,
-    stream, template,
+    Encoding, REDIS_8_10, RdbError, Result, VALKEY_9, bitmap, kind, module, require, stream,
+    template,
 };
 use crate::number::parse_f64;
 use crate::types::Extension;
@@ -77,7 +77,7 @@ pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Resu
         kind::TEMPLATE_PACKED | kind::TEMPLATE_PLAIN if encoding.is_since(REDIS_8_10) => {
             template::walk(input, encoding.kind, visit)
         }
-        kind::BITMAP if encoding.is_since(REDIS_8_12) => visit(Item::String(&bitmap::read(input)?)),
+        _ if encoding.is_bitmap() => visit(Item::String(&bitmap::read(input)?)),
         kind if encoding.is_stream() => stream::walk(input, kind, visit),
         kind => Err(RdbError::UnknownType(kind)),
     }

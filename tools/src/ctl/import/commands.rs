@@ -59,7 +59,9 @@ impl Key<'_> {
         let at_ms = at_ms.as_deref().map(str::as_bytes);
         let is_small = self.is_small(expanded_bytes);
         let hides_deadlines = O::REWRITES_DEADLINES && self.encoding.has_field_deadlines();
-        if is_small && !hides_deadlines && (at_ms.is_some() || !self.encoding.is_string()) {
+        // A batch of short, sparse bitmaps could expand beyond the size of a log entry.
+        let may_restore = is_small && !hides_deadlines && !self.encoding.is_bitmap();
+        if may_restore && (at_ms.is_some() || !self.encoding.is_string()) {
             return self.restore(&self.payload(), at_ms, outlet).map(|()| Arrival::Complete);
         }
         if self.encoding.is_stream() {
