@@ -32,6 +32,7 @@ impl Awaited {
         match (reading, value) {
             (None, Some(ValueRef::List(_))) => self == Awaited::List,
             (None, Some(ValueRef::ZSet(_))) => self == Awaited::ZSet,
+            (Some(Reading::Elements(count)), Some(ValueRef::List(list))) => list.len() >= *count,
             (Some(Reading::After(id)), Some(ValueRef::Stream(stream))) => stream.top_id() > *id,
             (Some(Reading::Group(name, claim_ms)), Some(ValueRef::Stream(stream))) => {
                 stream.group(name).is_none_or(|group| stream.has_news(group, *claim_ms, now_ms))
@@ -45,7 +46,7 @@ impl Awaited {
     }
 }
 
-/// The entries that a blocked reader of a stream waits for.
+/// The entries that a blocked reader of a stream or list waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reading {
     After(Id),
@@ -56,6 +57,8 @@ pub enum Reading {
         from: i64,
         count: u64,
     },
+    /// At least this many elements of a list.
+    Elements(usize),
 }
 
 /// Identifies a blocked client.
