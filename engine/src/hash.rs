@@ -47,6 +47,21 @@ pub(crate) fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     fold(spread(fold(hash)))
 }
 
+/// The 32-bit MurmurHash2, which is part of count-min and top-k sketches.
+pub(crate) fn murmur2(bytes: &[u8], seed: u32) -> u32 {
+    let spread = |word: u32| word.wrapping_mul(0x5bd1_e995);
+    let fold = |word: u32, bits: u32| word ^ word >> bits;
+    let (words, rest) = bytes.as_chunks();
+    let mut hash = seed ^ bytes.len() as u32;
+    for word in words {
+        hash = spread(hash) ^ spread(fold(spread(u32::from_le_bytes(*word)), 24));
+    }
+    if !rest.is_empty() {
+        hash = spread(hash ^ rest.iter().rfold(0, |word, byte| word << 8 | u32::from(*byte)));
+    }
+    fold(spread(fold(hash, 13)), 15)
+}
+
 #[cfg(test)]
 mod tests {
     use super::Hasher64;

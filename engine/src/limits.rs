@@ -198,6 +198,21 @@ pub const BLOOM_PAGE_BYTES: usize = scaled_for_tests(4096) - 16;
 /// A reply of BF.SCANDUMP, which takes about 0.2 ms to copy.
 pub const BLOOM_CHUNK_BYTES: usize = scaled_for_tests(512 * 1024);
 
+/// The cells of one sketch, so that its DUMP fits a reply.
+pub const SKETCH_BYTES_MAX: u64 = 1 << 30;
+
+/// The rows of a count-min or top-k sketch. Each hashes an item again: about 10 ms for all.
+pub const SKETCH_DEPTH_MAX: u64 = 65_536;
+
+/// Redis refuses further insertions at 32 layers, but one command or an import can exceed that.
+pub const CUCKOO_LAYERS_MAX: u64 = 1024;
+
+/// A lookup scans 16 bytes for each of the k items: about 3 ms for all.
+pub const TOP_K_MAX: u64 = 1_000_000;
+
+/// A query sorts up to six centroids for each unit of compression: about 50 ms for all.
+pub const T_DIGEST_COMPRESSION_MAX: u64 = 100_000;
+
 /// Assumed log bytes per element when estimating counts: a short member and its length.
 pub const ELEMENT_BYTES_USUAL: usize = 16;
 

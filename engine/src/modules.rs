@@ -17,10 +17,21 @@ pub(crate) const SEARCH: Module =
 
 impl Module {
     pub fn all() -> impl Iterator<Item = Module> {
-        Module::by_group().filter(|it| it.name != SEARCH.name || it.group == SEARCH.group)
+        Module::distinct(|module| module.name)
     }
 
-    /// Search has a second group of commands, for suggestions.
+    /// The ACL categories of all modules. `bf` has one for each of its types.
+    pub fn categories() -> impl Iterator<Item = &'static str> {
+        Module::distinct(|module| module.category).map(|module| module.category)
+    }
+
+    fn distinct(key: fn(&Module) -> &'static str) -> impl Iterator<Item = Module> {
+        Module::by_group().enumerate().filter_map(move |(at, module)| {
+            Module::by_group().take(at).all(|it| key(&it) != key(&module)).then_some(module)
+        })
+    }
+
+    /// A module may have several groups of commands.
     fn by_group() -> impl Iterator<Item = Module> {
         let of_types = TYPES.iter().map(|kind| Module {
             name: kind.module.0,

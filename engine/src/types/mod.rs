@@ -5,13 +5,15 @@
 //! and checkpoints keep copy-on-write snapshots.
 //!
 //! - `extension`: a value in memory. `editor`: access for command handlers.
-//! - `image`: whole images, and the pieces of a checkpoint.
+//! - `image`: whole images, and the pieces of a checkpoint. `bitmap`: copy-on-write pages.
 
+mod bitmap;
 pub mod bloom;
 mod editor;
 mod extension;
 pub(crate) mod image;
 pub mod json;
+pub mod sketch;
 pub mod suggestions;
 #[cfg(test)]
 mod tests;
@@ -26,7 +28,15 @@ use crate::command::spec::CommandSpec;
 use crate::rdb;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 
-pub static TYPES: &[&ValueType] = &[&json::TYPE, &bloom::TYPE, &suggestions::TYPE];
+pub static TYPES: &[&ValueType] = &[
+    &json::TYPE,
+    &bloom::TYPE,
+    &suggestions::TYPE,
+    &sketch::cuckoo::TYPE,
+    &sketch::count_min::TYPE,
+    &sketch::top_k::TYPE,
+    &sketch::t_digest::TYPE,
+];
 
 /// The edits that rebuild a value. The iterator owns a snapshot.
 pub type Edits = Box<dyn Iterator<Item = Vec<u8>> + Send>;
@@ -70,6 +80,11 @@ pub struct ValueType {
 impl ValueType {
     pub fn by_id(id: u8) -> Option<&'static ValueType> {
         TYPES.iter().copied().find(|kind| kind.id == id)
+    }
+
+    /// The type's name in the change feed and in messages of tools.
+    pub fn label(&self) -> &'static str {
+        if self.id == suggestions::TYPE.id { "suggestions" } else { self.category }
     }
 
     /// The type that provides a command or subcommand.

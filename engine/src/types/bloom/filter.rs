@@ -1,10 +1,10 @@
 //! A scalable Bloom filter: when its last layer is full, it adds one with half the error rate.
 
-use super::bitmap::Bitmap;
 use crate::defrag::relocate_fields;
 use crate::hash::murmur64a;
 use crate::limits::{BLOOM_BYTES_MAX, BLOOM_HASHES_MAX, BLOOM_LAYERS_MAX};
 use crate::table::alloc_size;
+use crate::types::bitmap::Bitmap;
 use crate::types::{Extension, Object};
 
 /// Option bits. Without `EXACT_SIZE`, as in old dumps, layers are rounded up to a power of two.

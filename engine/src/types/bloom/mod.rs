@@ -1,9 +1,8 @@
 //! Scalable Bloom filters, bit for bit as in Redis. `FORMAT.md` has the edits and dumps.
 //!
-//! - `commands`, `rows`: the BF commands. `filter`: sizing and hashing. `bitmap`: the memory.
+//! - `commands`, `rows`: the BF commands. `filter`: sizing and hashing.
 //! - `encoding`: edits, RDB and SCANDUMP.
 
-mod bitmap;
 mod commands;
 mod encoding;
 mod filter;

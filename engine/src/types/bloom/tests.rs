@@ -1,6 +1,6 @@
-use super::bitmap::Bitmap;
 use crate::command::testing::Fixture;
 use crate::rng::Rng;
+use crate::types::bitmap::Bitmap;
 
 #[test]
 fn bitmap_agrees_with_a_vector_and_leaves_its_snapshots_alone() {
@@ -11,6 +11,9 @@ fn bitmap_agrees_with_a_vector_and_leaves_its_snapshots_alone() {
         let mut versions = vec![(Bitmap::new(len), vec![0_u8; len])];
         for _ in 0..20 {
             let (mut bitmap, mut model) = versions[below(versions.len())].clone();
+            let len = if below(3) == 0 { 1 + below(2 * len) } else { model.len() };
+            bitmap.resize(len);
+            model.resize(len, 0);
             let (bit, offset) = (below(8 * len), below(len));
             assert_eq!(bitmap.get(bit), model[bit / 8] >> (bit % 8) & 1 == 1, "seed {seed}");
             bitmap.set(bit);
@@ -21,6 +24,7 @@ fn bitmap_agrees_with_a_vector_and_leaves_its_snapshots_alone() {
             versions.push((bitmap, model));
         }
         for (mut bitmap, model) in versions {
+            let len = model.len();
             let (mut bytes, split) = (Vec::new(), below(len));
             bitmap.read(0, split, &mut bytes);
             bitmap.read(split, len - split, &mut bytes);

@@ -36,9 +36,9 @@ pub const CATEGORIES: [(&str, u32, u32); 21] = [
     ("scripting", category::SCRIPTING, 0),
 ];
 
-/// [`CATEGORIES`], then one for each module.
+/// [`CATEGORIES`], then those of the modules.
 pub fn all_categories() -> impl Iterator<Item = (&'static str, u32, u32)> {
-    CATEGORIES.into_iter().chain(Module::all().map(|kind| (kind.category, 0, 0)))
+    CATEGORIES.into_iter().chain(Module::categories().map(|name| (name, 0, 0)))
 }
 
 pub fn categories(spec: &CommandSpec) -> Vec<&'static str> {
@@ -177,8 +177,7 @@ impl Commands {
 
 /// Whether other servers may have this command or category, so that their ACL files name it.
 fn is_foreign(name: &[u8]) -> bool {
-    const NAMES: &str = "host: post stralgo @array @cms @cuckoo @tdigest \
-                         @timeseries @topk";
+    const NAMES: &str = "host: post stralgo @array @timeseries";
     const MODULES: &str = "bf. cf. cms. ft. json. tdigest. topk. ts.";
     table::is_absent(name)
         || NAMES.split(' ').any(|known| name == known.as_bytes())

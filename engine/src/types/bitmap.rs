@@ -1,4 +1,4 @@
-//! A bitmap of fixed length, as a copy-on-write tree of pages.
+//! An array of bits or bytes, as a copy-on-write tree of pages.
 //!
 //! Pages are allocated at their first write, so creating and cloning take constant time.
 
@@ -39,6 +39,36 @@ impl Bitmap {
         self.len
     }
 
+    /// Truncates, or appends zeros. `len` is not 0.
+    pub fn resize(&mut self, len: usize) {
+        let (depth, last) = (Bitmap::new(len).depth, (len.min(self.len) - 1) / PAGE_BYTES);
+        self.len = len;
+        let (page_len, mut node) = (self.page_len(last), &mut self.root);
+        for index in path(self.depth, last) {
+            if let Node::Branch(children) = node {
+                let children = Arc::make_mut(children);
+                children[index + 1..].fill(Node::Zeros);
+                node = &mut children[index];
+            }
+        }
+        if let Node::Page(page) = node {
+            let mut bytes = [0; PAGE_BYTES];
+            bytes[..page.len()].copy_from_slice(page);
+            *page = bytes[..page_len].into();
+        }
+        for _ in depth..self.depth {
+            if let Node::Branch(children) = &self.root {
+                self.root = children[0].clone();
+            }
+        }
+        for _ in self.depth..depth {
+            let mut children = <[Node; FANOUT]>::default();
+            children[0] = std::mem::take(&mut self.root);
+            self.root = Node::Branch(Arc::new(children));
+        }
+        self.depth = depth;
+    }
+
     /// The memory once all pages are allocated. Counting it from the start reserves it.
     pub fn memory_bytes(&self) -> usize {
         let pages = self.len.div_ceil(PAGE_BYTES);
@@ -65,6 +95,18 @@ impl Bitmap {
                 Some(page) => out.extend_from_slice(&page[start..][..len]),
                 None => out.resize(out.len() + len, 0),
             }
+        }
+    }
+
+    /// Fills `out` with the bytes from `offset` on, and with zeros beyond the end.
+    pub fn copy_to(&self, offset: usize, out: &mut [u8]) {
+        out.fill(0);
+        let mut at = 0;
+        for (number, start, len) in spans(offset, out.len().min(self.len.saturating_sub(offset))) {
+            if let Some(page) = self.page(number).filter(|_| len > 0) {
+                out[at..][..len].copy_from_slice(&page[start..][..len]);
+            }
+            at += len;
         }
     }
 
