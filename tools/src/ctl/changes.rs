@@ -70,7 +70,7 @@ pub struct Options {
     db: Vec<u64>,
     /// Only these operations
     #[arg(long, value_delimiter = ',', ignore_case = true)]
-    #[arg(value_parser = operation::NAMES.split(' ').collect::<Vec<_>>())]
+    #[arg(value_parser = operation::names())]
     op: Vec<String>,
 }
 

@@ -109,7 +109,7 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     File::open(folder)?.sync_all()?;
     writeln!(out, "exported {} keys to {name}", counts.written)?;
     if let count @ 1.. = counts.of_modules {
-        writeln!(out, "note: {count} keys need the JSON, Bloom or search module of Redis")?;
+        writeln!(out, "note: {count} keys need modules of Redis, such as JSON or Bloom")?;
     }
     for (count, loss) in [
         (counts.without_field_deadlines, "hashes lack the expiry times of their fields"),

@@ -8,7 +8,7 @@ use engine::keyspace::ValueRef;
 use engine::number::format_double;
 use engine::system::Section;
 use engine::system::library::Library;
-use engine::types::{bloom, json as documents, suggestions};
+use engine::types::{TYPES, ValueType, json as documents};
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Delivery, Edit, Ids, Sequence};
 use serde_json::{Value as Json, json};
@@ -16,10 +16,15 @@ use storage::archive::random_hasher;
 
 use super::document;
 
-pub const NAMES: &str = "del set append setrange expire persist put rename flushdb swapdb hset \
+const NAMES: &str = "del set append setrange expire persist put rename flushdb swapdb hset \
     hdel hexpire hpersist lpush rpush lpop rpop lset linsert lrem sadd srem zadd zrem xadd xtrim \
-    xdel xsetid xgroup xdelgroup xclaim xdelconsumer xack xnack xcfgset xremember xforget json \
-    bloom suggestions user library index alias synonyms dictionary";
+    xdel xsetid xgroup xdelgroup xclaim xdelconsumer xack xnack xcfgset xremember xforget \
+    user library index alias synonyms dictionary";
+
+/// The names of all operations.
+pub fn names() -> Vec<&'static str> {
+    NAMES.split(' ').chain(TYPES.iter().map(|kind| kind.label())).collect()
+}
 
 type Operation = (&'static str, Json);
 
@@ -76,13 +81,10 @@ pub fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operat
         Change::Extension { id, edit } if id == documents::TYPE.id => {
             ("json", json!({"edits": document::edits(edit).context("invalid JSON edit")?}))
         }
-        Change::Extension { id, edit } if id == bloom::TYPE.id => {
-            ("bloom", json!({"edit": binary(edit)}))
-        }
-        Change::Extension { id, edit } if id == suggestions::TYPE.id => {
-            ("suggestions", json!({"edit": binary(edit)}))
-        }
-        Change::Extension { id, .. } => anyhow::bail!("unknown type {id}; upgrade quoring-ctl"),
+        Change::Extension { id, edit } => match ValueType::by_id(id) {
+            Some(kind) => (kind.label(), json!({"edit": binary(edit)})),
+            None => anyhow::bail!("unknown type {id}; upgrade quoring-ctl"),
+        },
     }))
 }
 
@@ -159,10 +161,7 @@ fn value_to_json(value: ValueRef<'_>) -> (&'static str, Json) {
         ValueRef::Extension(it) if it.is(&documents::TYPE) => {
             ("json", document::print(documents::root(it)))
         }
-        ValueRef::Extension(it) if it.is(&suggestions::TYPE) => {
-            ("suggestions", binary(&engine::rdb::dump(value)))
-        }
-        ValueRef::Extension(_) => ("bloom", binary(&engine::rdb::dump(value))),
+        ValueRef::Extension(it) => (it.kind().label(), binary(&engine::rdb::dump(value))),
     }
 }
 

@@ -229,12 +229,8 @@ impl Scan {
         for ((key, size), kind) in keys.into_iter().zip(sizes).zip(kinds) {
             self.denied += usize::from(is_denied(&size) || is_denied(&kind));
             let (Ok(bytes), Ok(kind)) = (size.number(), kind.text()) else { continue };
-            let kind = match kind.as_str() {
-                "ReJSON-RL" => "json".into(),
-                "MBbloom--" => "bloom".into(),
-                "trietype0" => "suggestions".into(),
-                _ => kind,
-            };
+            let extension = engine::types::TYPES.iter().find(|it| it.name == kind);
+            let kind = extension.map_or(kind, |it| it.label().into());
             let row = BigKey { db, key: printable(&key), kind, bytes };
             if row.kind == "stream" {
                 self.has_more_streams =

@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use engine::keyspace::{Entry, ValueRef};
 use engine::limits::DATABASE_COUNT;
 use engine::rdb::Format;
-use engine::types::{bloom, json, suggestions};
+use engine::types::{TYPES, ValueType, bloom};
 
 use super::shadow::value_of;
 use super::target::MARKER;
@@ -21,9 +21,8 @@ pub struct Support {
     pub query_bytes_max: usize,
     /// The flag `--skip-unsupported`.
     pub skips_unsupported: bool,
-    has_json: bool,
-    has_bloom: bool,
-    has_suggestions: bool,
+    /// The ids of the extension types that the target has.
+    type_ids: Vec<u8>,
     reported: BTreeSet<&'static str>,
 }
 
@@ -37,9 +36,12 @@ impl Support {
         let mut has =
             |name| anyhow::Ok(link.ask(&["COMMAND", "INFO", name])?.items()? != [Value::Null]);
         ensure!(has("PEXPIRETIME")?, "the target must be Redis 7.0 or newer, or Valkey");
-        // Valkey's Bloom filters have another format, and no BF.LOADCHUNK.
-        let (has_json, has_bloom) = (has("JSON.SET")?, has("BF.LOADCHUNK")?);
-        let (has_suggestions, has_field_ttls) = (has("FT.SUGADD")?, has("HPEXPIREAT")?);
+        // Valkey's `bf` module has other formats, and no BF.LOADCHUNK.
+        let (has_bloom, has_field_ttls) = (has("BF.LOADCHUNK")?, has("HPEXPIREAT")?);
+        let mut type_ids = Vec::new();
+        for kind in TYPES.iter().filter(|kind| has_bloom || kind.module != bloom::TYPE.module) {
+            type_ids.extend(has(kind.commands[0].name)?.then_some(kind.id));
+        }
         let format = match has_field_ttls {
             true if info.text("valkey_version").is_ok() && !has_bloom => Format::Valkey9,
             true if has("XNACK")? => Format::Redis88,
@@ -62,9 +64,7 @@ impl Support {
             arg_bytes_max: limit(link, "proto-max-bulk-len")?,
             query_bytes_max: limit(link, "client-query-buffer-limit")?,
             skips_unsupported,
-            has_json,
-            has_bloom,
-            has_suggestions,
+            type_ids,
             reported: BTreeSet::new(),
         })
     }
@@ -79,12 +79,8 @@ impl Support {
         let is_covered = self.may_write(db, entry.key());
         let (feature, is_copied) = match value_of(entry) {
             _ if db >= self.database_count => ("more databases", false),
-            ValueRef::Extension(it) if it.is(&json::TYPE) && !self.has_json => ("JSON", false),
-            ValueRef::Extension(it) if it.is(&bloom::TYPE) && !self.has_bloom => {
-                ("Redis's Bloom filters", false)
-            }
-            ValueRef::Extension(it) if it.is(&suggestions::TYPE) && !self.has_suggestions => {
-                ("search suggestions", false)
+            ValueRef::Extension(it) if !self.type_ids.contains(&it.kind().id) => {
+                (feature_of(it.kind()), false)
             }
             ValueRef::ExpiringHash(it) if it.earliest().is_some() && !self.has_field_ttls => {
                 ("hash field TTLs", is_covered)
@@ -99,6 +95,15 @@ impl Support {
             eprintln!("warning: NOT COPIED: {problem}");
         }
         Ok(is_copied)
+    }
+}
+
+fn feature_of(kind: &ValueType) -> &'static str {
+    match kind.label() {
+        "json" => "JSON",
+        "bloom" => "Redis's Bloom filters",
+        "suggestions" => "search suggestions",
+        label => label,
     }
 }
 
