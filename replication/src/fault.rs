@@ -160,6 +160,8 @@ pub enum Fault {
     BloomEditUnlogged,
     /// Edits of existing suggestions leave no effects.
     SuggestionEditUnlogged,
+    /// Edits of an existing count-min sketch leave no effects.
+    SketchEditUnlogged,
     /// A leader replies before the entries are committed.
     AnswersUncommitted,
     /// A message is delivered before its publisher's earlier writes are released.

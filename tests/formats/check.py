@@ -17,6 +17,9 @@ import redis
 LARGE = """
 redis.call('BF.RESERVE', 'long:filter', 0.01, 90000)
 redis.call('JSON.SET', 'long:json', '$', '{"list":[],"text":""}')
+redis.call('CMS.INITBYDIM', 'long:cms', 9000, 3)
+redis.call('TOPK.RESERVE', 'long:topk', 600, 200, 3, 0.9)
+redis.call('TDIGEST.CREATE', 'long:digest')
 for n = 1, 1500 do
   local text = redis.sha1hex(n) .. redis.sha1hex(-n)
   redis.call('APPEND', 'long:text', text)
@@ -27,6 +30,10 @@ for n = 1, 1500 do
   redis.call('ZADD', 'long:sorted', n / 7, text)
   redis.call('XADD', 'long:stream', n, 'f', text)
   redis.call('BF.ADD', 'long:filter', text)
+  redis.call('CF.ADD', 'long:cuckoo', text)
+  redis.call('CMS.INCRBY', 'long:cms', text, n)
+  redis.call('TOPK.ADD', 'long:topk', text)
+  redis.call('TDIGEST.ADD', 'long:digest', n * n % 1009 / 7)
   redis.call('FT.SUGADD', 'long:suggestions', 'Word' .. n, n / 3, 'PAYLOAD', text)
   redis.call('JSON.SET', 'long:json', '$.m' .. text, n)
   redis.call('JSON.ARRAPPEND', 'long:json', '$.list', n / 7)

@@ -1,4 +1,4 @@
-"""JSON documents, Bloom filters and suggestions for reader.py, from their FORMAT.md files."""
+"""The extension types for reader.py, from their FORMAT.md files."""
 
 import base64
 import io
@@ -180,4 +180,66 @@ class Suggestions:
         return module_value("trietype0", 1, items)
 
 
-TYPES = {1: Document, 2: Filter, 3: Suggestions}
+class Sketch:
+    def __init__(self) -> None:
+        self.fields, self.cells = [0] * 8, bytearray()
+
+    def edit(self, data: Any) -> None:
+        size, mask = data.take("vB")
+        self.fields = [data.one("v") if mask >> at & 1 else it for at, it in enumerate(self.fields)]
+        self.cells = self.cells[:size].ljust(size, b"\0")
+        for offset, new in data.rows("vb"):
+            self.cells[offset : offset + len(new)] = new
+
+    def double(self, at: int) -> float:
+        return float(struct.unpack("<d", struct.pack("<Q", self.fields[at]))[0])
+
+
+class Cuckoo(Sketch):
+    def rdb(self) -> bytes:
+        layers, first, _, _, bucket_size, _, expansion, _ = self.fields
+        items: list[Any] = self.fields[:7]
+        cells = io.BytesIO(self.cells)
+        for buckets in (first * expansion**layer for layer in range(layers)):
+            items += [buckets, cells.read(buckets * bucket_size)]
+        return module_value("MBbloomCF", 4, items)
+
+
+class CountMin(Sketch):
+    def rdb(self) -> bytes:
+        return module_value("CMSk-TYPE", 0, [*self.fields[:3], self.cells])
+
+
+class TopK(Sketch):
+    def rdb(self) -> bytes:
+        (k, width, depth), cells = self.fields[:3], io.BytesIO(self.cells)
+        buckets, entries, names = cells.read(8 * width * depth), cells.read(16 * k), cells.read()
+        heap, texts = b"", []
+        for fingerprint, number, start, size in struct.iter_unpack("<4I", entries):
+            heap += struct.pack("<II8xI4x", fingerprint, size, number)
+            texts.append(names[start : start + size] + b"\0")
+        items = [k, width, depth, self.double(3), buckets, heap, *texts]
+        return module_value("TopK-TYPE", 0, items)
+
+
+class TDigest(Sketch):
+    def rdb(self) -> bytes:
+        compression, _, _, size, total, merged, _, passes = self.fields
+        nodes = list(struct.iter_unpack("<dd", self.cells[: 16 * size]))
+        if size > merged:
+            first, *rest = sorted(nodes, key=lambda it: it[0])
+            nodes, before, passes = [first], 0.0, passes + 1
+            for mean, weight in rest:
+                last, both = nodes[-1][0], nodes[-1][1] + weight
+                share = both * (compression / (math.tau * total * math.log(total)))
+                if all(share <= q * (1 - q) for q in (before / total, (before + both) / total)):
+                    nodes[-1] = (min(last + (mean - last) * weight / both, mean), both)
+                else:
+                    before += nodes[-1][1]
+                    nodes.append((mean, weight))
+        items = [float(compression), self.double(1), self.double(2), 6 * compression + 10]
+        items += [len(nodes), 0, passes, float(total), 0.0]
+        return module_value("TDIS-TYPE", 0, items + [it[at] for at in (0, 1) for it in nodes])
+
+
+TYPES = {1: Document, 2: Filter, 3: Suggestions, 4: Cuckoo, 5: CountMin, 6: TopK, 7: TDigest}

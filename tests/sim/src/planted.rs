@@ -190,6 +190,7 @@ fn plant(fault: Option<Fault>) {
         Some(Fault::JsonEditUnlogged) => "json",
         Some(Fault::BloomEditUnlogged) => "bloom",
         Some(Fault::SuggestionEditUnlogged) => "search",
+        Some(Fault::SketchEditUnlogged) => "cms",
         _ => "",
     };
     engine::tier::KEEPS_REFERENCES.set(fault == Some(Fault::ReferenceKept));

@@ -1,4 +1,4 @@
-//! Tests JSON documents, Bloom filters and suggestions with the features that concern every type.
+//! Tests the extension types with the features that concern every type.
 
 use tests::harness::cases::{converse, hear, with_cores};
 use tests::harness::{Cluster, Server};
@@ -19,14 +19,19 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     run(client, &format!("BF.INSERT wide CAPACITY 900000 ITEMS{items}; BF.MADD grown{items}"));
     run(client, &format!("JSON.SET long $ []; JSON.ARRAPPEND long ${items}; EXPIRE wide 9000"));
     (0..500).for_each(|number| drop(run(client, &format!("FT.SUGADD words w{number} 0.{number}"))));
+    run(client, &format!("CF.INSERT cf ITEMS{items}; TOPK.RESERVE top 9; TOPK.ADD top{items}"));
+    run(client, "CMS.INITBYDIM {k}c 9000 3; CMS.INITBYDIM {x}c 9000 3; TDIGEST.CREATE {k}t");
     run(&mut connect(&cluster, leader), "SAVE");
+    run(client, "CMS.INCRBY {k}c a 2; CMS.MERGE {x}c 1 {k}c WEIGHTS 3; TOPK.INCRBY top a 900");
+    run(client, "TDIGEST.ADD {k}t 1 2 3; TDIGEST.MERGE {x}t 1 {k}t");
     run(client, "FT.SUGDEL words w7");
     run(client, "MULTI; BF.ADD wide a; JSON.SET long $[7] 1; JSON.SET short $ [2.5]; EXEC");
     cluster.replace_leader(leader).unwrap();
     assert_eq!(cluster.ask("BF.MADD wide a b").unwrap().flat(), "0 1");
     cluster.start_node(leader).unwrap();
     cluster.await_equal().unwrap();
-    let reads = "BF.MEXISTS wide b c => 1 0; JSON.GET long $[7] => [1]; JSON.GET short => [2.5]";
+    let reads = "BF.MEXISTS wide b c => 1 0; JSON.GET long $[7] => [1]; JSON.GET short => [2.5]; \
+                 CMS.QUERY {x}c a => 6; TOPK.QUERY top a => 1; TDIGEST.QUANTILE {x}t 0.5 => 2";
     let reader = &mut cluster.reader(leader).unwrap();
     converse(reader, reads);
     let expected = format!("{reads}; DEBUG DIGEST => {}", run(reader, "DEBUG DIGEST"));
@@ -34,7 +39,7 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start(&directory.path().join("data"), &FLAGS).unwrap();
     let (other, file) = (&mut server.client().unwrap(), &directory.path().join("dump.rdb"));
-    assert!(transfer("export", file, cluster.addresses()[leader]).contains("5 keys need"));
+    assert!(transfer("export", file, cluster.addresses()[leader]).contains("11 keys need"));
     transfer("import", file, server.address());
     converse(other, &format!("{expected}; DEL grown long => 2"));
     for key in ["grown", "long"] {
@@ -50,6 +55,7 @@ fn clients_find_and_use_the_types_like_built_in_ones() {
         for (name, module, category, write, read, event) in [
             ("ReJSON-RL", "ReJSON", "json", "JSON.SET k $ #", "JSON.GET k", "json.set"),
             ("MBbloom--", "bf", "bloom", "BF.ADD k #", "BF.CARD k", "bloom.add"),
+            ("MBbloomCF", "bf", "cuckoo", "CF.ADD k a", "CF.COUNT k a", "cf.add"),
         ] {
             let [client, listener, user] = &mut [(); 3].map(|()| server.client().unwrap());
             let [first, second] = ["1", "2"].map(|number| write.replace('#', number));
@@ -59,7 +65,9 @@ fn clients_find_and_use_the_types_like_built_in_ones() {
                 assert!(words.split([' ', '=', ',']).any(|word| word == module), "{list}");
             }
             let filter = format!("COMMAND LIST FILTERBY MODULE {module}");
-            let listed = run(client, &filter);
+            let (of_module, prefix) = (run(client, &filter), &command[..3]);
+            let listed: Vec<_> = of_module.split(' ').filter(|it| it.starts_with(prefix)).collect();
+            let listed = listed.join(" ");
             assert!(listed.contains(&command));
             converse(client, &format!("ACL CAT {category} => {listed}"));
 

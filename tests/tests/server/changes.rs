@@ -281,7 +281,7 @@ fn feed_filters_shows_documents_and_hides_passwords() {
         "JSON.SET j $ {\"z\":[1.5,-300],\"s\":\"x\"}; JSON.ARRINSERT j $.z 1 null; \
          JSON.STRAPPEND j $.s \"y\"; JSON.SET j $.z[0] 1e300; JSON.DEL j $.s; COPY j k; \
          BF.ADD f x; ACL SETUSER u on >secret; FT.CREATE i SCHEMA t TEXT; FT.ALIASADD al i; \
-         FT.SYNUPDATE i g y X; FT.DICTADD d Word; FT.SUGADD s a 1",
+         FT.SYNUPDATE i g y X; FT.DICTADD d Word; FT.SUGADD s a 1; CF.ADD c x",
     );
     source.mark();
     let args =
@@ -302,7 +302,7 @@ fn feed_filters_shows_documents_and_hides_passwords() {
     assert_eq!(args("--op user,alias"), json!([{"name": "u"}, {"name": "al", "index": "i"}]));
     assert_eq!(args("--op synonyms")[0]["pairs"], json!(["g", "x", "g", "y"]));
     assert_eq!(args("--op dictionary")[0]["pairs"], json!(["word", "Word"]));
-    assert_eq!(args("--op suggestions").as_array().unwrap().len(), 1);
+    assert_eq!(args("--op suggestions,cuckoo").as_array().unwrap().len(), 2);
     assert_eq!(args("--op index")[0]["definition"], json!(["SCHEMA", "t", "TEXT"]));
 
     let halves = ["to", "from"].map(|end| source.changes(&format!("--{end}-mark {first}")));

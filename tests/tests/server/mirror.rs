@@ -234,10 +234,11 @@ fn documents_filters_and_indexes_reach_a_restarted_target() {
     let target = source.site.start("target", &flags).unwrap();
     let tool = mirror(&source, target.address(), "");
     source.run("JSON.SET j $ [1.5]; BF.RESERVE f 0.01 500000; FT.CREATE i SCHEMA t TEXT");
+    source.run("CF.ADD cf a; TOPK.RESERVE top 2; TDIGEST.CREATE td; TDIGEST.ADD td 2 1");
     source.run("FT.SUGADD s a 0.1 PAYLOAD p; FT.SYNUPDATE i g x y; FT.DICTADD d Word");
     target.client().unwrap().await_reply("EXISTS j f", "2").unwrap();
     target.kill().unwrap();
-    source.run("JSON.ARRAPPEND j $ 2; BF.ADD f x; ARCHIVE MARK mirror-cut-over");
+    source.run("JSON.ARRAPPEND j $ 2; BF.ADD f x; TOPK.ADD top a; ARCHIVE MARK mirror-cut-over");
     let target = source.site.start("target", &flags).unwrap();
     tool.ends(0, "; 0 needed repair");
     for question in ["DEBUG DIGEST", "FT._LIST", "FT.SYNDUMP i", "FT.DICTDUMP d"] {

@@ -49,7 +49,7 @@ pub struct Plan {
     pub encrypts: bool,
     /// Clients use `sim::tally`, unless older binaries take part.
     pub tallies: bool,
-    /// Clients use JSON documents and Bloom filters, unless older binaries take part.
+    /// Clients use all extension types, unless older binaries take part.
     pub documents: bool,
     /// Clients sometimes half-close with replies pending.
     pub ends: bool,

@@ -45,6 +45,7 @@ planted! {
     json_edit_unlogged JsonEditUnlogged 0 WRONG_DATA
     bloom_edit_unlogged BloomEditUnlogged 0 WRONG_DATA
     suggestion_edit_unlogged SuggestionEditUnlogged 0 WRONG_DATA
+    sketch_edit_unlogged SketchEditUnlogged 0 WRONG_DATA
     follower_unindexed FollowerUnindexed 0 "search: "
     search_unfenced SearchUnfenced 8 "search: "
     search_partial SearchPartial 8 "search: "
@@ -291,9 +292,10 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
         Fault::PinsUnchecked => Plan { proves: true, only: Some(Trouble::OtherKey), ..killed },
         // Only fields of hashes expire.
         Fault::ExpiryUnlogged => Plan { tallies: true, ..killed },
-        Fault::JsonEditUnlogged | Fault::BloomEditUnlogged | Fault::SuggestionEditUnlogged => {
-            Plan { documents: true, ..killed }
-        }
+        Fault::JsonEditUnlogged
+        | Fault::BloomEditUnlogged
+        | Fault::SuggestionEditUnlogged
+        | Fault::SketchEditUnlogged => Plan { documents: true, ..killed },
         _ => Plan { forgetful: false, ..base },
     }
 }

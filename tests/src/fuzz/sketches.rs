@@ -1,0 +1,100 @@
+//! Fuzzes cuckoo filters, count-min, top-k and t-digest with odd arguments, dumps and edits.
+//!
+//! Reads and failed commands change nothing. Every value replays from its logged effects, and
+//! survives a dump. Decoders allocate little, whatever sizes their input claims.
+
+use engine::command::spec::flag::WRITE;
+use engine::command::table;
+use engine::command::testing::Fixture;
+use engine::keyspace::{Shard, ValueRef};
+use engine::rdb;
+use engine::types::sketch::{count_min, cuckoo, t_digest, top_k};
+use engine::types::{Extension, ValueType};
+
+use super::memory::within;
+use super::rdb::damage;
+use crate::differential::random::Random;
+use crate::differential::step::Words;
+
+const WORDS: &str = "k k 1 1 2 0 -1 0.5 300 4294967295 9223372036854775807 -9223372036854775808 \
+                     1e308 -1e308 5e-324 inf nan  ITEMS CAPACITY EXPANSION WEIGHTS COMPRESSION";
+const MEMORY_BYTES_MAX: usize = 8 << 20;
+
+pub fn case(seed: u64) {
+    let (random, fixture) = (&mut Random::new(seed), &mut Fixture::new(1));
+    fixture.settings.maxmemory_bytes = 1 << 16;
+    let kind = *random.pick(&[&cuckoo::TYPE, &count_min::TYPE, &top_k::TYPE, &t_digest::TYPE]);
+    exercise(fixture, kind, random);
+    let value = stored(fixture).expect("the samples create the key");
+    apply_damaged_edits(&value, random);
+    let mut commands: Vec<Words> = Vec::new();
+    if let Some(load_commands) = kind.load_commands.filter(|_| random.below(2) == 0) {
+        load_commands(&value, b"k", &mut |it| {
+            commands.push(it.iter().map(|it| it.to_vec()).collect())
+        });
+        let at = random.below(commands.len());
+        damage(&mut commands[at][3], random);
+    } else {
+        let dump = rdb::dump(ValueRef::Extension(&value));
+        let (encoding, content) = rdb::unseal(&dump).expect("it was just dumped");
+        let mut payload = [&[encoding.kind], content].concat();
+        damage(&mut payload, random);
+        rdb::seal(&mut payload, encoding.version);
+        commands.push(vec![b"RESTORE".into(), b"k".into(), b"0".into(), payload]);
+    }
+    fixture.run("DEL k");
+    for words in commands {
+        run(fixture, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    }
+    exercise(fixture, kind, random);
+}
+
+/// Runs random commands and the samples, and restores the result from its dump.
+fn exercise(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
+    let choices: Vec<_> = WORDS.split(' ').map(str::as_bytes).collect();
+    for _ in 0..=random.below(8) {
+        for _ in 0..8 {
+            let mut words = vec![random.pick(kind.commands).name.as_bytes(), b"k"];
+            words.extend((0..random.below(5)).map(|_| *random.pick(&choices)));
+            run(fixture, &words);
+        }
+        for sample in kind.samples {
+            let line = sample.replace('#', &random.below(99).to_string());
+            let line = line.replace("@@", &"x".repeat(random.below(300)));
+            run(fixture, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        }
+    }
+    let Some(value) = stored(fixture) else { return };
+    let (digest, dump) = (fixture.run("DEBUG DIGEST"), rdb::dump(ValueRef::Extension(&value)));
+    assert_eq!(fixture.run_words(&[b"RESTORE", b"k", b"0", &dump, b"REPLACE"]), b"+OK\r\n");
+    assert_eq!(fixture.run("DEBUG DIGEST"), digest);
+}
+
+fn apply_damaged_edits(value: &Extension, random: &mut Random) {
+    let (kind, mut copy) = (value.kind(), Extension::default());
+    let mut edits: Vec<_> = (kind.edits)(value).collect();
+    let at = random.below(edits.len());
+    damage(&mut edits[at], random);
+    within(MEMORY_BYTES_MAX, || {
+        if edits.iter().all(|edit| (kind.apply)(&mut copy, edit, &mut Vec::new()).is_some()) {
+            drop(rdb::dump(ValueRef::Extension(&copy)));
+        }
+    });
+}
+
+fn run(fixture: &mut Fixture, words: &[&[u8]]) {
+    let ran = within(MEMORY_BYTES_MAX, || fixture.try_words(words)).expect("effects replay");
+    let is_write = table::find(words[0]).is_some_and(|spec| spec.has(WRITE));
+    assert!(ran.is_none_or(|ran| !ran.changed || is_write && ran.reply[0] != b'-'));
+}
+
+fn stored(fixture: &Fixture) -> Option<Extension> {
+    let (_, entry) = fixture.shards().held().flat_map(Shard::entries).next()?;
+    let Ok(ValueRef::Extension(value)) = entry.try_value() else { return None };
+    Some(value.snapshot())
+}
+
+#[test]
+fn first_seeds_pass() {
+    (0..60).for_each(case);
+}
