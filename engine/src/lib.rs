@@ -5,7 +5,7 @@
 //! - [`command`]: the one command table and the commands, family by family.
 //! - [`keyspace`]: shards and the mutators, the only way to change data.
 //! - [`value`]: in-memory encodings; [`table`]: the hash table under them.
-//! - [`types`]: JSON documents, Bloom filters and sketches, behind one interface.
+//! - [`types`]: JSON documents, time series, Bloom filters and sketches, behind one interface.
 //! - [`effect`]: logged changes; [`image`]: serialized values; [`checkpoint`]: incremental shard
 //!   snapshots.
 //! - [`tier`]: value files, and values that are only on disk.

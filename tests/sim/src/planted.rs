@@ -193,6 +193,7 @@ fn plant(fault: Option<Fault>) {
         Some(Fault::SketchEditUnlogged) => "cms",
         _ => "",
     };
+    engine::keyspace::event_stream::SKIPS_LOG.set(fault == Some(Fault::EventUnlogged));
     engine::tier::KEEPS_REFERENCES.set(fault == Some(Fault::ReferenceKept));
     UNLOGGED_TYPE.set(TYPES.iter().find(|kind| kind.category == category).map(|kind| kind.id));
 }

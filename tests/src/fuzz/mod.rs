@@ -5,7 +5,7 @@
 //! - [`acl`]: ACL rules. [`aof`]: append-only files. [`archive`]: objects of an archive.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
 //! - [`bloom`]: dumps of Bloom filters. [`json`]: JSON text, paths, edits and dumps.
-//! - [`sketches`]: commands, dumps and edits of sketches.
+//! - [`sketches`]: commands, dumps and edits of sketches and time series.
 //! - [`script`]: sources of scripts, payloads of libraries, and input of their codecs.
 //! - [`tokens`]: JWTs, key sets, IAM tokens and the issuers' file.
 //! - [`links`]: peer input. [`http`]: the metrics port. [`replies`]: of other servers.
@@ -65,6 +65,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "resp", case: resp::case },
     Fuzzer { name: "search", case: search::case },
     Fuzzer { name: "sketches", case: sketches::case },
+    Fuzzer { name: "series", case: sketches::series_case },
     Fuzzer { name: "recovery", case: recovery::case },
     Fuzzer { name: "script", case: script::source_case },
     Fuzzer { name: "script-codecs", case: script::codec_case },

@@ -1,4 +1,4 @@
-//! Fuzzes cuckoo filters, count-min, top-k and t-digest with odd arguments, dumps and edits.
+//! Fuzzes sketches and time series with odd arguments, dumps and edits.
 //!
 //! Reads and failed commands change nothing. Every value replays from its logged effects, and
 //! survives a dump. Decoders allocate little, whatever sizes their input claims.
@@ -6,10 +6,10 @@
 use engine::command::spec::flag::WRITE;
 use engine::command::table;
 use engine::command::testing::Fixture;
-use engine::keyspace::{Shard, ValueRef};
+use engine::keyspace::ValueRef;
 use engine::rdb;
 use engine::types::sketch::{count_min, cuckoo, t_digest, top_k};
-use engine::types::{Extension, ValueType};
+use engine::types::{Extension, ValueType, series};
 
 use super::memory::within;
 use super::rdb::damage;
@@ -18,12 +18,36 @@ use crate::differential::step::Words;
 
 const WORDS: &str = "k k 1 1 2 0 -1 0.5 300 4294967295 9223372036854775807 -9223372036854775808 \
                      1e308 -1e308 5e-324 inf nan  ITEMS CAPACITY EXPANSION WEIGHTS COMPRESSION";
+const SERIES_WORDS: &str = "d - + 0 1 7 300 300 9223372036854775807 -1 1e308 nan  LATEST COUNT \
+                            RETENTION LABELS TIMESTAMP IGNORE BLOCK FILTER a=b FILTER_BY_TS";
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
 pub fn case(seed: u64) {
-    let (random, fixture) = (&mut Random::new(seed), &mut Fixture::new(1));
-    fixture.settings.maxmemory_bytes = 1 << 16;
+    let random = &mut Random::new(seed);
     let kind = *random.pick(&[&cuckoo::TYPE, &count_min::TYPE, &top_k::TYPE, &t_digest::TYPE]);
+    fuzz(&mut Fixture::new(1), kind, random);
+}
+
+/// The series has sealed chunks of either encoding, and a rule.
+pub fn series_case(seed: u64) {
+    let (random, fixture) = (&mut Random::new(seed), &mut Fixture::new(1));
+    let function = random.pick(&["twa", "avg", "std.s", "first", "range", "countnan"]);
+    let exponent = random.pick(&["", "e-30"]);
+    let samples = (1..500).map(|time| format!(" k {time} {}.7{exponent}", random.below(9999)));
+    let samples = String::from_iter(samples);
+    for line in [
+        "TS.CREATE k",
+        "TS.CREATE d",
+        &format!("TS.CREATERULE k d AGGREGATION {function} 50"),
+        &format!("TS.MADD{samples}"),
+    ] {
+        fixture.run(line);
+    }
+    fuzz(fixture, &series::TYPE, random);
+}
+
+fn fuzz(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
+    fixture.settings.maxmemory_bytes = 1 << 16;
     exercise(fixture, kind, random);
     let value = stored(fixture).expect("the samples create the key");
     apply_damaged_edits(&value, random);
@@ -51,7 +75,10 @@ pub fn case(seed: u64) {
 
 /// Runs random commands and the samples, and restores the result from its dump.
 fn exercise(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
-    let choices: Vec<_> = WORDS.split(' ').map(str::as_bytes).collect();
+    let choices: Vec<_> = (if kind.id == series::TYPE.id { SERIES_WORDS } else { WORDS })
+        .split(' ')
+        .map(str::as_bytes)
+        .collect();
     for _ in 0..=random.below(8) {
         for _ in 0..8 {
             let mut words = vec![random.pick(kind.commands).name.as_bytes(), b"k"];
@@ -89,7 +116,7 @@ fn run(fixture: &mut Fixture, words: &[&[u8]]) {
 }
 
 fn stored(fixture: &Fixture) -> Option<Extension> {
-    let (_, entry) = fixture.shards().held().flat_map(Shard::entries).next()?;
+    let entry = fixture.shards().entry(0, b"k")?;
     let Ok(ValueRef::Extension(value)) = entry.try_value() else { return None };
     Some(value.snapshot())
 }
@@ -97,4 +124,5 @@ fn stored(fixture: &Fixture) -> Option<Extension> {
 #[test]
 fn first_seeds_pass() {
     (0..60).for_each(case);
+    (0..30).for_each(series_case);
 }

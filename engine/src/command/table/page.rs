@@ -7,7 +7,7 @@ const HEAD: &str = "# Commands
 
 <!-- made from the rows and support.txt in engine/src/command/table -->
 
-This page lists every command of Redis 8.8 and Valkey 9.1, except those of Sentinel and of modules other than JSON, search, Bloom filters and sketches.
+This page lists every command of Redis 8.8 and Valkey 9.1, except those of Sentinel and of modules other than JSON, search, time series, Bloom filters and sketches.
 [Compatibility](compatibility.md) has the reasons for differences, and those that concern all commands.
 
 | state | meaning |

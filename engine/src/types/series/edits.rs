@@ -15,6 +15,31 @@ const DELETE: u8 = 3;
 const TAIL: u8 = 4;
 const CHUNK: u8 = 5;
 
+/// A logged edit, for the change feed.
+#[non_exhaustive]
+pub enum Change {
+    Put { time: i64, value: f64 },
+    Delete { from: i64, to: i64 },
+    Configure { retention_ms: i64, labels: Vec<[Vec<u8>; 2]> },
+}
+
+pub fn describe(mut edit: &[u8]) -> Option<Change> {
+    let bytes = &mut edit;
+    match *bytes.split_off_first()? {
+        PUT => {
+            Sample::all_in(bytes).next().map(|Sample { time, value }| Change::Put { time, value })
+        }
+        DELETE => Some(Change::Delete { from: time(bytes)?, to: time(bytes)? }),
+        CONFIGURE => parse_configuration(bytes).map(|(options, details)| Change::Configure {
+            retention_ms: options.retention_ms,
+            labels: super::data::labels_in(&details.labels)
+                .map(|it| [it.0.into(), it.1.into()])
+                .collect(),
+        }),
+        _ => None,
+    }
+}
+
 pub fn changes_labels_or_rules(edit: &[u8]) -> bool {
     edit.first() == Some(&CONFIGURE)
 }

@@ -31,6 +31,7 @@ mod write;
 pub(crate) use compaction::rename;
 pub(crate) use data::Series;
 pub(crate) use edits::changes_labels_or_rules;
+pub use edits::{Change, describe};
 pub use read::without_block;
 
 use super::ValueType;

@@ -177,7 +177,7 @@ impl Commands {
 
 /// Whether other servers may have this command or category, so that their ACL files name it.
 fn is_foreign(name: &[u8]) -> bool {
-    const NAMES: &str = "host: post stralgo @array @timeseries";
+    const NAMES: &str = "host: post stralgo @array";
     const MODULES: &str = "bf. cf. cms. ft. json. tdigest. topk. ts.";
     table::is_absent(name)
         || NAMES.split(' ').any(|known| name == known.as_bytes())

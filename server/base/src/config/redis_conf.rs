@@ -66,10 +66,7 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
 
 /// Unsupported settings that are rejected, because a deployment would depend on them.
 const REJECTED: &[(&str, &str)] = &[
-    (
-        "loadmodule",
-        "modules cannot be loaded; JSON, search, Bloom filters and sketches are built in",
-    ),
+    ("loadmodule", "modules cannot be loaded; JSON, search, time series and sketches are built in"),
     ("rename-command", "commands cannot be renamed or switched off"),
     ("replicaof", "replicating from Redis is not supported; --nodes or --join form a cluster"),
     ("slaveof", "replicating from Redis is not supported; --nodes or --join form a cluster"),

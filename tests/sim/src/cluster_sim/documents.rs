@@ -1,11 +1,12 @@
 //! A counter that is kept in a value of each extension type.
 //!
 //! One transaction adds to each, and reads their sizes, which must agree. Most become large enough
-//! for checkpoints to write them in pieces.
+//! for checkpoints to write them in pieces. An event stream counts too. Every fourth transaction
+//! is rolled back.
 
 use crate::sim::client::Reply;
 
-const STEP: [&str; 21] = [
+const STEP: [&str; 32] = [
     "MULTI",
     r#"JSON.SET tally:j $ {"count":0,"list":[],"map":{}} NX"#,
     r#"JSON.MERGE tally:j $.map {"m#":"@"}"#,
@@ -20,6 +21,18 @@ const STEP: [&str; 21] = [
     "TOPK.ADD tally:topk #@",
     "TDIGEST.ADD tally:digest #",
     "TDIGEST.MERGE tally:merged 1 tally:digest OVERRIDE",
+    "TS.CREATE tally:series LABELS kind tally",
+    "TS.CREATE tally:counts",
+    "TS.CREATERULE tally:series tally:counts AGGREGATION count 20",
+    "TS.ADD tally:series # 1.#",
+    // These cause one `type_changed`, in the slot of the first shard's event stream.
+    "LPUSH {3560}retyped 1",
+    "SET {3560}retyped 1",
+    "DEL {3560}retyped",
+    "CHECK",
+    "XLEN __events__:{3560}",
+    "TS.RANGE tally:series - + AGGREGATION count 99999999999",
+    "TS.RANGE tally:counts - + LATEST AGGREGATION sum 99999999999",
     "TDIGEST.RANK tally:merged inf",
     "CMS.INCRBY tally:cms steps 1",
     "JSON.NUMINCRBY tally:j .count 1",
@@ -31,18 +44,44 @@ const STEP: [&str; 21] = [
 ];
 pub const REPLY_COUNT: usize = STEP.len();
 
-/// The commands of one step. `value` is new.
-pub fn commands(value: u64) -> String {
-    STEP.join(";").replace('#', &value.to_string()).replace('@', &"x".repeat(1500))
+pub fn configure(config: &mut server::config::Config, plan: &super::plan::Plan) {
+    if plan.documents && !plan.upgrades {
+        config.event_streams.classes = engine::classes::Classes::TYPE_CHANGED;
+    }
+}
+
+/// The commands of one step. `value` is new. With `is_tagged`, all keys have one slot.
+pub fn commands(value: u64, is_tagged: bool) -> String {
+    let step = STEP.join(";").replace('#', &value.to_string()).replace('@', &"x".repeat(1500));
+    let check = if value.is_multiple_of(4) {
+        "EVAL #!lua\tflags=rollback\nerror('no') 0"
+    } else {
+        "EXISTS tally:j"
+    };
+    step.replace("CHECK", check).replace("tally:", if is_tagged { "{3560}" } else { "tally:" })
 }
 
 /// The count after a step, from the reply of its EXEC.
 pub fn count(reply: &Reply) -> Result<u64, String> {
     if let Reply::Many(parts) = reply
-        && let [.., digest, cms, Reply::Bulk(sum), list, map, suggestions, filter] = &parts[..]
+        && let [
+            ..,
+            events,
+            samples,
+            buckets,
+            digest,
+            cms,
+            Reply::Bulk(sum),
+            list,
+            map,
+            suggestions,
+            filter,
+        ] = &parts[..]
         && let Reply::Integer(count) = filter
         && [digest, cms] == [&Reply::Many(vec![Reply::Integer(*count)]); 2]
-        && [list, map, suggestions] == [filter; 3]
+        && [events, list, map, suggestions] == [filter; 4]
+        && let row = Reply::Many(vec![Reply::Integer(0), Reply::Simple(count.to_string())])
+        && [samples, buckets] == [&Reply::Many(vec![row]); 2]
         && *sum == count.to_string().as_bytes()
     {
         return Ok(*count as u64);

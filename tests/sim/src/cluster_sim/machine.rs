@@ -190,6 +190,7 @@ impl Machine {
         crate::sim::client_moves::configure(&mut config, plan.seed);
         super::probes::configure(&mut config, plan, number);
         super::founder::configure(&mut config, plan, number);
+        super::documents::configure(&mut config, plan);
         config.access.omits_events = !plan.events;
         if matches!(plan.seed % 7, 2 | 3) && !plan.retimed {
             config.large.command_elements = 1;

@@ -159,7 +159,7 @@ impl Operation {
             Operation::SetFor { key, value, ms } => format!("SET ending{key} {value} PX {ms}"),
             Operation::GetWhile { key } => format!("GET ending{key}"),
             Operation::Tally { value } => tally::commands(value).join(";"),
-            Operation::Documents { value } => documents::commands(value),
+            Operation::Documents { value } => documents::commands(value, is_tagged),
             Operation::Transaction(transaction) => transaction.words(),
         };
         let commands = if is_tagged { super::spread::with_tags(&commands) } else { commands };

@@ -46,6 +46,9 @@ planted! {
     bloom_edit_unlogged BloomEditUnlogged 0 WRONG_DATA
     suggestion_edit_unlogged SuggestionEditUnlogged 0 WRONG_DATA
     sketch_edit_unlogged SketchEditUnlogged 0 WRONG_DATA
+    series_edit_unlogged SeriesEditUnlogged 0 WRONG_DATA
+    event_unlogged EventUnlogged 0 WRONG_DATA
+    rollback_skipped RollbackSkipped 0 "extension types disagree"
     follower_unindexed FollowerUnindexed 0 "search: "
     search_unfenced SearchUnfenced 8 "search: "
     search_partial SearchPartial 8 "search: "
@@ -295,7 +298,10 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
         Fault::JsonEditUnlogged
         | Fault::BloomEditUnlogged
         | Fault::SuggestionEditUnlogged
-        | Fault::SketchEditUnlogged => Plan { documents: true, ..killed },
+        | Fault::SketchEditUnlogged
+        | Fault::SeriesEditUnlogged
+        | Fault::EventUnlogged
+        | Fault::RollbackSkipped => Plan { documents: true, ..killed },
         _ => Plan { forgetful: false, ..base },
     }
 }

@@ -8,7 +8,7 @@ use engine::keyspace::ValueRef;
 use engine::number::format_double;
 use engine::system::Section;
 use engine::system::library::Library;
-use engine::types::{TYPES, ValueType, json as documents};
+use engine::types::{TYPES, ValueType, json as documents, series};
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Delivery, Edit, Ids, Sequence};
 use serde_json::{Value as Json, json};
@@ -81,11 +81,28 @@ pub fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operat
         Change::Extension { id, edit } if id == documents::TYPE.id => {
             ("json", json!({"edits": document::edits(edit).context("invalid JSON edit")?}))
         }
+        Change::Extension { id, edit } if id == series::TYPE.id => {
+            ("timeseries", series_edit(edit)?)
+        }
         Change::Extension { id, edit } => match ValueType::by_id(id) {
             Some(kind) => (kind.label(), json!({"edit": binary(edit)})),
             None => anyhow::bail!("unknown type {id}; upgrade quoring-ctl"),
         },
     }))
+}
+
+fn series_edit(edit: &[u8]) -> Result<Json> {
+    Ok(match series::describe(edit) {
+        Some(series::Change::Put { time, value }) => {
+            json!({"timestamp": time, "value": format_double(value)})
+        }
+        Some(series::Change::Delete { from, to }) => json!({"deleted": [from, to]}),
+        Some(series::Change::Configure { retention_ms, labels }) => {
+            let labels = Vec::from_iter(labels.into_iter().map(|pair| pair.map(|it| text(&it))));
+            json!({"retention": retention_ms, "labels": labels})
+        }
+        _ => anyhow::bail!("invalid edit of a time series"),
+    })
 }
 
 pub fn text(bytes: &[u8]) -> Json {
