@@ -12,7 +12,7 @@
 //! | 6 | rosters that say how leaders are spread |
 //! | 7 | rosters of more than 32 nodes, and rosters that say that the shards split |
 //! | 8 | settings, events and indexes in the system keyspace; JSON documents and Bloom filters |
-//! | 9 | suggestions, sketches, synonyms, dictionaries, more index options; splits with an archive |
+//! | 9 | suggestions, sketches, synonyms, dictionaries, index options; splits with an archive |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
