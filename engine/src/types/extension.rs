@@ -24,6 +24,11 @@ pub trait Object: Any + Send + Relocate {
     /// The memory beyond `size_of::<Self>()`, including shared parts. O(1).
     fn memory_bytes(&self) -> usize;
 
+    /// Work to serialize the value that its memory does not show, in elements of a collection.
+    fn compressed_elements(&self) -> usize {
+        0
+    }
+
     /// Frees about `max` allocations of a discarded value, without descending into shared parts.
     /// Returns true once dropping the rest is cheap. No other method is called afterwards.
     fn drain_slice(&mut self, max: usize) -> bool;
@@ -108,7 +113,9 @@ impl Extension {
 
     /// An estimate of the work to serialize the value, in elements of a collection.
     pub fn elements(&self) -> usize {
-        self.memory_bytes().div_ceil(EXTENSION_ELEMENT_BYTES)
+        let compressed =
+            if let Form::B(it) = self.0.get() { it.object.compressed_elements() } else { 0 };
+        compressed + self.memory_bytes().div_ceil(EXTENSION_ELEMENT_BYTES)
     }
 
     /// Frees about `max` allocations of a discarded value. True once dropping the rest is cheap.

@@ -191,6 +191,7 @@ fn plant(fault: Option<Fault>) {
         Some(Fault::BloomEditUnlogged) => "bloom",
         Some(Fault::SuggestionEditUnlogged) => "search",
         Some(Fault::SketchEditUnlogged) => "cms",
+        Some(Fault::SeriesEditUnlogged) => "timeseries",
         _ => "",
     };
     engine::keyspace::event_stream::SKIPS_LOG.set(fault == Some(Fault::EventUnlogged));

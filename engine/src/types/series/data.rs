@@ -314,6 +314,10 @@ impl Object for Series {
             + self.details.as_deref().map_or(0, details)
     }
 
+    fn compressed_elements(&self) -> usize {
+        self.stored_count() / 8
+    }
+
     fn drain_slice(&mut self, max: usize) -> bool {
         let Some(sealed) = self.sealed.as_mut().and_then(Arc::get_mut) else { return true };
         !(0..max).all(|_| sealed.chunks.drain_step(|_| false))

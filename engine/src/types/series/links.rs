@@ -92,7 +92,10 @@ impl ShardLinks {
 
     pub fn add(&mut self, key: &[u8], series: &Series) {
         for other in series.details().linked_keys().map(slot_of).filter(|it| *it != slot_of(key)) {
-            *self.unpublished.entry(slot_of(key)).or_default() |= 1 << (other / SLOTS_PER_BIT);
+            // The other series may be restored later, in a transaction that also writes to it.
+            for (from, to) in [(slot_of(key), other), (other, slot_of(key))] {
+                *self.unpublished.entry(from).or_default() |= 1 << (to / SLOTS_PER_BIT);
+            }
         }
         self.publish();
     }

@@ -1,5 +1,5 @@
 //! Parses the options of the TS commands. As in Redis, their order is free and unknown words are
-//! ignored. Unlike there, a key or a label is never taken for an option.
+//! ignored. Unlike there, a key is never taken for an option.
 
 use super::data::{Details, LABEL_BYTES_MAX, Options, Policy};
 use super::error;

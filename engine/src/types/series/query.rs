@@ -102,6 +102,8 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> CommandResult {
         }
         all.merge(progress.result);
     }
+    let size = query.selection_size(&all);
+    meter.charge(size * ROW_NS, size)?;
     query.write(reply, &all);
     Ok(())
 }
@@ -184,6 +186,12 @@ impl Query {
         )
     }
 
+    /// What SELECTED_LABELS adds to the reply, counted in values.
+    fn selection_size(&self, partial: &Partial) -> usize {
+        let sizes = self.selected.iter().flatten().map(|name| 1 + name.len() / read::VALUE_BYTES);
+        sizes.sum::<usize>() * partial.items().count()
+    }
+
     fn reads_samples(&self) -> bool {
         matches!(self.kind, Kind::Last | Kind::Ranges { .. } | Kind::Groups { .. })
     }
@@ -195,7 +203,7 @@ impl Query {
         (request, partial): (&Request, &Partial),
         budget: &mut Budget,
     ) -> search::Result<()> {
-        let count = partial.bytes() / Sample::BYTES;
+        let count = partial.bytes() / Sample::BYTES + self.selection_size(partial);
         read::check_value_count(count).map_err(text_of)?;
         budget.spend(count * ROW_NS);
         if budget.is_spent() {
@@ -407,9 +415,7 @@ fn parse_selection(words: &Words<'_>) -> Result<Option<Vec<Vec<u8>>>, CommandErr
         |word: &&[u8]| !KEYWORDS.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
     let names = words.args.iter_from(at + 1).take_while(is_name).take(SELECTED_LABELS_MAX + 1);
     let names = Vec::from_iter(names.map(<[u8]>::to_vec));
-    // Each name is repeated for every series.
-    let fits = names.len() <= SELECTED_LABELS_MAX && names.concat().len() <= 4096;
-    require(fits, error!("reached max size for SELECT_LABELS"))?;
+    require(names.len() <= SELECTED_LABELS_MAX, error!("reached max size for SELECT_LABELS"))?;
     require(!names.is_empty(), error!("SELECT_LABELS should have at least 1 parameter"))?;
     Ok(Some(names))
 }

@@ -107,7 +107,7 @@ commands! {
         reducer):group]" {
         summary: "Returns a range of each series that matches a filter.",
         group: "timeseries", since: "1.0.0", cost: "O(N), N the number of samples",
-        arity: -4, flags: [READONLY ALL_SHARDS INDEX], acl: [],
+        arity: -5, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
         run: Engine(query::run), place: Read,
     }
@@ -118,7 +118,7 @@ commands! {
         reducer):group]" {
         summary: "As TS.MRANGE, from the latest time.",
         group: "timeseries", since: "1.4.0", cost: "O(N), N the number of samples",
-        arity: -4, flags: [READONLY ALL_SHARDS INDEX], acl: [],
+        arity: -5, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
         run: Engine(query::run), place: Read,
     }

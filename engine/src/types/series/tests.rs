@@ -251,7 +251,11 @@ fn label_index_follows_every_change_of_a_key() {
         assert_eq!(found, Vec::from_iter(keys).join(" "), "{line}");
         let indexes = fixture.shards().held().flat_map(|shard| &shard.database(0).labels);
         let indexed = indexes.flat_map(|index| index.keys(None, None)).count();
-        assert_eq!(indexed, infos.iter().filter(|info| info.contains(" a ")).count(), "{line}");
+        assert_eq!(
+            indexed,
+            infos.iter().filter(|info| !info.contains("labels +") && info.starts_with('+')).count(),
+            "{line}"
+        );
     }
 }
 

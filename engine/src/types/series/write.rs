@@ -80,13 +80,18 @@ pub fn madd(call: &mut Call<'_, '_>) -> CommandResult {
 /// TS.INCRBY and TS.DECRBY.
 pub fn increment(call: &mut Call<'_, '_>, sign: f64) -> CommandResult {
     let Call { args, space, reply, bound, .. } = call;
-    let (key, words) = (args.at(1), Words::before(*args, 3, "labels"));
+    let (key, mut words) = (args.at(1), Words::before(*args, 3, "labels"));
+    let (mut time, end) = (words.value("timestamp"), args.len() - 2);
+    if time.is_none() && end > words.positions.end && args.at(end) == b"TIMESTAMP" {
+        // Redis replicates the time after the labels.
+        (time, words.args) = (args.get(end + 1), args.head(end));
+    }
     let last = match space.peek_extension(key, &TYPE) {
         Ok(None) => Sample::default(),
         found => existing(found)?.last().unwrap_or_default(),
     };
     let step = parse_f64(args.at(2)).ok_or(error!("invalid increase/decrease value"))?;
-    let time = match words.value("timestamp") {
+    let time = match time {
         None | Some(b"*") => space.now_ms(),
         Some(word) => parse_time(word).ok_or(error!("invalid timestamp"))?,
     };

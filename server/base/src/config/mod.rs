@@ -197,9 +197,6 @@ pub struct Config {
     pub latency_tracking: bool,
     /// `notify-keyspace-events`.
     pub notified: Classes,
-    pub event_streams: event_stream::EventStreams,
-    /// The cores of a node share it through their copies.
-    pub series_links: std::sync::Arc<engine::types::series::links::LinkTable>,
     /// `tracking-table-max-keys`; 0 for any number.
     pub tracked_keys_max: usize,
     /// The percentiles in INFO latencystats.
@@ -352,8 +349,6 @@ impl Default for Config {
             latency_threshold_ms: 0,
             latency_tracking: false,
             notified: Classes::default(),
-            event_streams: Default::default(),
-            series_links: Default::default(),
             tracked_keys_max: 1_000_000,
             latency_percentiles: vec![50.0, 99.0, 99.9],
             enable_debug: DebugAccess::No,
@@ -455,7 +450,7 @@ impl Config {
 
     pub fn engine_settings(&self) -> Settings {
         let mut entry = self.entry;
-        if self.event_streams.are_on() {
+        if self.multicore.event_streams.are_on() {
             entry.words_bytes_max /= event_stream::LOG_BYTES_FACTOR;
         }
         Settings {

@@ -1,9 +1,14 @@
-//! Settings of a server with several cores, and the syntax of CPU lists.
+//! Settings of a server with several cores or shards, and the syntax of CPU lists.
+
+use std::sync::Arc;
+
+use engine::keyspace::event_stream::EventStreams;
+use engine::types::series::links::LinkTable;
 
 /// Linux supports no more.
 const CPUS_MAX: usize = 8192;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Multicore {
     /// The CPUs for the cores, ascending. Empty: the server chooses.
@@ -12,11 +17,21 @@ pub struct Multicore {
     pub orders_writes: bool,
     /// Commands for one other core after which a connection moves there (ADR 93). 0: never.
     pub client_move_threshold: u32,
+    /// Each shard has its own stream of keyspace events.
+    pub event_streams: EventStreams,
+    /// The cores of a node share it through their copies of the settings.
+    pub series_links: Arc<LinkTable>,
 }
 
 impl Default for Multicore {
     fn default() -> Multicore {
-        Multicore { cpus: Vec::new(), orders_writes: true, client_move_threshold: 1000 }
+        Multicore {
+            cpus: Vec::new(),
+            orders_writes: true,
+            client_move_threshold: 1000,
+            event_streams: EventStreams::default(),
+            series_links: Arc::default(),
+        }
     }
 }
 

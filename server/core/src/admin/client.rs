@@ -66,15 +66,7 @@ pub(crate) fn client_command(
         "kill" => client_kill(context, fan_outs, connection, args),
         "no-evict" => set_client_flag(connection, args, |c, on| c.no_evict = on),
         "no-touch" => set_client_flag(connection, args, |c, on| c.no_touch = on),
-        // An older leader would ignore the flag.
-        "rollback"
-            if context.config.has_port_for_nodes()
-                && replication.roster().version < Version::ROLLBACK =>
-        {
-            connection
-                .reply(|it| it.error(engine::error::version_not_raised(Version::ROLLBACK.0).0))
-        }
-        "rollback" => set_client_flag(connection, args, |c, on| c.rolls_back = on),
+        "rollback" => client_rollback(context, replication, connection, args),
         "reply" => client_reply(connection, args),
         "unblock" => client_unblock(fan_outs, connection, args),
         // Otherwise clients get the unknown-subcommand error, as from Redis.
@@ -103,6 +95,20 @@ fn set_client_flag(
     }
     set(connection, on);
     connection.reply_ok();
+}
+
+fn client_rollback(
+    context: &Context,
+    replication: &Replication,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
+    // An older leader would ignore the flag.
+    if context.config.has_port_for_nodes() && replication.roster().version < Version::ROLLBACK {
+        return connection
+            .reply(|it| it.error(engine::error::version_not_raised(Version::ROLLBACK.0).0));
+    }
+    set_client_flag(connection, args, |c, on| c.session_flags.rolls_back = on)
 }
 
 fn client_reply(connection: &mut Connection, args: Args<'_>) {

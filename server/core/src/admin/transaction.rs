@@ -16,7 +16,8 @@ pub(crate) const DISCARDED_BECAUSE: &str = "EXECABORT Transaction discarded beca
 pub(crate) fn multi(connection: &mut Connection) {
     let is_nested = connection.transaction.is_some();
     if !is_nested {
-        connection.transaction.insert(Transaction::default()).rolls_back = connection.rolls_back;
+        connection.transaction.insert(Transaction::default()).rolls_back =
+            connection.session_flags.rolls_back;
     }
     connection.reply(|reply| match is_nested {
         true => reply.error("ERR MULTI calls can not be nested"),

@@ -46,6 +46,8 @@ pub struct SessionFlags {
     pub accepts_redirects: bool,
     /// The client's follower has applied the current CLIENT KILL to its own clients.
     pub has_killed_at_follower: bool,
+    /// CLIENT ROLLBACK.
+    pub rolls_back: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -100,8 +100,6 @@ pub struct Connection {
     pub reads_replica: bool,
     /// CLIENT MAINT_NOTIFICATIONS: the client is notified when a shard's leader moves.
     pub hears_moves: bool,
-    /// CLIENT ROLLBACK.
-    pub(crate) rolls_back: bool,
     /// This node gave up leadership after the client connected. The client's next read gets MOVED
     /// despite READONLY, which some clients send to leaders too.
     pub expects_leader: bool,
@@ -204,7 +202,6 @@ impl Connection {
             session_flags: Default::default(),
             reads_replica: false,
             hears_moves: false,
-            rolls_back: false,
             is_sentinel: false,
             scope: None,
             tunnel: None,

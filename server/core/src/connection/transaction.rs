@@ -29,6 +29,7 @@ impl CostClass {
             _ if !matches!(spec.run, Run::Engine(_)) => CostClass::Small,
             "ft.drop" | "move" | "restore" | "lcs" | "srandmember" | "hrandfield"
             | "zrandmember" => CostClass::Unknown,
+            _ if spec.group == "timeseries" && !spec.has(FAST) => CostClass::Unknown,
             _ if spec.group == "json" && json::may_be_large(spec, args) => CostClass::Unknown,
             _ if spec.has(WRITE) && spec.keys.len() > 1 => CostClass::Unknown,
             _ if spec.has(ALL_SHARDS) && !spec.has(WRITE | FAST) => CostClass::Unknown,

@@ -171,7 +171,7 @@ impl Core {
         connection.name.clear();
         connection.no_evict = false;
         connection.no_touch = false;
-        (connection.hears_moves, connection.rolls_back) = (false, false);
+        (connection.hears_moves, connection.session_flags.rolls_back) = (false, false);
         (connection.reads_replica, connection.session_flags.reads_follower_shards) = (false, false);
         connection.login = self.context.auth.initial_login();
         connection.reply(|reply| reply.simple("RESET"));

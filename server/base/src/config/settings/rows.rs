@@ -397,16 +397,18 @@ static MONITORING: &[Setting] = &[
         "event-stream-classes",
         "LETTERS",
         "Classes of keyspace events that are appended to streams, such as x or A",
-        |c| c.event_streams.classes.to_string(),
-        Text(|c, v| put(&mut c.event_streams.classes, super::values::streamed_classes(v))),
+        |c| c.multicore.event_streams.classes.to_string(),
+        Text(|c, v| {
+            put(&mut c.multicore.event_streams.classes, super::values::streamed_classes(v))
+        }),
     )
     .changes_everywhere(),
     Setting::new(
         "event-stream-max-length",
         "COUNT",
         "Entries that each stream of keyspace events keeps",
-        |c| c.event_streams.len_max.to_string(),
-        Text(|c, v| put(&mut c.event_streams.len_max, number(v, 1, i64::MAX))),
+        |c| c.multicore.event_streams.len_max.to_string(),
+        Text(|c, v| put(&mut c.multicore.event_streams.len_max, number(v, 1, i64::MAX))),
     )
     .changes_everywhere(),
     Setting::new(

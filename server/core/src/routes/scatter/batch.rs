@@ -144,7 +144,10 @@ impl<'a> BatchPlan<'a> {
             self.add(context, spec, args)?;
             return Some(self.totals.parts > parts + 1);
         }
-        if !connection.watched.is_empty() || connection.watch_lost || connection.rolls_back {
+        if !connection.watched.is_empty()
+            || connection.watch_lost
+            || connection.session_flags.rolls_back
+        {
             return None;
         }
         (0..2).for_each(|_| self.push(KeyLayout::without_keys(spec, Merge::Multi(0)), args));
@@ -169,7 +172,11 @@ impl<'a> BatchPlan<'a> {
     fn add(&mut self, context: &Context, spec: &'static CommandSpec, args: Args<'a>) -> Option<()> {
         let key_layout = key_layout_of(spec, args)?;
         if self.has_links
-            && context.config.series_links.leaves_shard((spec, args), context.shard_count())
+            && context
+                .config
+                .multicore
+                .series_links
+                .leaves_shard((spec, args), context.shard_count())
         {
             return None;
         }

@@ -34,7 +34,7 @@ pub fn session_of(connection: &Connection) -> Vec<u8> {
     let flags = [
         (connection.no_evict, b'e'),
         (connection.no_touch, b't'),
-        (connection.rolls_back, b'u'),
+        (connection.session_flags.rolls_back, b'u'),
         (connection.session_flags.accepts_redirects, b'r'),
         (connection.session_flags.has_killed_at_follower, b'k'),
     ];
@@ -133,7 +133,7 @@ fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -
     connection.library_version = args.at(5).to_vec();
     connection.no_evict = args.at(6).contains(&b'e');
     connection.no_touch = args.at(6).contains(&b't');
-    connection.rolls_back = args.at(6).contains(&b'u');
+    connection.session_flags.rolls_back = args.at(6).contains(&b'u');
     connection.session_flags.accepts_redirects = args.at(6).contains(&b'r');
     connection.session_flags.has_killed_at_follower = args.at(6).contains(&b'k');
     let number = |text| parse_i64(text).and_then(|number| u16::try_from(number).ok());

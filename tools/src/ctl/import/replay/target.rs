@@ -26,8 +26,9 @@ const RETRY_WAIT: Duration = Duration::from_millis(100);
 const NAME_BYTES_MAX: usize = 100;
 
 /// Each shard of a Redis Cluster deletes the same library, and Redis propagates additions that a
-/// full filter has refused.
-const EXPECTED_ERRORS: [&str; 2] = ["ERR Library not found", bloom::FULL];
+/// full filter or counter has refused.
+const EXPECTED_ERRORS: [&str; 4] =
+    ["ERR Library not found", bloom::FULL, "CMS: INCRBY overflow", "CMS: INCRBY underflow"];
 
 pub struct Target {
     addresses: Addresses,
