@@ -30,6 +30,7 @@ for n = 1, 1500 do
   redis.call('ZADD', 'long:sorted', n / 7, text)
   redis.call('XADD', 'long:stream', n, 'f', text)
   redis.call('BF.ADD', 'long:filter', text)
+  redis.call('TS.ADD', 'long:series', n * n, n * n % 1009 / ((n > 800 or n % 50 == 0) and 7 or 100))
   redis.call('CF.ADD', 'long:cuckoo', text)
   redis.call('CMS.INCRBY', 'long:cms', text, n)
   redis.call('TOPK.ADD', 'long:topk', text)

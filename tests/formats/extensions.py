@@ -8,6 +8,8 @@ import re
 import struct
 from typing import Any
 
+import timeseries
+
 HEADER, LAYER = struct.Struct("<QIII"), struct.Struct("<QQQddIQB")
 
 
@@ -242,4 +244,9 @@ class TDigest(Sketch):
         return module_value("TDIS-TYPE", 0, items + [it[at] for at in (0, 1) for it in nodes])
 
 
-TYPES = {1: Document, 2: Filter, 3: Suggestions, 4: Cuckoo, 5: CountMin, 6: TopK, 7: TDigest}
+class Series(timeseries.Series):
+    def rdb(self) -> bytes:
+        return module_value("TSDB-TYPE", 9, self.items())
+
+
+TYPES = dict(enumerate([Document, Filter, Suggestions, Cuckoo, CountMin, TopK, TDigest, Series], 1))
