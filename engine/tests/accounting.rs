@@ -235,6 +235,7 @@ fn check_extensions(fixture: &mut Fixture) {
             for (key, round) in (0..keys * rounds).map(|nth| (nth % keys, nth / keys)) {
                 for sample in kind.samples {
                     let line = sample.replace(" k ", &format!(" k{key} "));
+                    let line = line.replace("{k}", &format!("{{k{key}}}"));
                     fixture.line(
                         &line.replace('#', &round.to_string()).replace("@@", &"x".repeat(100)),
                     );

@@ -13,7 +13,9 @@ use crate::value::limits::EncodingLimits;
 use crate::value::stream::{Edit, Id, Word, Words, pack};
 
 /// Keys that begin with this cause no entries.
-const PREFIX: &str = "__events__:";
+pub const PREFIX: &str = "__events__:";
+/// Nor do the markers of tools, which a restore writes before the streams.
+const TOOL_PREFIX: &str = "quoring-ctl:";
 /// A stream that is far above a lowered limit shrinks by this much with each event.
 const TRIMMED_MAX: usize = 1000;
 /// A key's events take up to this many times the log bytes that its name is counted with.
@@ -87,7 +89,7 @@ impl Shard {
             self.notices.push(Notice::Event(class, name), db, key);
         }
         let is_wanted = self.streamed_classes().is_some_and(|classes| classes.has(class))
-            && !key.starts_with(PREFIX.as_bytes())
+            && ![PREFIX, TOOL_PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
             && self.cluster_version >= STREAMS_VERSION;
         if let Some(stream) = self.event_stream.take_if(|_| is_wanted) {
             self.append_event(&stream, db, [name.as_bytes(), key], now_ms);

@@ -20,6 +20,16 @@ const COMMANDS: usize = 1000;
 /// Duration of the tester's wait step.
 const WAIT_MS: i64 = 6;
 
+/// The generator has only commands that a peer can answer.
+const NEWER_THAN_PEERS: [&str; 6] = [
+    "rpush from:list a b c",
+    "lmovem from:list to:list left right count 2 bulk",
+    "blmovem from:list to:list left left 0",
+    "zadd from:zset 1 a 2 b",
+    "zmove from:zset to:zset min",
+    "zmovemember from:zset to:zset members 1 b",
+];
+
 #[test]
 fn generated_commands_obey_the_law_of_effects() {
     let mut changed = BTreeSet::new();
@@ -41,6 +51,12 @@ fn generated_commands_obey_the_law_of_effects() {
             run(&mut fixture, &words!["ft.create", "i", "schema", "f", "tag"], seed);
             if run(&mut fixture, &words!["ft.drop", "i"], seed) {
                 changed.insert("ft.drop".to_owned());
+            }
+            for line in NEWER_THAN_PEERS {
+                let words: Vec<_> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+                if run(&mut fixture, &words, seed) {
+                    changed.insert(name(&words));
+                }
             }
             // The tester begins each seed with FLUSHALL.
             if run(&mut fixture, &words!["flushall"], seed) {

@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
+use engine::keyspace::event_stream;
 
 use super::client::{self, Link, Server, Value, encode, is_transient};
 use super::import::pipeline::{Moved, parse_redirect};
@@ -74,7 +75,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     deletion.prefer(server.clone());
     let outcome = deletion.run(out);
     writeln!(out, "{}", deletion.summary())?;
-    if !matches!(outcome, Ok(true)) {
+    if outcome.as_ref().map_or(deletion.count > 0, |is_done| !is_done) {
         writeln!(out, "stopped before the end: run the command again")?;
     }
     outcome
@@ -145,7 +146,10 @@ impl Deletion<'_> {
         let args = [scan, &self.cursor, b"MATCH", pattern, b"COUNT", count.as_bytes()];
         let [next, keys] = link.ask(&args)?.pair()?;
         let mut keys = keys.items()?.into_iter().map(Value::bytes).collect::<Result<Vec<_>>>()?;
-        keys.retain(|key| !is_internal_key(key));
+        let is_event_stream = |key: &[u8]| key.starts_with(event_stream::PREFIX.as_bytes());
+        keys.retain(|key| {
+            !is_internal_key(key) && (!is_event_stream(key) || is_event_stream(pattern))
+        });
         if !self.options.dry_run {
             // With spread leaders, the keys of one command must share a slot.
             let (mut requests, mut outcome) = (Vec::new(), Ok(()));

@@ -121,6 +121,7 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
             let paused = link.ask(&["CLIENT", "PAUSE", "0", "WRITE"]);
             paused.context("CLIENT PAUSE fails (see --no-pause)")?;
         }
+        survey::check_series_settings(&mut link)?;
         refused_count += survey::run(options, &mut link, &info, &support)?;
         Ok(())
     };

@@ -271,14 +271,14 @@ fn send(
             || options.db.is_none_or(|only| only == db)
                 && options.keys.iter().any(|pattern| matches(pattern.as_bytes(), key))
     };
-    let entries = shards.iter().flat_map(|shard| shard.entries());
-    let mut wanted = entries.filter(|(db, entry)| is_wanted(*db, entry.key())).peekable();
-    if wanted.peek().is_none() && !options.all {
+    let entries = || shards.iter().flat_map(|shard| shard.entries());
+    let wanted = || entries().filter(|(db, entry)| is_wanted(*db, entry.key()));
+    if wanted().next().is_none() && !options.all {
         writeln!(out, "No key of that moment matches.")?;
         return Ok(false);
     }
     if options.dry_run {
-        return delivery::list_keys(wanted, out);
+        return delivery::list_keys(wanted(), out);
     }
     let is_sent = delivery.send(wanted, options.all.then(|| shards[0].system.records()), out)?;
     let is_archived = !options.cluster || cluster::report_archive(delivery.marker.server, out)?;

@@ -104,9 +104,9 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         writeln!(out, "warning: the archive has a gap since. Keys deleted in it may come back")?;
     }
     report_superseded(options, &undos, out)?;
-    let lost = undos.iter().flat_map(Undo::lost_entries).filter(|(db, _)| options.covers(*db));
+    let lost = || undos.iter().flat_map(Undo::lost_entries).filter(|(db, _)| options.covers(*db));
     if options.dry_run {
-        return list_keys(lost, out);
+        return list_keys(lost(), out);
     }
     let (cut, is_encrypted) = (flush.before, keys.is_some());
     let delivery = Delivery { marker, cut, existing: Existing::Keep, is_encrypted, memory };

@@ -22,6 +22,8 @@ const CHUNK_ELEMENTS: usize = 100;
 /// for the key, which they name up to five times.
 const RULE_LOG_BYTES: usize = 512;
 
+const NO_RULE: CommandError = error!("compaction rule does not exist");
+
 /// Changes of destinations, by key.
 pub type Outputs = Vec<(Box<[u8]>, Output)>;
 
@@ -70,11 +72,16 @@ pub fn create_rule(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
+/// With spread leaders, a rule between shards is deleted only at the first key, at either end.
 pub fn delete_rule(call: &mut Call<'_, '_>) -> CommandResult {
     let (from, to, space) = (call.args.at(1), call.args.at(2), &mut call.space);
     let mut source = details_in_force(space, from)?;
+    if space.shards.are_spread() && space.shards.check_link(from, to).is_err() {
+        let found = space.edit_extension(from, &TYPE, Missing::Skip, |it| Ok(unlink(it, to)))?;
+        return require(found == Some(true), NO_RULE).map(|()| call.reply.ok());
+    }
     let position = source.rules.iter().position(|rule| *rule.destination == *to);
-    source.rules.remove(position.ok_or(error!("compaction rule does not exist"))?);
+    source.rules.remove(position.ok_or(NO_RULE)?);
     let destination = Details { source: None, ..details_in_force(space, to)? };
     let changes = plan(space, vec![(from, source), (to, destination)])?;
     apply(space, &changes);
@@ -131,7 +138,13 @@ pub fn open_result(source: Option<&Series>, key: &[u8]) -> Option<Sample> {
 
 pub fn with_latest(series: &Series, latest: Option<Sample>) -> Cow<'_, Series> {
     let mut series = Cow::Borrowed(series);
-    latest.into_iter().for_each(|sample| series.to_mut().put(sample));
+    if let Some(sample) = latest {
+        // The open bucket is not stored, so it must not push other samples out of the retention.
+        let (horizon, copy) = (series.horizon(), series.to_mut());
+        copy.options.retention_ms = 0;
+        copy.put(sample);
+        copy.options.retention_ms = copy.last().map_or(0, |last| last.time - horizon);
+    }
     series
 }
 
@@ -171,7 +184,7 @@ pub fn prepare(
         space.shards.check_link(key, other)?;
         [key, other].into_iter().try_for_each(|key| space.check_room(key, bytes))?;
     }
-    Ok(work + keys.len())
+    Ok(work + if keys.is_empty() { 0 } else { bytes / RULE_LOG_BYTES })
 }
 
 pub fn closed_buckets(rules: &[Rule], last: Sample, next: Sample) -> Outputs {
@@ -181,11 +194,12 @@ pub fn closed_buckets(rules: &[Rule], last: Sample, next: Sample) -> Outputs {
     closed.filter_map(output).collect()
 }
 
-/// Computes buckets anew from the samples, after those from `from` to `to` have changed.
+/// Computes buckets anew from the samples, after those from `from` to `to` have changed. After a
+/// deletion, `deleted_within` is the earliest time that retention had kept.
 pub fn recompute(
     editor: &mut Editor<'_, '_>,
     (from, to): (i64, i64),
-    is_deletion: bool,
+    deleted_within: Option<i64>,
 ) -> Outputs {
     let (series, all) = (Series::of(editor), Range::new(0, i64::MAX));
     let (mut details, mut outputs, mut is_reopened) = (series.details().clone(), vec![], false);
@@ -196,8 +210,10 @@ pub fn recompute(
         };
         let open = series.last().map(|last| buckets.around(last.time));
         let mut edges = vec![buckets.around(from), buckets.around(to)];
-        if is_deletion {
-            let first = open.map_or(edges[0], |open| open.min(edges[0]));
+        // A bucket that has partly expired keeps its result.
+        let reopened = open.filter(|open| Some(open.0) >= deleted_within);
+        if deleted_within.is_some() {
+            let first = reopened.map_or(edges[0], |open| open.min(edges[0]));
             outputs.push((rule.destination.clone(), Output::Delete((first.0, edges[1].0))));
         }
         edges.dedup();
@@ -209,7 +225,8 @@ pub fn recompute(
         if open.is_none_or(|open| to >= open.0) {
             let stats =
                 |it| series.stats(it, aggregation).extended([neighbor(it.0, true), None], it);
-            (rule.open, rule.includes_last, is_reopened) = (open.map(stats), open.is_some(), true);
+            (rule.open, rule.includes_last, is_reopened) =
+                (reopened.map(stats), reopened.is_some(), true);
         }
     }
     if is_reopened {
@@ -218,10 +235,11 @@ pub fn recompute(
     outputs
 }
 
-/// Call only after [`prepare`].
+/// Also removes the rules that have ended. Call only after [`prepare`].
 pub fn deliver(space: &mut Space<'_>, source: &[u8], outputs: Outputs) {
     for (key, output) in outputs {
         if !series_at(space, &key).is_some_and(|series| has_source(series, source)) {
+            edit(space, source, |editor| _ = unlink(editor, &key));
             continue;
         }
         edit(space, &key, |editor| match output {
@@ -236,6 +254,19 @@ pub fn deliver(space: &mut Space<'_>, source: &[u8], outputs: Outputs) {
             notify(space, &key, "ts.add:dest");
         }
     }
+}
+
+/// Removes a series' end of its rule with another key. False if there is none.
+fn unlink(editor: &mut Editor<'_, '_>, other: &[u8]) -> bool {
+    let series = Series::of(editor);
+    let is_linked = series.details().linked_keys().any(|key| key == other);
+    if is_linked {
+        let mut details = series.details().clone();
+        details.rules.retain(|rule| *rule.destination != *other);
+        details.source.take_if(|source| **source == *other);
+        editor.edit(&edits::configuration(series.options, &details));
+    }
+    is_linked
 }
 
 /// Checked edits, by key.

@@ -13,9 +13,9 @@ use crate::keyspace::shard::Database;
 use crate::keyspace::{Entry, Shard};
 use crate::table::alloc_size;
 
-/// The memory of an element of each tree, whose nodes are two thirds full.
-const KEY_BYTES: usize = 52;
-const POSTING_BYTES: usize = 40;
+/// The memory of an element of each tree, whose nodes are a little over half full.
+const KEY_BYTES: usize = 62;
+const POSTING_BYTES: usize = 52;
 
 #[derive(Default)]
 pub struct LabelIndex {

@@ -19,7 +19,7 @@ use crate::slot::{SLOT_COUNT, shard_of_slot, slot_of};
 const SLOTS_PER_BIT: u16 = (SLOT_COUNT / u64::BITS) as u16;
 
 const OTHER_SHARD: &str = "CROSSSLOT TSDB: a compaction rule connects this series with another \
-    shard. Give both keys the same hash tag";
+    shard, and leaders are spread. Delete it with TS.DELETERULE, or bring the leaders together";
 const NEW_RULE: &str = "TRYAGAIN TSDB: a compaction rule was created while this command waited";
 
 /// For each slot, the ranges of slots that its rules lead to. All cores of a node share it.
@@ -77,10 +77,6 @@ pub fn wants_latest(args: Args<'_>) -> bool {
     (1..args.len()).any(|at| args.is(at, "latest"))
 }
 
-pub(super) const fn other_shard() -> CommandError {
-    CommandError::new(OTHER_SHARD)
-}
-
 impl ShardLinks {
     #[inline]
     pub fn attach(&mut self, table: &Arc<LinkTable>) {
@@ -123,7 +119,7 @@ impl Shards {
         };
         match () {
             () if shard == self.shard_of(key) => Ok(()),
-            () if self.are_spread() => Err(other_shard()),
+            () if self.are_spread() => Err(CommandError::new(OTHER_SHARD)),
             () if self.get(shard).is_some_and(is_included) => Ok(()),
             () => Err(CommandError::new(NEW_RULE)),
         }

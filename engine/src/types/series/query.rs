@@ -16,12 +16,12 @@ use search::rows::Partial;
 
 use super::compaction::{open_result, with_latest};
 use super::data::{Series, labels_in};
+use super::error;
 use super::filter::Filter;
 use super::options::{Words, parse_range, require};
 use super::read::{self, Meter, SLICE_NS, begin_entries, begin_entry, write_labels, write_row};
 use super::scan::{ROW_NS, Range, Scan};
 use super::stats::{Aggregation, Sample, Stats};
-use super::{error, links};
 use crate::args::Args;
 use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult};
@@ -32,6 +32,11 @@ use crate::value::stream::Element;
 
 pub const UNREADABLE_KEYS: &str = "NOPERM TSDB: current user doesn't have read permission to one \
     or more keys that match the specified filter";
+
+const OTHER_SHARD: CommandError = error!(
+    "LATEST over a compaction rule between shards needs one leader for all shards, and read \
+     permission for all keys"
+);
 
 const SERIES_NS: usize = 500;
 const SELECTED_LABELS_MAX: usize = 50;
@@ -359,9 +364,10 @@ impl Progress {
             if !query.filter.matches(&details.labels) {
                 continue;
             }
+            read::check_value_count(query.range.values_min(series))?;
             let mut latest = None;
             if let Some(source) = details.source.as_ref().filter(|_| query.range.wants_latest) {
-                let shard = find_shard(source).ok_or(links::other_shard())?;
+                let shard = find_shard(source).ok_or(OTHER_SHARD)?;
                 latest = open_result(series_in(shard, source), key);
             }
             self.read_series(query, key, &with_latest(series, latest), budget);

@@ -49,6 +49,7 @@ impl Meter<'_> {
         range: &Range,
         mut emit: impl FnMut(i64, &[f64]),
     ) -> CommandResult {
+        check_value_count(range.values_min(series))?;
         let mut scan = Scan::new(series, range);
         loop {
             let (mut budget, mut count) = (Budget(SLICE_NS), 0);
@@ -314,7 +315,7 @@ fn write_value(reply: &mut Reply<'_>, value: f64) {
         _ if reply.is_resp3() => reply.double(value),
         f64::INFINITY => reply.simple("Infinity"),
         f64::NEG_INFINITY => reply.simple("-Infinity"),
-        _ if value == 0.0 || (1e-5..1e16).contains(&value.abs()) => {
+        _ if value == 0.0 || (1.0..1e16).contains(&value.abs()) => {
             reply.simple(buffer.format_finite(value).trim_end_matches(".0"))
         }
         _ => reply.simple(&format!("{value:E}")),

@@ -78,6 +78,20 @@ impl Range {
         self.aggregations.len().max(1)
     }
 
+    /// The values that EMPTY alone would produce, so that a huge reply is refused at once.
+    pub fn values_min(&self, series: &Series) -> usize {
+        let span = || {
+            let first = self.neighbor(series, -1, false)?.time.max(self.from);
+            let last = series
+                .last()
+                .filter(|it| self.accepts(it))
+                .or_else(|| self.neighbor(series, i64::MAX, true));
+            usize::try_from((last?.time.min(self.to) - first) / self.buckets.duration).ok()
+        };
+        let rows = if self.has_empty_buckets { span().unwrap_or(0) } else { 0 };
+        rows.min(self.rows_max).saturating_mul(self.width())
+    }
+
     fn has_filter(&self) -> bool {
         self.values.is_some() || !self.times.is_empty()
     }

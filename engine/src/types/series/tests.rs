@@ -214,6 +214,27 @@ fn rules_follow_renames_and_end_with_either_key() {
 }
 
 #[test]
+fn retention_costs_a_compaction_no_stored_bucket() {
+    let mut fixture = Fixture::new(1);
+    run_all(&mut fixture, "TS.CREATE a RETENTION 35;TS.CREATE b RETENTION 20");
+    run_all(&mut fixture, "TS.CREATERULE a b AGGREGATION sum 10;TS.MADD a 11 7 a 18 2 a 50 1");
+    run_all(&mut fixture, "TS.DEL a 50 50;TS.ADD a 51 0.5");
+    assert_eq!(fixture.run_flat("TS.RANGE b - + LATEST"), ":10 +9 :50 +5E-1");
+}
+
+#[test]
+fn a_rule_between_spread_shards_refuses_samples_until_it_is_deleted() {
+    let mut fixture = Fixture::new(2);
+    run_all(
+        &mut fixture,
+        "TS.CREATE a;TS.CREATE b;TS.CREATERULE a b AGGREGATION sum 9;TS.ADD a 1 1",
+    );
+    fixture.shards_mut().hidden = vec![false; 2];
+    assert!(fixture.run("TS.ADD a 50 1").starts_with("-CROSSSLOT"));
+    run_all(&mut fixture, "TS.DELETERULE a b;TS.ADD a 50 1;TS.DELETERULE b a;TS.GET b LATEST");
+}
+
+#[test]
 fn retention_hides_samples_for_good_and_frees_their_chunks() {
     let mut fixture = Fixture::new(1);
     (0..500).for_each(|time| drop(fixture.run(&format!("TS.ADD k {time} {time}.1 RETENTION 1"))));
@@ -296,7 +317,8 @@ fn bad_input_gets_its_error_and_changes_nothing() {
         ("TS.GET s", "ERR WRONGTYPE"),
         ("TS.CREATERULE k new AGGREGATION avg 1", "the key does not exist"),
         ("TS.RANGE k - + AGGREGATION avg 0", "greater than zero"),
-        ("TS.RANGE k - + AGGREGATION avg 1 EMPTY", "OOM"),
+        ("TS.RANGE k - 999999 AGGREGATION avg 1 EMPTY", "OOM"),
+        ("TS.RANGE k - + AGGREGATION avg 1 EMPTY", "a reply has at most"),
         ("TS.NRANGE 9223372036854775807 k - +", "wrong number"),
         ("TS.MGET FILTER a!=b", "at least one matcher"),
     ] {

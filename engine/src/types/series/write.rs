@@ -62,8 +62,8 @@ pub fn madd(call: &mut Call<'_, '_>) -> CommandResult {
         let (key, time) = (args.at(at), parse_time(args.at(at + 1)).unwrap_or(space.now_ms()));
         work += 1 + compaction::prepare(space, key, (time, time), time < latest)?;
         latest = latest.max(time);
+        bound.admit(work)?;
     }
-    bound.admit(work)?;
     reply.array(positions.len());
     for at in positions {
         let (sample, mut bound) =
@@ -125,7 +125,7 @@ pub fn delete(call: &mut Call<'_, '_>) -> CommandResult {
         if count > 0 {
             edits::delete_expired(editor);
             edits::delete(editor, times);
-            outputs = compaction::recompute(editor, times, true);
+            outputs = compaction::recompute(editor, times, Some(horizon));
         }
         Ok(count)
     })?;
@@ -227,7 +227,7 @@ fn store(
         }
         Some(outputs) => {
             edits::put(editor, sample);
-            *outputs = compaction::recompute(editor, (sample.time, sample.time), false);
+            *outputs = compaction::recompute(editor, (sample.time, sample.time), None);
         }
     }
     Ok(Some(sample.time))

@@ -59,9 +59,13 @@ impl Store {
         for position in key_positions(spec, args).unwrap_or_default() {
             add_shard(&mut needed, self.shards.shard_of(args.at(position as usize)) as u16);
         }
-        if spec.has(LINKED_KEYS)
-            && let Some(links) = self.shards.links()
-        {
+        if !spec.has(LINKED_KEYS) {
+            return needed;
+        }
+        if spec.name == "ts.deleterule" && self.shards.are_spread() {
+            return ShardSet::from_slice(&[self.shards.shard_of(args.at(1)) as u16]);
+        }
+        if let Some(links) = self.shards.links() {
             links
                 .for_each_shard((spec, args), self.shards.count(), |it| add_shard(&mut needed, it));
         }

@@ -141,6 +141,11 @@ impl Feed for Scan {
         for kind in TYPES.iter().filter(|kind| !TYPES_WITH_EVENTS.contains(&kind.name)) {
             names.extend(pass.keys_without_events(kind)?);
         }
+        if pass.has_run(["ts."])? {
+            eprintln!(
+                "warning: Redis's compaction rules are NOT COPIED: use TS.INFO and TS.CREATERULE"
+            );
+        }
         if pass.has_run(["ft.dict", "ft.spellcheck"])? {
             eprintln!(
                 "warning: spelling dictionaries are NOT COPIED: use FT.DICTDUMP and FT.DICTADD"

@@ -24,6 +24,28 @@ pub fn require_supported(refused_count: u64) -> Result<()> {
     Ok(())
 }
 
+/// Fails if the source gives new time series options that their commands do not name.
+pub fn check_series_settings(link: &mut Link) -> Result<()> {
+    for name in [
+        "ts-compaction-policy",
+        "ts-duplicate-policy",
+        "ts-retention-policy",
+        "ts-ignore-max-time-diff",
+        "ts-ignore-max-val-diff",
+    ] {
+        link.send(&["CONFIG", "GET", name])?;
+        // The source has no time series, or forbids the query.
+        let Ok([_, value]) = link.read()?.pair() else { return Ok(()) };
+        let value = value.text()?.to_lowercase();
+        ensure!(
+            ["", "block"].contains(&&*value) || value.parse() == Ok(0.0),
+            "{name} is \"{value}\" at the source, and Quoring has no such setting: name the \
+             option in your commands, and reset the setting"
+        );
+    }
+    Ok(())
+}
+
 /// Returns the number of keys listed. A source that forbids a command gets a warning.
 pub fn run(options: &Options, link: &mut Link, info: &Info, support: &Support) -> Result<u64> {
     let is_since = |field, least: [u32; 2]| {

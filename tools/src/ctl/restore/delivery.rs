@@ -6,6 +6,7 @@ use anyhow::{Context, Error, Result, anyhow};
 use engine::checkpoint::Contents;
 use engine::checkpoint::record::Head;
 use engine::keyspace::Entry;
+use engine::keyspace::event_stream;
 use engine::rdb::Format;
 use engine::rdb::writer::FileWriter;
 use engine::system::Records;
@@ -28,13 +29,17 @@ pub(in crate::ctl) struct Delivery<'a> {
 
 impl Delivery<'_> {
     /// Sends the keys through an unnamed RDB file.
-    pub fn send<'e>(
+    pub fn send<'e, Keys: Iterator<Item = (u16, &'e Entry)>>(
         &self,
-        keys: impl Iterator<Item = (u16, &'e Entry)>,
+        keys: impl Fn() -> Keys,
         libraries: Option<&Records>,
         out: &mut impl Write,
     ) -> Result<bool> {
         let mut file = self.memory.temporary_file(self.is_encrypted)?;
+        // Event streams go first, since the events of other keys would create them.
+        let is_stream =
+            |it: &(u16, &Entry)| it.1.key().starts_with(event_stream::PREFIX.as_bytes());
+        let keys = keys().filter(is_stream).chain(keys().filter(|it| !is_stream(it)));
         write_rdb(keys, libraries, BufWriter::new(file.writer()))
             .context("cannot write the keys to a temporary file")?;
         let progress_dir = tempfile::tempdir()?;

@@ -247,6 +247,8 @@ fn check_key_slots<'a>(
         return Err(SORT_PATTERN.into());
     }
     let positions: KeyPositions = match spec.name {
+        // It must be possible to delete a rule that is older than the spreading.
+        "ts.deleterule" => [1].into_iter().collect(),
         _ if spec.names_keys() => key_positions(spec, args).unwrap_or_default(),
         "ssubscribe" => (1..args.len() as u32).collect(),
         "spublish" | "clusterscan" => [1].into_iter().collect(),
