@@ -242,6 +242,24 @@ fn undo_flush_restores_exactly_the_keys_not_written_since() {
 }
 
 #[test]
+fn event_streams_survive_undo_flush_and_delete_keys() {
+    let (site, server, mut client) = filled();
+    client.run("CONFIG SET event-stream-classes A").unwrap();
+    (0..50).for_each(|number| _ = client.run(&format!("SET new:{number} 1")).unwrap());
+    let streams = ask(&server, "EVENTSTREAMS");
+    for stream in streams.split(' ') {
+        assert_eq!(ask(&server, &format!("XGROUP CREATE {stream} g 0 MKSTREAM")), "OK");
+    }
+    site.run(&server, "archive mark @archive streamed", true);
+    client.run("FLUSHALL").unwrap();
+    site.run(&server, "undo-flush @archive", true);
+    site.run(&server, "delete-keys *:*", true);
+    for stream in streams.split(' ') {
+        assert_eq!(ask(&server, &format!("XGROUP DESTROY {stream} g")), "1");
+    }
+}
+
+#[test]
 fn undo_flush_restores_indexes_and_their_aliases() {
     let (site, server, mut client) = filled();
     for command in [

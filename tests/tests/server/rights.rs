@@ -134,6 +134,7 @@ fn check_woken(address: SocketAddr, leader: SocketAddr) {
                 let (head, _) = command.split_once("STREAMS").unwrap();
                 (format!("{head}BLOCK 0 STREAMS {key} {id}"), format!("XADD {key} 2 f v"))
             }
+            "timeseries" => (format!("TS.READ {key} 0 BLOCK 0 1"), format!("TS.ADD {key} 1 1")),
             _ => (command, format!("ZADD {key} 1 e; ZCARD {key} => 1")),
         };
         converse(&mut client, "AUTH waiter any => OK");
