@@ -477,8 +477,10 @@ impl World {
             self.left += usize::from(!state.scripted && !state.reader && !extra);
             self.history.note(self.now_ns, || format!("client {client}: {operation:?}: {text}"));
             self.retry_scripted(client, operation);
-            let keeps_connection =
-                text.contains("MISCONF") || text.starts_with("CROSSSLOT ") || text == WATCHED;
+            let keeps_connection = text.contains("MISCONF")
+                || text.starts_with("CROSSSLOT ")
+                || text.contains("rolled back")
+                || text == WATCHED;
             return Ok((!keeps_connection).then(|| text.to_owned()));
         }
         let observed = operation.read(&pending.replies)?;
