@@ -99,8 +99,6 @@ pub struct Shard {
     pub(crate) tier: Option<Box<crate::tier::Tier>>,
     pub(crate) undo: UndoLog,
     pub(crate) links: ShardLinks,
-    /// The shard is one of several in the running operation.
-    pub is_in_operation: bool,
     pub(super) event_stream: Option<Box<EventStream>>,
 }
 
@@ -140,7 +138,6 @@ impl Shard {
             tier: None,
             undo: UndoLog::default(),
             links: ShardLinks::default(),
-            is_in_operation: false,
             event_stream: None,
         }
     }
@@ -489,8 +486,9 @@ impl Shard {
 
     /// Frees up to about `max` elements of discarded values. Returns how many were freed or looked
     /// at: less than `max` once nothing is left.
+    #[inline]
     pub fn free_slice(&mut self, max: usize) -> usize {
-        self.garbage.free_slice(max)
+        if self.garbage.is_empty() { 0 } else { self.garbage.free_slice(max) }
     }
 
     /// Queues all data for lazy freeing. The shard must not be used again.

@@ -46,6 +46,8 @@ pub struct Shards {
     stats_epoch: u64,
     /// What a core gives every shard that it holds. `None` outside a core.
     for_arrivals: Option<(Arc<LinkTable>, EventStreams)>,
+    /// The shards of the running operation, if it may use compaction rules and is no job.
+    pub(crate) operation: Vec<u16>,
 }
 
 /// A cached [`KeyPlace`], identified by the key's address and length.
@@ -85,6 +87,7 @@ impl Shards {
             may_have_cold_values: false,
             stats_epoch: 0,
             for_arrivals: None,
+            operation: Vec::new(),
         }
     }
 

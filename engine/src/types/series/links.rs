@@ -110,12 +110,21 @@ impl ShardLinks {
 }
 
 impl Shards {
+    pub fn mark_operation(&mut self, shards: &[u16]) {
+        shards.clone_into(&mut self.operation);
+    }
+
+    #[inline]
+    pub fn unmark_operation(&mut self) {
+        self.operation.clear();
+    }
+
     /// Fails unless the running operation, which has the shard of `key`, also has that of `other`.
     pub(super) fn check_link(&self, key: &[u8], other: &[u8]) -> CommandResult {
         let shard = self.shard_of(other);
         // Outside a server, every operation has all shards.
         let is_included = |it: &crate::keyspace::Shard| {
-            it.is_in_operation || it.undo.is_on || it.links.table.is_none()
+            self.operation.contains(&it.id()) || it.undo.is_on || it.links.table.is_none()
         };
         match () {
             () if shard == self.shard_of(key) => Ok(()),

@@ -191,7 +191,9 @@ fn read_rule(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Rule> {
     let is_open = input.unsigned()? != NO_BUCKET;
     let has_samples = version < 9 || input.unsigned()? != 0;
     let value = input.double()?;
-    let mut stats = Stats::of(&[Sample { time: 0, value }]);
+    let sample = Sample { time: 0, value };
+    let mut stats =
+        Stats { count: 1, max: value, first: sample, last: sample, ..Stats::with_sum(value) };
     match aggregation {
         Min | Max | Range => stats.min = input.double()?,
         Sum | First | Last => {}
@@ -219,6 +221,7 @@ fn read_rule(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Rule> {
         (First, 3..) | (Sum | Count | Last, 3..7) => drop(input.unsigned()?),
         _ => {}
     }
+    let has_samples = has_samples && aggregation.input_count(&stats) > 0;
     let open = is_open.then_some(if has_samples { stats } else { Stats::EMPTY });
     Ok(Rule { destination, aggregation, buckets, open, includes_last: is_open })
 }

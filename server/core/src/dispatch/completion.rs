@@ -52,9 +52,7 @@ impl Core {
     /// memory usage, closes large entries and wakes blocked clients.
     #[inline(always)]
     pub(crate) fn end_operation(&mut self, shards: &[u16]) {
-        if shards.len() > 1 {
-            self.store.mark_operation(shards, false);
-        }
+        self.store.shards.unmark_operation();
         self.memory.update_usage(&self.context, &self.store, shards);
         self.close_large_entries(shards);
         self.waiting.wake_keys(&self.store.shards, shards);

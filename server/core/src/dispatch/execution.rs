@@ -331,10 +331,13 @@ impl Core {
     }
 
     /// Starts recording which log entries the operation reads from these shards.
+    #[inline(always)]
     pub(crate) fn begin_operation(&mut self, needed: &[u16]) {
         if needed.len() > 1 {
             self.close_sealed_entries(needed);
-            self.store.mark_operation(needed, true);
+            if self.store.shards.links().is_some() {
+                self.store.mark_operation(needed);
+            }
         }
         for shard in needed {
             if let Some(shard_data) = self.store.shards.get_mut(usize::from(*shard)) {

@@ -58,6 +58,10 @@ impl Core {
             return self.run_job(connection, spec, args);
         }
         self.begin_operation(&needed);
+        if transaction.cost_class == CostClass::Unknown {
+            // It may create the first compaction rule, and then use it.
+            self.store.mark_operation(&needed);
+        }
         let edit_ticket = transaction.edits_system.then(|| system::begin_edits(self, connection));
         let part = connection.replies.begin_part();
         if check_and_clear_watches(&self.context, &mut self.store, connection) {

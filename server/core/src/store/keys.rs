@@ -74,14 +74,9 @@ impl Store {
 
     /// Marks the shards that a compaction rule may write to while an operation runs.
     #[inline(never)]
-    pub(crate) fn mark_operation(&mut self, shards: &[u16], is_running: bool) {
-        for &shard in shards {
-            let is_usable = is_running && !self.is_reserved(shard);
-            self.shards
-                .get_mut(shard.into())
-                .into_iter()
-                .for_each(|it| it.is_in_operation = is_usable);
-        }
+    pub(crate) fn mark_operation(&mut self, shards: &[u16]) {
+        let usable: ShardSet = shards.iter().copied().filter(|it| !self.is_reserved(*it)).collect();
+        self.shards.mark_operation(&usable);
     }
 
     /// With per-shard leaders, only the shards that this node leads.
