@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 
-use tests::harness::Cluster;
 use tests::harness::cases::converse;
 use tests::harness::certificates::Authority;
 use tests::harness::ports::Port;
 use tests::harness::server::ctl_binary;
 use tests::harness::site::Site;
+use tests::harness::{Client, Cluster};
 
 fn mset(count: usize) -> String {
     (0..count).fold("MSET kept 1".into(), |line, number| format!("{line} old:{number} 1"))
@@ -25,8 +25,9 @@ fn start(at: SocketAddr, rate: u32) -> Child {
 fn delete_keys_over_tls_takes_only_the_matching_keys_of_one_database() {
     let (site, ca, port) =
         (Site::new().unwrap(), Authority::create().unwrap(), Port::reserve().unwrap());
-    let server = site.start("data", &ca.server_flags(port.number, "--cores 2").join(" ")).unwrap();
-    let client = &mut server.client().unwrap();
+    let _server = site.start("data", &ca.server_flags(port.number, "--cores 2").join(" ")).unwrap();
+    let (at, connector) = (([127, 0, 0, 1], port.number).into(), ca.connector("client").unwrap());
+    let client = &mut Client::connect_with(at, Some(&connector)).unwrap();
     converse(client, "ACL SETUSER u on >p ~old:* +info +select +scan +unlink => OK");
     converse(client, &format!("SET old:0 1; SELECT 3; {} => OK", mset(2500)));
     client.send_raw(b"*2\r\n$4\r\nINCR\r\n$7\r\nold:\xff\0\n\r\n").unwrap();
