@@ -326,9 +326,11 @@ fn a_managed_source_comes_by_its_snapshot_and_events_over_tls() {
     migration.await_line("take the snapshot");
     redis.run("SAVE; DEL s; INCR n; XREADGROUP GROUP g c STREAMS x >");
     migration.cut_over(&mut [&mut redis], &mut target.client);
+    target.run("SET live 1");
     start(&format!("{WIPE} {flags}")).ends(2, "changes would be missing");
+    assert_eq!(target.run("GET live").flat(), "1");
     redis.run("ACL SETUSER u -@all +psync +replconf +info +client|pause +client|unpause");
-    start("--flush-target --cut-over").cut_over(&mut [&mut redis], &mut target.client);
+    start(&format!("{WIPE} --cut-over")).cut_over(&mut [&mut redis], &mut target.client);
 }
 
 #[test]
