@@ -24707,3 +24707,5803 @@ fn f3117() {
  { fn f<'l0>(a0: &RestoreMarker<'l0>, a1: u64) -> Result_3<bool> { <RestoreMarker<'l0>>::begin(a0, a1) } }
  { fn f<'l0>(a0: &RestoreMarker<'l0>) -> Result_3<()> { <RestoreMarker<'l0>>::finish(a0) } }
 }
+
+// Version 0.4.0.
+use ::archive::node::StepInput;
+use ::archive::online_split::ArchivedSplit;
+use ::archive::online_split::LoggedSplit;
+use ::archive::online_split::SplitPoint;
+use ::archive::split as split_9;
+use ::archive::standby::promotion::MemoryUse;
+use ::archive::values as values_1;
+use ::archive::values::Collector;
+use ::archive::values::Copies;
+use ::archive::values::ResolvingReader;
+use ::archive::values::Stream as Stream_3;
+use ::archive::values::ValueCiphers;
+use ::engine::checkpoint::references as references_1;
+use ::engine::checkpoint::references::Resolver as Resolver_2;
+use ::engine::keyspace::event_stream as event_stream_1;
+use ::engine::keyspace::event_stream::EventStreams;
+use ::engine::rdb::compressed as compressed_1;
+use ::engine::rdb::foreign as foreign_1;
+use ::engine::rdb::template::Templates;
+use ::engine::search::IdleTimers;
+use ::engine::tier as tier_1;
+use ::engine::tier::Appender;
+use ::engine::tier::Blocking;
+use ::engine::tier::Ciphers;
+use ::engine::tier::Mode as Mode_3;
+use ::engine::tier::RawFile;
+use ::engine::tier::Read as Read_2;
+use ::engine::tier::RecordCipher;
+use ::engine::tier::RecordId;
+use ::engine::tier::Reference;
+use ::engine::tier::Residency;
+use ::engine::tier::Task;
+use ::engine::tier::TaskReport;
+use ::engine::tier::Tiering;
+use ::engine::tier::Usage as Usage_2;
+use ::engine::tier::ValueFile;
+use ::engine::tier::ValueStore;
+use ::engine::tier::Volume as Volume_3;
+use ::engine::tier::memory::MemoryVolume;
+use ::engine::tier::memory::Plain;
+use ::engine::tier::memory::State as State_2;
+use ::engine::types::series as series_1;
+use ::engine::types::series::Change as Change_6;
+use ::engine::types::series::links as links_4;
+use ::engine::types::series::links::LinkTable;
+use ::engine::types::series::query as query_3;
+use ::engine::types::sketch::count_min as count_min_1;
+use ::engine::types::sketch::cuckoo as cuckoo_1;
+use ::engine::types::sketch::t_digest as t_digest_1;
+use ::engine::types::sketch::top_k as top_k_1;
+use ::engine::types::suggestions as suggestions_1;
+use ::raft_proto::eraftpb::ConfState;
+use ::raft_proto::eraftpb::Entry as Entry_8;
+use ::replication::checkpoint::GroupMetadata;
+use ::replication::checkpoint::file::OfGroup as OfGroup_2;
+use ::replication::group::LogLoss;
+use ::replication::group::SnapshotMeta;
+use ::replication::group::entry::Base as Base_3;
+use ::replication::group::lease::LeaseRound;
+use ::replication::group::roster::RosterEntry;
+use ::replication::link::hello::LinkParameters;
+use ::replication::link::join_protocol::JoinRequest;
+use ::replication::link::start::StartId;
+use ::replication::log::FollowerRetention;
+use ::replication::log::backoff::Backoff as Backoff_2;
+use ::replication::log::device::Device;
+use ::replication::log::device::DeviceState;
+use ::replication::log::device::JournalStep;
+use ::replication::log::journal as journal_1;
+use ::replication::log::journal::JournalContents;
+use ::replication::log::journal::JournalHeader;
+use ::replication::log::journal::Piece as Piece_4;
+use ::replication::log::journal::RecordRange;
+use ::replication::log::kept::RetainedTerms;
+use ::replication::log::recovery::RecordsPastEnd;
+use ::replication::log::runs::LogPosition;
+use ::replication::log::runs::SparseIndex;
+use ::replication::log::writer::KeptFor as KeptFor_2;
+use ::replication::release::CommitReport;
+use ::replication::release::ReleaseTracker;
+use ::replication::release::resolve::ShardLogEnd;
+use ::replication::release::takeover::TakeoverLog;
+use ::replication::version::UnsupportedVersion;
+use ::search as search_6;
+use ::search::highlight::Highlighter;
+use ::search::meter as meter_1;
+use ::search::meter::Meter;
+use ::search::profile::Clause;
+use ::search::profile::Profile;
+use ::search::spelling::Correction;
+use ::search::spelling::Dictionary;
+use ::search::spelling::Spelling;
+use ::server::acl::changes::CurrentUsers;
+use ::server::acl::selector::ParseOptions;
+use ::server::admin::everywhere as everywhere_1;
+use ::server::checkpoint::LogFileCheck;
+use ::server::checkpoint::LogGrowth;
+use ::server::checkpoint::active as active_1;
+use ::server::checkpoint::active::ActiveCheckpoint;
+use ::server::checkpoint::cutting::CutAttempt;
+use ::server::checkpoint::cutting::CutParticipation;
+use ::server::checkpoint::cutting::CutState;
+use ::server::checkpoint::space::DiskSpace;
+use ::server::checkpoint::space::DiskUsage;
+use ::server::clients::read_ahead::ReadAhead;
+use ::server::commit::gate as gate_2;
+use ::server::config::ClusterOptions;
+use ::server::config::multicore as multicore_1;
+use ::server::config::multicore::Multicore;
+use ::server::config::redis_conf::ParsedConf;
+use ::server::connection::listener::ObserverOptions;
+use ::server::connection::listener::ObserverState;
+use ::server::connection::pieces::SplitCommand;
+use ::server::connection::query::QueryBuffer;
+use ::server::connection::subscriptions as subscriptions_2;
+use ::server::connection::timeout::BlockingTimeout;
+use ::server::connection::tunnel::listens::UpstreamObserver;
+use ::server::connection::tunnel::queue::ProxiedCommand;
+use ::server::connection::waiting::AckCounts;
+use ::server::core::io as io_2;
+use ::server::core::message as message_2;
+use ::server::core::view::HandoverView;
+use ::server::core::view::ReplicaView;
+use ::server::crossing::fan_outs::FanOuts;
+use ::server::dispatch::ahead as ahead_3;
+use ::server::dispatch::log_done as log_done_1;
+use ::server::eviction::account::MemoryAccount;
+use ::server::links::LocalIdentity;
+use ::server::links::ProxiedClient;
+use ::server::machine::host::ClientCounts;
+use ::server::machine::host::RestartObstacle;
+use ::server::machine::io::MovedClient;
+use ::server::machine::known_peers::InMemoryPeers;
+use ::server::machine::known_peers::KnownPeer;
+use ::server::machine::online_split::OnlineSplit;
+use ::server::machine::online_split::SplitHistory;
+use ::server::machine::tls::TlsStats;
+use ::server::mesh::alignment::Position as Position_2;
+use ::server::mesh::claims as claims_2;
+use ::server::mesh::cuts::ShardCutPoint;
+use ::server::mesh::lead::CoreStatus;
+use ::server::mesh::lead::ReadyReport;
+use ::server::mesh::members::ClientEndpoint;
+use ::server::mesh::members::ClusterView;
+use ::server::mesh::members::CoreMembers;
+use ::server::mesh::members::DiscoveryView;
+use ::server::mesh::members::MembershipPlan;
+use ::server::mesh::members::PlanProgress;
+use ::server::mesh::question::Requester;
+use ::server::mesh::question::SubscriptionChange;
+use ::server::mesh::spread::LeaderClaim;
+use ::server::mesh::spread::NodeStatus;
+use ::server::mesh::spread::ShardReport;
+use ::server::mesh::system::Freshness;
+use ::server::mesh::system::SystemMessage;
+use ::server::metrics::archive::ArchiveStats;
+use ::server::metrics::events as events_6;
+use ::server::metrics::groups::CatchUpStats;
+use ::server::metrics::groups::RaftGroupStats;
+use ::server::metrics::measure::CommandMetrics;
+use ::server::metrics::memory_stats::MemoryStats;
+use ::server::metrics::scripts::ScriptStats;
+use ::server::metrics::stage_times::StageStats;
+use ::server::metrics::stages::BatchTiming;
+use ::server::metrics::stages::SlowBatch;
+use ::server::pubsub::directory::Recipients;
+use ::server::pubsub::listeners::Observers;
+use ::server::pubsub::tracked::TrackingTables;
+use ::server::replica::catchup::IncomingTransfer;
+use ::server::replica::catchup::OutgoingTransfer;
+use ::server::replica::catchup::backoff::Backoff as Backoff_3;
+use ::server::replica::catchup::pace::RateLimiter;
+use ::server::replica::durability::DurabilityWatches;
+use ::server::replica::handover as handover_1;
+use ::server::replica::lead::LastReport;
+use ::server::replica::lead::ShutdownProgress;
+use ::server::replica::members::AddressOverride;
+use ::server::replica::members::DiskWatchdog;
+use ::server::replica::members::DnsState;
+use ::server::replica::members::Fitness;
+use ::server::replica::members::SplitState;
+use ::server::replica::period as period_1;
+use ::server::replica::spread::ShardLeadership;
+use ::server::replica::standing as standing_1;
+use ::server::runtime::file as file_7;
+use ::server::runtime::placement as placement_3;
+use ::server::runtime::restart::watch as watch_1;
+use ::server::runtime::topology as topology_2;
+use ::server::script::cache::CachedScript;
+use ::server::script::cache::RunHints;
+use ::server::script::job::Rollback;
+use ::server::script::job::RunningScript;
+use ::server::startup::alone as alone_3;
+use ::server::startup::appliers as appliers_3;
+use ::server::startup::checkpoint_files as checkpoint_files_3;
+use ::server::startup::identity as identity_5;
+use ::server::startup::join_requests::PeerCluster;
+use ::server::startup::next_start as next_start_1;
+use ::server::startup::peer_sessions::PeerSession;
+use ::server::startup::peer_sessions::PeerSessions;
+use ::server::startup::readers as readers_3;
+use ::server::startup::rebuild as rebuild_3;
+use ::server::startup::rebuild_files as rebuild_files_3;
+use ::server::startup::reception::ReceptionThread;
+use ::server::startup::recovery as recovery_7;
+use ::server::startup::replay as replay_3;
+use ::server::startup::segments as segments_3;
+use ::server::storage::journal as journal_2;
+use ::server::storage::parents as parents_1;
+use ::server::storage::values as values_2;
+use ::server::storage::values::check as check_2;
+use ::server::storage::values::scratch as scratch_1;
+use ::server::store::lent::LentShards;
+use ::server::store::lent::ShardSummary;
+use ::server::tunnel::silence::FollowerLiveness;
+use ::server_base::config::multicore as multicore_2;
+use ::server_base::directory::values::ArchiveSearch;
+use ::server_base::directory::values::Collection as Collection_2;
+use ::server_base::directory::values::ValueRead;
+use ::server_base::directory::values::ValueWork;
+use ::server_base::machine::online_split as online_split_1;
+use ::server_core::checkpoint::active as active_2;
+use ::server_runtime::file::FileRead;
+use ::server_runtime::host::ExitState;
+use ::server_runtime::placement as placement_4;
+use ::server_runtime::placement::Placement as Placement_2;
+use ::server_runtime::restart::watch as watch_2;
+use ::server_runtime::topology::Topology as Topology_2;
+use ::server_storage::journal as journal_3;
+use ::server_storage::known_peers::PersistedPeers;
+use ::server_storage::parents as parents_2;
+use ::server_storage::values as values_3;
+use ::server_storage::values::check as check_3;
+use ::server_storage::values::scratch as scratch_2;
+use ::server_storage::values::scratch::ScratchFile;
+use ::simulator::tiering as tiering_1;
+use ::tests::cluster_sim::client::PendingOperation;
+use ::tests::cluster_sim::faults::FaultMix;
+use ::tests::cluster_sim::graph::ClientOp;
+use ::tests::cluster_sim::holders::WaitBaseline;
+use ::tests::cluster_sim::spoiling::CheckpointFaults;
+use ::tests::cluster_sim::wires::Direction;
+use ::tests::differential::known::KnownDifference;
+use ::tests::fuzz::sketches as sketches_1;
+use ::tests::sim::client::PendingOperation as PendingOperation_2;
+use ::tests::sim::node::RefusedStart;
+use ::tests::sim::quiet::InstantNode;
+use ::tests::tiering as tiering_2;
+use ::tools::ctl::delete as delete_2;
+use ::tools::ctl::delete::Options as Options_17;
+use ::tools::ctl::doctor as doctor_1;
+use ::tools::ctl::memory::MemoryFlags;
+use ::tools::ctl::shards::WaitFlags;
+fn is_Ciphers<T: Ciphers>(_: &T) {}
+fn is_Volume_3<T: Volume_3>(_: &T) {}
+fn is_ThinOwned<T: ThinOwned>(_: &T) {}
+fn f3118() {
+ let _: extern "C" fn(u16) = allocator_1::set_numa_node;
+}
+fn f3119() {
+ { type Alias<T> = ::archive::Result<T>; }
+ use ::archive::online_split as _;
+ use ::archive::split as _;
+ use ::archive::values as _;
+}
+fn f3120(x: &Archiver) {
+ let _: *const u64 = &x.incarnation;
+ let _: fn(&mut Archiver, &dyn ObjectStore, &mut dyn NodeFiles, &StepInput) -> Result_4<(Need, bool)> = Archiver::step;
+ let _: fn(&mut Archiver, &StepInput) = Archiver::on_split;
+}
+fn f3121(x: &Need) {
+ match *x { Need::Nothing => {} Need::Step => {} Need::Checkpoint(_) => {} Need::Cut => {} }
+}
+fn f3122(x: &Written) {
+ let Written { objects: _, entry_bytes: _, stored_bytes: _ } = x;
+}
+fn f3123() {
+ let _: fn(&dyn ObjectStore, &StepInput) -> Result_4<Option<Catalogue>> = archiver_1::check_access;
+}
+fn f3124(x: &Base) {
+ let Base { name: _, first_object: _, bytes: _, from: _ } = x;
+}
+fn f3125(x: &Catalogue) {
+ let Catalogue { cluster: _, parent: _, object: _, window_ms: _, shards: _, last_cut: _, ranges: _, bases: _, marks: _, request: _, copy_id: _, damaged: _, flushes: _, splits: _ } = x;
+ let _: *const Vec<ArchivedSplit> = &x.splits;
+ let _: fn(&Catalogue, u64) -> Option<ArchivedSplit> = Catalogue::split_after;
+ let _: fn(&Catalogue, usize) -> bool = Catalogue::has_cut_of;
+ let _: fn(&Catalogue) -> bool = Catalogue::is_after_split;
+ let _: for<'this> fn(&'this Catalogue) -> Option<&'this Cut> = Catalogue::current_cut;
+ let _: for<'this> fn(&'this Catalogue, u64) -> Option<&'this Base> = Catalogue::base_after_split;
+}
+fn f3126(x: &Cut) {
+ let Cut { point: _, indexes: _, keys: _, mark: _, is_spread: _ } = x;
+}
+fn f3127(x: &End) {
+ match *x { End::Open => {} End::Gap => {} End::Clock => {} }
+}
+fn f3128(x: &Head) {
+ let Head { cuts: _, catalogue: _ } = x;
+}
+fn f3129(x: &Image) {
+ let Image { parts: _, payload_bytes: _, increment_bytes: _, index: _ } = x;
+}
+fn f3130(x: &Point) {
+ let Point { number: _, object: _, time_ms: _, age_ms: _ } = x;
+}
+fn f3131(x: &Position) {
+ let Position { index: _, last: _ } = x;
+}
+fn f3132(x: &Range_2) {
+ let Range_2 { first: _, last: _, end: _ } = x;
+}
+fn f3133(x: &Request) {
+ let Request { first_object: _, nonce: _, indexes: _ } = x;
+}
+fn f3134(x: &Swept) {
+ match *x { Swept::All => {} Swept::Some => {} Swept::Held => {} }
+}
+fn f3135(x: &Flush) {
+ let Flush { before: _, after: _, time_ms: _, databases: _ } = x;
+}
+fn f3136() {
+ let _: *const u64 = &limits_1::CUTS_AFTER_MARK;
+ let _: *const usize = &limits_1::ROLE_OBJECTS_MAX;
+}
+fn f3137(x: &CoreView) {
+ let CoreView { log: _, segment: _, durable: _, appended: _, points: _ } = x;
+}
+fn f3138(x: &Owner) {
+ let Owner { cluster: _, shard_count: _, copy_id: _ } = x;
+}
+fn f3139(x: &Policy) {
+ let Policy { window_ms: _, base_every_ms: _, object_bytes: _, parent: _, copy_id: _ } = x;
+}
+fn f3140(x: &Share) {
+ let Share { is_first: _, is_due: _ } = x;
+}
+fn f3141(x: &Situation) {
+ let _: *const StepInput = x;
+}
+fn f3142(x: &StepInput) {
+ let _: *const StepInput = x;
+ let StepInput { cluster: _, shard_count: _, is_grouped: _, is_confirmed: _, cores: _, share: _, keyring: _, values: _, policy: _, unix_ms: _, nonce: _, split: _ } = x;
+ let _: *const u128 = &x.cluster;
+ let _: *const usize = &x.shard_count;
+ let _: *const bool = &x.is_grouped;
+ let _: *const bool = &x.is_confirmed;
+ let _: *const Vec<CoreView> = &x.cores;
+ let _: *const Option<Share> = &x.share;
+ let _: *const Keyring = &x.keyring;
+ let _: *const Option<Arc<ValueStore>> = &x.values;
+ let _: *const Policy = &x.policy;
+ let _: *const i64 = &x.unix_ms;
+ let _: *const u64 = &x.nonce;
+ let _: *const Option<LoggedSplit> = &x.split;
+ let _: fn(&StepInput) -> Owner = StepInput::owner;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x);
+}
+fn f3143(x: &Kind) {
+ match *x { Kind::Entry => {} Kind::Contents => {} Kind::Block => {} }
+}
+fn f3144<'a>(x: &Record<'a>) {
+ let Record { kind: _, shard: _, index: _, bytes: _ } = x;
+}
+fn f3145(x: &ArchivedSplit) {
+ let _: *const ArchivedSplit = x;
+ let _: *const u64 = &x.cut;
+ let _: *const u64 = &x.object;
+ let _: *const u16 = &x.from;
+ let _: *const u16 = &x.shards;
+ let _: *const u64 = &x.index;
+ let _: fn(&ArchivedSplit) -> Cursor = ArchivedSplit::cursor;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x); is_Serialize(x);
+}
+fn f3146() {
+ { fn f<'de>(x: ArchivedSplit) -> impl Deserialize<'de> { x } }
+ { fn f<'de>(x: SplitPoint) -> impl Deserialize<'de> { x } }
+}
+fn f3147(x: &LoggedSplit) {
+ let _: *const LoggedSplit = x;
+ let _: *const SplitPoint = &x.point;
+ let _: *const u64 = &x.previous_index;
+ let _: *const Vec<u16> = &x.owners;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x);
+}
+fn f3148(x: &SplitPoint) {
+ let _: *const SplitPoint = x;
+ let _: *const usize = &x.shards;
+ let _: *const u64 = &x.index;
+ let _: *const i64 = &x.time_ms;
+ let _: *const Vec<(u64, u64)> = &x.parents;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x); is_Serialize(x);
+}
+fn f3149(x: &Plan) {
+ let Plan { cut: _, base: _, images: _, splits: _ } = x;
+ let _: *const Vec<ArchivedSplit> = &x.splits;
+}
+fn f3150(x: &Target) {
+ match *x { Target::Latest => {} Target::TimeMs(_) => {} Target::Mark(_) => {} Target::Cut(_) => {} }
+}
+fn f3151(x: &Cursor) {
+ let Cursor { cut: _, cut_object: _, entry_object: _ } = x;
+}
+fn f3152(x: &Entry) {
+ let Entry { shard: _, index: _, effects: _ } = x;
+}
+fn f3153(x: &Error_4) {
+ match *x { Error_4::Gap(_) => {} Error_4::Store(_) => {} }
+}
+fn f3154() {
+ { fn f<'a>(a0: Replay<'a>, a1: &dyn ObjectStore) -> Result_4<Vec<Box<Shard>>> { <Replay<'a>>::run_split(a0, a1) } }
+ { fn f<'a>(a0: Replay<'a>) -> Result_4<Vec<Box<Shard>>> { <Replay<'a>>::finish_split(a0) } }
+}
+fn f3155(x: &Seal) {
+ let Seal { cut: _, time_ms: _, by: _ } = x;
+}
+fn f3156() {
+ let _: *const u64 = &split_9::FIRST_INDEX;
+ let _: *const &str = &split_9::WERE_SPLIT;
+ let _: fn(u128, usize, u64, Option<&str>) -> String = split_9::parent;
+ { fn f<'p>(a0: &'p str, a1: &str) -> &'p str { split_9::parent_for(a0, a1) } }
+}
+fn f3157(x: &MadeCut) {
+ let MadeCut { effect: _, since_ms: _ } = x;
+}
+fn f3158(x: &Follower) {
+ let _: *const Option<u16> = &x.cluster_version;
+ let _: *const Option<u16> = &x.wanted_shards;
+}
+fn f3159(x: &Input) {
+ let Input { role: _, shards: _, shard_count: _, system: _, until_ms: _, entry: _, local_history: _, nonce: _ } = x;
+}
+fn f3160(x: &Output) {
+ let Output { batches: _, is_caught_up: _, has_more: _, loaded: _, error: _ } = x;
+}
+fn f3161(x: &ShardState) {
+ let ShardState { shard: _, progress: _, has_keys: _ } = x;
+}
+fn f3162(x: &Progress) {
+ let Progress { stage: _, stamp: _, epoch: _, history: _, cursor: _, time_ms: _, index: _, joined: _, reach: _, token: _ } = x;
+}
+fn f3163(x: &Stage) {
+ match *x { Stage::Image => {} Stage::Replay => {} Stage::Seek => {} Stage::Follow => {} }
+}
+fn f3164(x: &Force) {
+ let Force { until_ms: _, is_offline: _ } = x;
+}
+fn f3165(x: &MemoryUse) {
+ let _: *const MemoryUse = x;
+ let _: *const u64 = &x.used_bytes;
+ let _: *const u64 = &x.limit_bytes;
+ let _: fn(u64, u64) -> MemoryUse = MemoryUse::new;
+ let _: fn(MemoryUse, MemoryUse) -> Option<u64> = MemoryUse::shortage;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f3166(x: &Status) {
+ let Status { role: _, history: _, shard_count: _, delay_ms: _, shards: _, is_caught_up: _, error: _, source_seal: _, archive: _, archive_object: _, is_sealed: _ } = x;
+}
+fn f3167(x: &Step) {
+ match *x { Step::Done => {} Step::Wait(_) => {} Step::AtStandby(_) => {} Step::AtPrimary(_) => {} }
+}
+fn f3168(x: &Mode) {
+ match *x { Mode::Primary => {} Mode::Sealed => {} Mode::Standby(_) => {} }
+}
+fn f3169(x: &Role) {
+ let Role { revision: _, mode: _, is_confirmed: _, is_loading: _ } = x;
+}
+fn f3170(x: &Source) {
+ let Source { location: _, endpoint: _, region: _ } = x;
+}
+fn f3171(x: &Standby) {
+ let Standby { source: _, since: _, epoch: _, handover: _, switch: _, until_ms: _, until_cut: _, seals: _ } = x;
+}
+fn f3172(x: &Switch) {
+ let Switch { id: _, is_cancelled: _ } = x;
+}
+fn f3173(x: &Token) {
+ let Token { id: _, history: _, object: _, shard_count: _ } = x;
+}
+fn f3174() {
+ { fn f<This: ObjectStore>(a0: &This) -> bool { <This as ObjectStore>::is_replica(a0) } }
+}
+fn f3175(x: &Undo) {
+ let _: fn(&mut Undo, &[u8], &Settings) -> Result_4<()> = Undo::apply_object_within;
+ let _: fn(&Undo, &[u8]) -> bool = Undo::is_redefined;
+}
+fn f3176(x: &Collector) {
+ let _: *const Collector = x;
+ { fn f<S: CheckpointSource>(a0: &mut Collector, a1: (&ValueStore, &Keyring), a2: impl Fn() -> Result_4<Vec<(String, u64)>>, a3: impl Fn(&str) -> Result_4<S>) -> Result_4<()> { Collector::run::<S>(a0, a1, a2, a3) } }
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3177(x: &Copies) {
+ let _: *const Copies = x;
+ let _: *const Vec<(Box<[u8]>, Vec<u8>)> = x;
+}
+fn f3178<S>(x: &ResolvingReader<S>) {
+ let _: *const ResolvingReader<S> = x;
+}
+fn f3179() {
+ { fn f<S: CheckpointSource>(a0: CheckpointReader<S>, a1: Option<&Arc<ValueStore>>) -> Result_4<ResolvingReader<S>> { <ResolvingReader<S>>::new(a0, a1) } }
+ { fn f<'this, S: CheckpointSource>(a0: &'this ResolvingReader<S>) -> &'this Summary { <ResolvingReader<S>>::summary(a0) } }
+ { fn f<'this, S: CheckpointSource>(a0: &'this mut ResolvingReader<S>) -> Result_4<Option<&'this [u8]>> { <ResolvingReader<S>>::next_block(a0) } }
+}
+fn f3180<S>(x: &ResolvingReader<S>) where S: Send {
+ is_Send(x);
+}
+fn f3181<S>(x: &ResolvingReader<S>) where S: Sync {
+ is_Sync(x);
+}
+fn f3182(x: &Stream_3) {
+ let _: *const Stream_3 = x;
+ let _: fn(ResolvingReader<OpenCheckpoint>) -> Stream_3 = Stream_3::new;
+ let _: fn(&Stream_3) -> u64 = Stream_3::offset;
+ let _: fn(&Stream_3) -> u64 = Stream_3::stamp;
+ let _: fn(&mut Stream_3, u64, usize) -> Result_4<(u64, Vec<u8>)> = Stream_3::read;
+ is_Send(x); is_Sync(x); is_Debug(x);
+}
+fn f3183() {
+ let _: *const u64 = &values_1::UNKNOWN_SIZE;
+ let _: fn(&dyn ObjectStore, &[Box<[u8]>], Hasher64) -> Result_4<Copies> = values_1::find_values;
+}
+fn f3184(x: &ValueCiphers) {
+ let ValueCiphers(..) = x;
+ let ValueCiphers(_) = x;
+ let _: *const Keyring = &x.0;
+ is_Send(x); is_Sync(x); is_Ciphers(x);
+}
+fn f3185(x: &ArgRange) {
+ let ArgRange { start: _, len: _ } = x;
+}
+fn f3186(x: &Contents) {
+ let Contents { keys: _ } = x;
+}
+fn f3187(x: &LoadError) {
+ match *x { LoadError::Decode { block_offset: _, error: _ } => {} LoadError::Wrong { offset: _, what: _ } => {} LoadError::Incomplete { what: _ } => {} LoadError::Reference(_) => {} }
+ if let LoadError::Reference(a0) = x { let _: *const String = a0; }
+}
+fn f3188(x: &Loader) {
+ let _: fn(Loader, &Settings) -> Loader = Loader::with_value_files;
+}
+fn f3189(x: &Progress_2) {
+ match *x { Progress_2::More => {} Progress_2::Full => {} Progress_2::Done => {} }
+}
+fn f3190<'a>(x: &Fetched<'a>) {
+ match *x { Fetched::Part(_) => {} Fetched::Block(_) => {} Fetched::End => {} }
+}
+fn f3191(x: &Packer) {
+ let _: fn(&mut Packer, Head_2<'_>, Value, &Hasher64, (&Tiering, &mut Appender)) -> Result_2<(), String> = Packer::add_tiered_value;
+}
+fn f3192(x: &PartsError) {
+ match *x { PartsError::Malformed(_) => {} PartsError::Wrong(_) => {} }
+}
+fn f3193<'a>(x: &Head_2<'a>) {
+ let Head_2 { db: _, expires_at_ms: _, key: _ } = x;
+}
+fn f3194<'a>(x: &Record_2<'a>) {
+ match *x { Record_2::Whole { head: _, kind: _, content: _ } => {} Record_2::Begin { head: _, id: _, kind: _, total: _ } => {} Record_2::Piece { id: _, ordinal: _, elements: _, content: _ } => {} Record_2::End { id: _ } => {} Record_2::System { section: _, name: _, value: _ } => {} Record_2::Revision(_) => {} Record_2::Upstream(_) => {} }
+}
+fn f3195() {
+ use ::engine::checkpoint::references as _;
+}
+fn f3196(x: &Resolver_2) {
+ let _: *const Resolver_2 = x;
+ let _: fn(Arc<ValueStore>, u64) -> Resolver_2 = Resolver_2::new;
+ let _: fn(&mut Resolver_2, &[u8], &mut Vec<u8>) -> Result_2<(), String> = Resolver_2::add_block;
+ let _: fn(&mut Resolver_2) -> bool = Resolver_2::end_pass;
+ let _: fn(&mut Resolver_2, &mut Vec<u8>) -> Result_2<(), String> = Resolver_2::resolve_block;
+ is_Send(x); is_Sync(x);
+}
+fn f3197() {
+ { fn f(a0: &[u8], a1: impl FnMut(u64)) -> Result_2<(), String> { references_1::referenced_files(a0, a1) } }
+}
+fn f3198(x: &Left) {
+ match *x { Left::Value(_) => {} Left::Database(_) => {} Left::Snapshot(_) => {} }
+}
+fn f3199(x: &Classes) {
+ let Classes(_) = x;
+}
+fn f3200(x: &Block) {
+ let Block { keys: _, served_by: _, timeout_ms: _, in_transaction: _, readings: _, resolved: _ } = x;
+}
+fn f3201<'a, 'r>(x: &Call<'a, 'r>) {
+ let Call { args: _, space: _, reply: _, rng: _, block: _, bound: _, shared: _ } = x;
+}
+fn f3202(x: &NothingReply) {
+ match *x { NothingReply::Null => {} NothingReply::NullArray => {} NothingReply::NotAllowed => {} }
+ if let NothingReply::NotAllowed = x {}
+}
+fn f3203(x: &Run) {
+ match *x { Run::Engine(_) => {} Run::Server(_) => {} Run::Container => {} }
+}
+fn f3204(x: &ServedBy) {
+ match *x { ServedBy::Everything => {} ServedBy::AnyKey { count_at: _ } => {} }
+}
+fn f3205(x: &ServerCommand) {
+ match *x { ServerCommand::Acl => {} ServerCommand::Asking => {} ServerCommand::Auth => {} ServerCommand::Bgsave => {} ServerCommand::ClientCommand => {} ServerCommand::Cluster => {} ServerCommand::Command => {} ServerCommand::Config => {} ServerCommand::Debug => {} ServerCommand::Discard => {} ServerCommand::Echo => {} ServerCommand::Eval => {} ServerCommand::Exec => {} ServerCommand::Failover => {} ServerCommand::Hello => {} ServerCommand::Help => {} ServerCommand::Hotkeys => {} ServerCommand::Info => {} ServerCommand::Lastsave => {} ServerCommand::Latency => {} ServerCommand::Lolwut => {} ServerCommand::Memory => {} ServerCommand::Migrate => {} ServerCommand::Module => {} ServerCommand::Monitor => {} ServerCommand::Multi => {} ServerCommand::Nodes => {} ServerCommand::Ping => {} ServerCommand::Publish => {} ServerCommand::Pubsub => {} ServerCommand::Quit => {} ServerCommand::Replicaof => {} ServerCommand::Reset => {} ServerCommand::Role => {} ServerCommand::Save => {} ServerCommand::Script => {} ServerCommand::Function => {} ServerCommand::Archive => {} ServerCommand::Standby => {} ServerCommand::Encryption => {} ServerCommand::NodeToken => {} ServerCommand::Search => {} ServerCommand::Select => {} ServerCommand::Shutdown => {} ServerCommand::Slowlog => {} ServerCommand::Subscribe => {} ServerCommand::Sync => {} ServerCommand::Time => {} ServerCommand::Tracking => {} ServerCommand::Unwatch => {} ServerCommand::Wait => {} ServerCommand::Waitaof => {} ServerCommand::Watch => {} }
+}
+fn f3206(x: &WorkBound) {
+ let WorkBound { elements_max: _, is_exceeded: _, shared_bytes_min: _ } = x;
+}
+fn f3207<'a>(x: &Observed<'a>) {
+ let Observed { spec: _, args: _, db: _, now_ms: _, client: _, is_tracked: _, classes: _ } = x;
+}
+fn f3208(x: &Migrate) {
+ let Migrate { copy: _, replace: _, keys: _, credentials: _, db: _, timeout_ms: _ } = x;
+}
+fn f3209(x: &TimeForm) {
+ let TimeForm { seconds: _, absolute: _ } = x;
+}
+fn f3210(x: &ClientState) {
+ let ClientState { reads_here: _, watches: _, in_multi: _, subscribed: _ } = x;
+}
+fn f3211(x: &Place) {
+ match *x { Place::Primary => {} Place::Session => {} Place::Node => {} }
+}
+fn f3212(x: &Placement) {
+ match *x { Placement::Primary => {} Placement::Read => {} Placement::Node => {} Placement::Session => {} Placement::SessionChange => {} Placement::PrimaryOutsideMulti => {} Placement::PrimaryIfWatching => {} Placement::PrimaryIfSubscribed => {} Placement::NodeIfSubscribed => {} }
+}
+fn f3213<'a>(x: &ScanOptions<'a>) {
+ let ScanOptions { pattern: _, count: _, type_name: _, alone: _, slot: _ } = x;
+}
+fn f3214(x: &Scanned) {
+ match *x { Scanned::Keys => {} Scanned::Cluster => {} Scanned::Set => {} Scanned::Hash => {} Scanned::ZSet => {} }
+}
+fn f3215(x: &Begin) {
+ match *x { Begin::Index(_) => {} Begin::Keyword(_, _) => {} Begin::Unknown => {} }
+}
+fn f3216(x: &CommandSpec) {
+ let CommandSpec { name: _, full_name: _, syntax: _, arity: _, flags: _, categories: _, keys: _, tips: _, since: _, group: _, summary: _, cost: _, help: _, run: _, placement: _, frees: _, timeout: _, subcommands: _ } = x;
+}
+fn f3217(x: &Find) {
+ match *x { Find::Range { last: _, step: _, limit: _ } => {} Find::KeyCount { count_index: _, first: _, step: _ } => {} Find::SortTarget => {} Find::Unknown => {} }
+}
+fn f3218(x: &Frees) {
+ match *x { Frees::Nothing => {} Frees::Something => {} Frees::Everything => {} }
+}
+fn f3219(x: &KeySpec) {
+ let KeySpec { flags: _, begin: _, find: _, note: _, flags_by: _, is_geo_target: _ } = x;
+}
+fn f3220(x: &Timeout) {
+ match *x { Timeout::Seconds(_) => {} Timeout::Millis(_) => {} }
+}
+fn f3221() {
+ let _: *const u32 = &flag_1::LINKED_KEYS;
+}
+fn f3222() {
+ let _: fn(&mut Call<'_, '_>) -> CommandResult = info_1::event_streams;
+}
+fn f3223(x: &Argument) {
+ let Argument { name: _, kind: _, display: _, key_spec_index: _, token: _, optional: _, multiple: _, multiple_token: _, arguments: _ } = x;
+}
+fn f3224(x: &ArgumentKind) {
+ match *x { ArgumentKind::String => {} ArgumentKind::Integer => {} ArgumentKind::Double => {} ArgumentKind::Key => {} ArgumentKind::Pattern => {} ArgumentKind::UnixTime => {} ArgumentKind::PureToken => {} ArgumentKind::OneOf => {} ArgumentKind::Block => {} }
+}
+fn f3225(x: &Fixture) {
+ let _: fn(&mut Fixture, usize) = Fixture::split;
+ let _: fn(&mut Fixture, &mut IdleTimers) = Fixture::expire_indexes;
+}
+fn f3226(x: &Ran) {
+ let Ran { reply: _, changed: _ } = x;
+}
+fn f3227(x: &DefragCounts) {
+ let DefragCounts { hits: _, misses: _, key_hits: _, key_misses: _, moved_bytes: _ } = x;
+}
+fn f3228(x: &Kind_2) {
+ match *x { Kind_2::Delete => {} Kind_2::SetString => {} Kind_2::SetStringExpiring => {} Kind_2::SetStringKeep => {} Kind_2::Append => {} Kind_2::Patch => {} Kind_2::Expire => {} Kind_2::Persist => {} Kind_2::Put => {} Kind_2::FlushDatabase => {} Kind_2::SwapDatabases => {} Kind_2::Rename => {} Kind_2::HashSet => {} Kind_2::HashDelete => {} Kind_2::HashExpire => {} Kind_2::HashPersist => {} Kind_2::ListPushFront => {} Kind_2::ListPushBack => {} Kind_2::ListPopFront => {} Kind_2::ListPopBack => {} Kind_2::ListSet => {} Kind_2::ListInsert => {} Kind_2::ListRemove => {} Kind_2::SetAdd => {} Kind_2::SetRemove => {} Kind_2::SortedSetAdd => {} Kind_2::SortedSetRemove => {} Kind_2::Stream => {} Kind_2::Extension => {} Kind_2::SystemPut => {} Kind_2::SystemDelete => {} Kind_2::Cut => {} }
+}
+fn f3229(x: &ApplyError) {
+ match *x { ApplyError::Decode(_) => {} ApplyError::Mismatch { key: _, what: _ } => {} ApplyError::Unreadable(_) => {} }
+ if let ApplyError::Unreadable(a0) = x { let _: *const String = a0; }
+}
+fn f3230(x: &CutEffect) {
+ let CutEffect { mark: _, time_ms: _, indexes: _, keys: _ } = x;
+}
+fn f3231<'a>(x: &Change<'a>) {
+ match *x { Change::Delete => {} Change::SetString(_) => {} Change::SetStringExpiring { at_ms: _, value: _ } => {} Change::SetStringKeep(_) => {} Change::Append(_) => {} Change::Patch { offset: _, bytes: _ } => {} Change::Expire { at_ms: _ } => {} Change::Persist => {} Change::Put { at_ms: _, image: _ } => {} Change::FlushDatabase => {} Change::SwapDatabases { other: _ } => {} Change::Rename { to: _ } => {} Change::HashSet { field: _, value: _ } => {} Change::HashDelete(_) => {} Change::HashExpire { at_ms: _, field: _ } => {} Change::HashPersist(_) => {} Change::ListPushFront(_) => {} Change::ListPushBack(_) => {} Change::ListPopFront(_) => {} Change::ListPopBack(_) => {} Change::ListSet { index: _, element: _ } => {} Change::ListInsert { index: _, element: _ } => {} Change::ListRemove { index: _, count: _ } => {} Change::SetAdd(_) => {} Change::SetRemove(_) => {} Change::SortedSetAdd { score: _, member: _ } => {} Change::SortedSetRemove(_) => {} Change::Stream(_) => {} Change::Extension { id: _, edit: _ } => {} Change::System(_) => {} Change::Cut { at_ms: _, shards: _ } => {} }
+}
+fn f3232(x: &DecodeError) {
+ match *x { DecodeError::NewerVersion { version: _ } => {} DecodeError::UnknownKind { kind: _, offset: _ } => {} DecodeError::Malformed { offset: _ } => {} }
+}
+fn f3233<'a>(x: &Effect<'a>) {
+ let Effect { db: _, key: _, change: _ } = x;
+}
+fn f3234() {
+ let _: fn(&[u8]) -> u16 = relay_1::required_version;
+}
+fn f3235(x: &CommandError) {
+ let CommandError(_) = x;
+}
+fn f3236(x: &Entry_2) {
+ let _: fn(&Entry_2) -> bool = Entry_2::is_cold;
+ let _: for<'this> fn(&'this Entry_2) -> Result_2<ValueRef<'this>, CommandError> = Entry_2::try_value;
+ let _: fn(&Entry_2) -> &'static str = Entry_2::type_name;
+ let _: for<'this> fn(&'this Entry_2) -> Option<ValueRef<'this>> = Entry_2::resident;
+ { fn f<T>(a0: &Entry_2, a1: impl FnOnce(ValueRef<'_>) -> T) -> Result_2<T, String> { Entry_2::with_value::<T>(a0, a1) } }
+ let _: fn(&Entry_2) -> Residency = Entry_2::residency;
+ let _: fn(&Entry_2) -> Option<Read_2> = Entry_2::begin_load;
+ let _: fn(&Entry_2) -> Option<Read_2> = Entry_2::begin_read;
+ let _: fn(&Entry_2) -> bool = Entry_2::mark_used;
+}
+fn f3237(x: &Expiry) {
+ match *x { Expiry::Clear => {} Expiry::Keep => {} Expiry::At(_) => {} }
+}
+fn f3238(x: &KeyPlace) {
+ let KeyPlace { shard: _, hash: _ } = x;
+}
+fn f3239(x: &Missing) {
+ match *x { Missing::Create => {} Missing::Skip => {} }
+}
+fn f3240(x: &Shard) {
+ let _: fn(&Shard) -> Vec<Arc<ValueFile>> = Shard::checkpoint_value_files;
+ let _: fn(&mut Shard) = Shard::observe_all;
+ let _: fn(&mut Shard, Option<(usize, usize)>, &mut usize) -> bool = Shard::divide_slice;
+ let _: fn(&Shard) -> bool = Shard::is_divided;
+ let _: fn(&Shard, (usize, usize)) -> usize = Shard::undivided_keys;
+ let _: fn(Box<Shard>, (usize, usize), u64) -> Vec<Box<Shard>> = Shard::split;
+ let _: fn(&mut Shard, i64) = Shard::set_index_time;
+ let _: fn(&mut Shard, &Catalog, &mut Budget_2) = Shard::index_children;
+ let _: fn(&mut Shard) -> Vec<Read_2> = Shard::take_wanted_reads;
+ let _: fn(&mut Shard, Read_2) = Shard::finish_read;
+ let _: fn(&mut Shard) -> u64 = Shard::take_thread_misses;
+ { fn f(a0: &Shard, a1: u16, a2: impl FnMut(Head_2<'_>, ValueRef<'_>)) -> Result_2<(), String> { Shard::for_each_value(a0, a1, a2) } }
+ let _: fn(&mut Shard, &EncodingLimits) -> Result_2<(), String> = Shard::load_all_values;
+ let _: fn(&Shard, &[u8]) -> Residency = Shard::residency_for;
+ let _: fn(&mut Shard, &[u8]) -> usize = Shard::want_values_for;
+ let _: fn(&Shard, Mode_3) -> bool = Shard::can_offload;
+ let _: fn(&mut Shard) = Shard::retry_offloading;
+ let _: fn(&Shard) -> usize = Shard::offloading_bytes;
+ let _: fn(&mut Shard, &Settings, i64, &mut usize, bool) -> bool = Shard::offload_slice;
+ let _: fn(&mut Shard) -> bool = Shard::flush_values;
+ let _: fn(&mut Shard, &Tiering) -> bool = Shard::flush_slice;
+ let _: fn(&mut Shard, &Tiering, bool) -> Option<Task> = Shard::take_write_task;
+ let _: fn(&Shard) -> usize = Shard::unreadable_count;
+ let _: fn(&mut Shard, Option<&[u8]>, (usize, usize)) -> Vec<(u16, Read_2)> = Shard::unreadable_values;
+ let _: fn(&mut Shard, &[u8], &[u8], &EncodingLimits) -> bool = Shard::repair_value;
+ let _: fn(&Shard) -> bool = Shard::may_have_cold_values;
+ let _: fn(&Shard) -> bool = Shard::has_value_files;
+ let _: fn(&mut Shard, &Tiering) = Shard::enable_value_files;
+ let _: fn(&mut Shard, Task) = Shard::finish_task;
+ let _: fn(&mut Shard, &Settings, u64, u64) -> bool = Shard::review_value_files;
+ let _: fn(&mut Shard) -> (Option<Task>, bool) = Shard::upkeep_slice;
+}
+fn f3241(x: &Shards) {
+ let _: *const bool = &x.has_slot_cursors;
+ let _: *const bool = &x.may_have_cold_values;
+ let _: fn(&mut Shards, usize) = Shards::set_count;
+ let _: fn(&mut Shards, &Arc<LinkTable>, EventStreams) = Shards::configure;
+ let _: for<'this> fn(&'this Shards) -> Option<&'this LinkTable> = Shards::links;
+ let _: fn(&mut Shards, u16, &CommandSpec, Args_2<'_>, &EncodingLimits) -> CommandResult = Shards::load_for_command;
+ let _: fn(&mut Shards, Entry_2) = Shards::insert_scratch;
+ let _: fn(&mut Shards, &[u8]) -> Option<Entry_2> = Shards::remove_scratch;
+ { fn f<'a>(a0: &'a Shards, a1: u16, a2: &CommandSpec, a3: Args_2<'_>, a4: impl FnMut(&'a Entry_2)) -> Residency { Shards::needed_entries(a0, a1, a2, a3, a4) } }
+ let _: for<'this> fn(&'this Shards, u16, &[u8]) -> Option<&'this Entry_2> = Shards::entry;
+ let _: fn(&mut Shards, &[u16]) = Shards::mark_operation;
+ let _: fn(&mut Shards) = Shards::unmark_operation;
+}
+fn f3242(x: &Value) {
+ match *x { Value::Integer(_) => {} Value::Raw(_) => {} Value::List(_) => {} Value::Set(_) => {} Value::Hash(_) => {} Value::ZSet(_) => {} Value::Stream(_) => {} Value::ExpiringHash(_) => {} Value::Extension(_) => {} }
+}
+fn f3243<'a>(x: &ValueRef<'a>) {
+ match *x { ValueRef::Integer(_) => {} ValueRef::Embedded(_) => {} ValueRef::Raw(_) => {} ValueRef::List(_) => {} ValueRef::Set(_) => {} ValueRef::Hash(_) => {} ValueRef::ZSet(_) => {} ValueRef::Stream(_) => {} ValueRef::ExpiringHash(_) => {} ValueRef::Extension(_) => {} }
+}
+fn f3244(x: &Usage) {
+ match *x { Usage::IdleSeconds(_) => {} Usage::Frequency(_) => {} }
+}
+fn f3245() {
+ let _: fn(Head_2<'_>, ValueRef<'_>) -> Digest = digest_1::digest_of_key;
+ let _: fn(&Shard, u16) -> Result_2<Digest, String> = digest_1::try_digest_of_database;
+}
+fn f3246(x: &Replaced) {
+ let Replaced { old: _, grown: _ } = x;
+}
+fn f3247<'a>(x: &ValueMut<'a>) {
+ match *x { ValueMut::Integer(_) => {} ValueMut::Embedded(_) => {} ValueMut::Raw(_) => {} ValueMut::List(_) => {} ValueMut::Set(_) => {} ValueMut::Hash(_) => {} ValueMut::EmbeddedHash => {} ValueMut::ZSet(_) => {} ValueMut::Stream(_) => {} ValueMut::ExpiringHash(_) => {} ValueMut::Extension(_) => {} }
+}
+fn f3248() {
+ use ::engine::keyspace::event_stream as _;
+}
+fn f3249(x: &EventStreams) {
+ let _: *const EventStreams = x;
+ let _: *const Classes = &x.classes;
+ let _: *const usize = &x.len_max;
+ let _: fn(&EventStreams) -> bool = EventStreams::are_on;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x); is_Default(x);
+}
+fn f3250() {
+ let _: *const usize = &event_stream_1::LOG_BYTES_FACTOR;
+ let _: *const &str = &event_stream_1::PREFIX;
+ let _: *const LocalKey<Cell<bool>> = &event_stream_1::SKIPS_LOG;
+ let _: fn(usize, usize) -> String = event_stream_1::key_of;
+}
+fn f3251(x: &Client) {
+ let Client { core: _, index: _, generation: _ } = x;
+}
+fn f3252(x: &Notice) {
+ match *x { Notice::Changed(_) => {} Notice::Lapsed => {} Notice::Read(_) => {} Notice::Event(_, _) => {} Notice::Flushed => {} }
+}
+fn f3253(x: &ShardStats) {
+ let ShardStats { hits: _, misses: _, expired: _, evicted: _, changes: _, changes_saved: _ } = x;
+}
+fn f3254<'a>(x: &StringBytes<'a>) {
+ match *x { StringBytes::Digits { text: _, len: _ } => {} StringBytes::Bytes(_) => {} }
+}
+fn f3255<'a>(x: &StringRef<'a>) {
+ match *x { StringRef::Integer(_) => {} StringRef::Bytes(_) => {} }
+}
+fn f3256(x: &Awaited) {
+ match *x { Awaited::List => {} Awaited::ZSet => {} Awaited::Stream => {} }
+}
+fn f3257(x: &Reading) {
+ match *x { Reading::After(_) => {} Reading::Group(_, _) => {} Reading::Samples { from: _, count: _ } => {} Reading::Elements(_) => {} }
+ if let Reading::Samples { from, count, .. } = x { let _: *const i64 = from; let _: *const u64 = count; }
+ if let Reading::Elements(a0) = x { let _: *const usize = a0; }
+}
+fn f3258(x: &Waiter) {
+ let Waiter { core: _, ticket: _, awaited: _ } = x;
+}
+fn f3259() {
+ let _: *const u64 = &limits_2::CUCKOO_LAYERS_MAX;
+ let _: *const u64 = &limits_2::SKETCH_BYTES_MAX;
+ let _: *const u64 = &limits_2::SKETCH_DEPTH_MAX;
+ let _: *const usize = &limits_2::SUGGESTION_PAYLOAD_BYTES_MAX;
+ let _: *const u64 = &limits_2::TOP_K_MAX;
+ let _: *const u64 = &limits_2::T_DIGEST_COMPRESSION_MAX;
+}
+fn f3260(x: &Module) {
+ { fn f() -> impl Iterator<Item = &'static str> { Module::categories() } }
+}
+fn f3261(x: &Fit) {
+ match *x { Fit::Normal => {} Fit::Subnormal => {} Fit::OutOfRange => {} }
+}
+fn f3262(x: &Extended) {
+ match *x { Extended::Finite { negative: _, mantissa: _, exponent: _ } => {} Extended::Infinite { negative: _ } => {} }
+}
+fn f3263(x: &Encoding) {
+ let Encoding { kind: _, version: _ } = x;
+ let _: fn(Encoding) -> bool = Encoding::is_bitmap;
+ let _: fn(Encoding, &[u8]) -> Option<&'static ValueType> = Encoding::extension_type;
+}
+fn f3264(x: &Format) {
+ match *x { Format::Redis70 => {} Format::Redis72 => {} Format::Redis74 => {} Format::Redis88 => {} Format::Valkey9 => {} }
+}
+fn f3265(x: &RdbError) {
+ match *x { RdbError::Truncated { missing_bytes: _ } => {} RdbError::Malformed(_) => {} RdbError::UnknownType(_) => {} RdbError::UnknownVersion(_) => {} RdbError::TooLarge => {} RdbError::Unsupported(_) => {} }
+ if let RdbError::Unsupported(a0) = x { let _: *const &'static str = a0; }
+}
+fn f3266() {
+ { type Alias<T> = ::engine::rdb::Result<T>; }
+ use ::engine::rdb::compressed as _;
+ use ::engine::rdb::foreign as _;
+ use ::engine::rdb::template as _;
+}
+fn f3267() {
+ let _: *const &[u8] = &compressed_1::MAGIC;
+ let _: fn(&mut dyn Read, &mut dyn Write) -> Result<Result_5<()>> = compressed_1::expand;
+}
+fn f3268<'a>(x: &Record_3<'a>) {
+ match *x { Record_3::Database(_) => {} Record_3::Key { name: _, expires_at_ms: _, encoding: _ } => {} Record_3::ModuleKey(_) => {} Record_3::Functions(_) => {} Record_3::Dictionaries(_) => {} Record_3::End { checksum: _ } => {} Record_3::ForeignKey { name: _, description: _ } => {} Record_3::Template { id: _, names: _ } => {} }
+ if let Record_3::Dictionaries(a0) = x { let _: *const Vec<(Vec<u8>, Vec<Vec<u8>>)> = a0; }
+ if let Record_3::ForeignKey { name, description, .. } = x { let _: *const Cow<'a, [u8]> = name; let _: *const &'static str = description; }
+ if let Record_3::Template { id, names, .. } = x { let _: *const u64 = id; let _: *const &'a [u8] = names; }
+}
+fn f3269() {
+ let _: fn(&mut Input_2<'_>, Encoding) -> Result_5<Option<&'static str>> = foreign_1::skip_value;
+}
+fn f3270(x: &Templates) {
+ let _: *const Templates = x;
+ let _: fn(&mut Templates, u64, &[u8]) -> Result_5<()> = Templates::add;
+ let _: fn(&Templates, &mut Input_2<'_>, &mut Encoding) -> Result_5<Option<Vec<u8>>> = Templates::resolve;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3271<'a>(x: &Item<'a>) {
+ match *x { Item::String(_) => {} Item::ListElement(_) => {} Item::SetMember(_) => {} Item::Scored(_, _) => {} Item::Field { name: _, value: _, deadline_ms: _ } => {} Item::Stream(_) => {} Item::Extension(_) => {} }
+}
+fn f3272(x: &Counts) {
+ let Counts { written: _, expired: _, without_field_deadlines: _, without_idempotent_ids: _, of_modules: _ } = x;
+}
+fn f3273(x: &Protocol) {
+ match *x { Protocol::Resp2 => {} Protocol::Resp3 => {} }
+}
+fn f3274(x: &Catalog) {
+ let _: fn(&Catalog, &str, Args_2<'_>) -> bool = Catalog::drops_temporary;
+}
+fn f3275(x: &IdleTimers) {
+ let _: *const IdleTimers = x;
+ let _: fn(&mut IdleTimers, &Catalog, i64) = IdleTimers::follow;
+ let _: fn(&mut IdleTimers, &[u8], i64) = IdleTimers::note_use;
+ let _: fn(&IdleTimers) -> Option<i64> = IdleTimers::due_ms;
+ let _: fn(&mut IdleTimers, &mut Space<'_>) -> Option<Vec<u8>> = IdleTimers::expire;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3276() {
+ { fn f<'a>(a0: &CommandSpec, a1: Args_2<'a>) -> Option<&'a [u8]> { search_2::new_default_dialect(a0, a1) } }
+ let _: fn(&mut Reply<'_>, &Shard, &str, &[Edit]) = search_2::write_edit_reply;
+}
+fn f3277(x: &EntryLimits) {
+ let EntryLimits { closed_bytes: _, words_bytes_max: _, copied_bytes_max: _ } = x;
+}
+fn f3278(x: &Eviction) {
+ let Eviction { policy: _, samples: _, lfu_log_factor: _, lfu_decay_minutes: _ } = x;
+}
+fn f3279(x: &Policy_2) {
+ match *x { Policy_2::Noeviction => {} Policy_2::AllkeysLru => {} Policy_2::AllkeysLfu => {} Policy_2::AllkeysRandom => {} Policy_2::VolatileLru => {} Policy_2::VolatileLfu => {} Policy_2::VolatileRandom => {} Policy_2::VolatileTtl => {} }
+}
+fn f3280(x: &Settings) {
+ let Settings { encoding: _, string_bytes_max: _, active_expire: _, cluster_enabled: _, eviction: _, entry: _, is_in_script: _, is_in_job: _, catalog: _, search_dialect: _, backfill_spare_bytes: _, has_log: _, shared_bytes_min: _, can_spare: _, maxmemory_bytes: _, tiering: _ } = x;
+ let _: *const u8 = &x.search_dialect;
+ let _: *const Tiering = &x.tiering;
+ let _: fn(Settings, Blocking) -> Settings = Settings::with_blocking;
+ let _: fn(&Settings, Command_3, u16, Args_2<'_>) -> Result_2<Request_2, CommandError> = Settings::search_request;
+}
+fn f3281(x: &Section) {
+ match *x { Section::Users => {} Section::Libraries => {} Section::Settings => {} Section::Events => {} Section::Indexes => {} }
+}
+fn f3282(x: &Declaration) {
+ let Declaration { name: _, flags: _, description: _ } = x;
+}
+fn f3283<'a>(x: &Library<'a>) {
+ let Library { source: _, functions: _ } = x;
+}
+fn f3284<'a, E>(x: &Probe<'a, E>) {
+ match *x { Probe::Occupied(_) => {} Probe::Vacant(_) => {} }
+}
+fn f3285() {
+ use ::engine::tier as _;
+}
+fn f3286(x: &Appender) {
+ let _: *const Appender = x;
+ let _: fn(Arc<ValueStore>) -> Appender = Appender::new;
+ let _: fn(&mut Appender) -> Result_2<u64, String> = Appender::flush;
+ is_Send(x); is_Sync(x); is_Drop(x);
+}
+fn f3287(x: &Blocking) {
+ let _: *const Blocking = x; { use Blocking::{}; }
+ match *x { Blocking::Never => {} Blocking::ToRead => {} Blocking::ToReadAndWrite => {} _ => {} }
+ if let Blocking::Never = x {}
+ if let Blocking::ToRead = x {}
+ if let Blocking::ToReadAndWrite = x {}
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3288() {
+ let _: *const &str = &tier_1::COLD;
+ use ::engine::tier::Ciphers as _;
+ { struct Own<This>(This); impl<This: Ciphers> Ciphers for Own<This> { fn new_label(self: &Self) -> Option<String> { any() } fn cipher(self: &Self, _: u64, _: Option<&str>) -> Result_2<Option<Box<dyn RecordCipher>>, String> { any() } } }
+ let _: *const LocalKey<Cell<bool>> = &tier_1::KEEPS_REFERENCES;
+ let _: *const usize = &tier_1::PAGE_BYTES;
+ use ::engine::tier::RawFile as _;
+ { struct Own<This>(This); impl<This: RawFile> RawFile for Own<This> { fn read(self: &Self, _: u64, _: usize) -> Result<Vec<u8>> { any() } fn write(self: &Self, _: u64, _: &[u8]) -> Result<()> { any() } } }
+ use ::engine::tier::RecordCipher as _;
+ { struct Own<This>(This); impl<This: RecordCipher> RecordCipher for Own<This> { fn encrypt(self: &Self, _: u32, _: &mut [u8]) -> [u8; 16] { any() } fn decrypt(self: &Self, _: u32, _: &[u8]) -> Option<Vec<u8>> { any() } } }
+ let _: *const &str = &tier_1::UNREADABLE;
+ use ::engine::tier::Volume as _;
+ { struct Own<This>(This); impl<This: Volume_3> Volume_3 for Own<This> { fn list(self: &Self) -> Result<Vec<(String, u64)>> { any() } fn open(self: &Self, _: &str) -> Result<Box<dyn RawFile>> { any() } fn create(self: &Self, _: &str) -> Result<Box<dyn RawFile>> { any() } fn remove(self: &Self, _: &str) -> Result<()> { any() } } }
+ let _: fn(ValueRef<'_>) -> bool = tier_1::can_store;
+ use ::engine::tier::memory as _;
+ let _: fn(&CommandSpec, Args_2<'_>) -> bool = tier_1::needs_values;
+ { fn f(a0: &ValueStore, a1: &[&Reference], a2: impl FnMut(usize, Result_2<Cow<'_, [u8]>, String>)) { tier_1::read_sorted(a0, a1, a2) } }
+}
+fn f3289() {
+ { fn f<This: Ciphers>(a0: &This) -> Option<String> { <This as Ciphers>::new_label(a0) } }
+ { fn f<This: Ciphers>(a0: &This, a1: u64, a2: Option<&str>) -> Result_2<Option<Box<dyn RecordCipher>>, String> { <This as Ciphers>::cipher(a0, a1, a2) } }
+}
+fn f3290(x: &Plain) {
+ let Plain = x;
+ is_Ciphers(x); is_Send(x); is_Sync(x);
+}
+fn f3291(x: &Mode_3) {
+ let _: *const Mode_3 = x; { use Mode_3::{}; }
+ match *x { Mode_3::No => {} Mode_3::Yes => {} Mode_3::Always => {} _ => {} }
+ if let Mode_3::No = x {}
+ if let Mode_3::Yes = x {}
+ if let Mode_3::Always = x {}
+ let _: *const [(&str, Mode_3); 3] = &Mode_3::ALL;
+ let _: fn(Mode_3) -> &'static str = Mode_3::name;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3292() {
+ { fn f<This: RawFile>(a0: &This, a1: u64, a2: usize) -> Result<Vec<u8>> { <This as RawFile>::read(a0, a1, a2) } }
+ { fn f<This: RawFile>(a0: &This, a1: u64, a2: &[u8]) -> Result<()> { <This as RawFile>::write(a0, a1, a2) } }
+ { fn f<This: RawFile>(a0: &This) -> Option<i32> { <This as RawFile>::descriptor(a0) } }
+}
+fn f3293(x: &Read_2) {
+ let _: *const Read_2 = x;
+ let _: *const Box<[u8]> = &x.key;
+ let _: *const Reference = &x.reference;
+ let _: *const Result_2<Entry_2, String> = &x.result;
+ let _: *const bool = &x.is_used;
+ let _: fn(&Read_2) -> Option<(i32, Range<u64>)> = Read_2::direct_range;
+ let _: fn(&mut Read_2, Result_2<&[u8], String>, &EncodingLimits, &Hasher64) = Read_2::complete;
+ let _: fn(&mut Read_2, &EncodingLimits, &Hasher64) = Read_2::run;
+ is_Send(x);
+}
+fn f3294() {
+ { fn f<This: RecordCipher>(a0: &This, a1: u32, a2: &mut [u8]) -> [u8; 16] { <This as RecordCipher>::encrypt(a0, a1, a2) } }
+ { fn f<This: RecordCipher>(a0: &This, a1: u32, a2: &[u8]) -> Option<Vec<u8>> { <This as RecordCipher>::decrypt(a0, a1, a2) } }
+}
+fn f3295(x: &RecordId) {
+ let _: *const RecordId = x;
+ let _: *const (u64, u32) = x;
+}
+fn f3296(x: &Reference) {
+ let _: *const Reference = x;
+ let _: fn(&Reference) -> RecordId = Reference::id;
+ let _: for<'this> fn(&'this Reference) -> &'this Arc<ValueFile> = Reference::file;
+ let _: fn(&Reference) -> usize = Reference::value_bytes;
+ is_Send(x); is_Sync(x); is_Clone(x);
+}
+fn f3297(x: &Residency) {
+ let _: *const Residency = x; { use Residency::{}; }
+ match *x { Residency::Unneeded => {} Residency::InMemory => {} Residency::Cold => {} Residency::Loading => {} Residency::Unreadable => {} _ => {} }
+ if let Residency::Unneeded = x {}
+ if let Residency::InMemory = x {}
+ if let Residency::Cold = x {}
+ if let Residency::Loading = x {}
+ if let Residency::Unreadable = x {}
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x); is_PartialOrd(x); is_Ord(x);
+}
+fn f3298(x: &Task) {
+ let _: *const Task = x;
+ let _: *const TaskReport = &x.report;
+ let _: fn(&Task) -> u16 = Task::shard;
+ let _: fn(&mut Task) = Task::run;
+ is_Send(x);
+}
+fn f3299(x: &TaskReport) {
+ let _: *const TaskReport = x;
+ let _: *const u64 = &x.written_bytes;
+ let _: *const u64 = &x.scrubbed_bytes;
+ let _: *const Option<String> = &x.write_error;
+ let _: *const Vec<String> = &x.read_errors;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f3300(x: &Tiering) {
+ let _: *const Tiering = x;
+ let _: *const Option<Arc<ValueStore>> = &x.store;
+ let _: *const Mode_3 = &x.mode;
+ let _: *const bool = &x.has_incremental_checkpoints;
+ let _: *const usize = &x.value_bytes_min;
+ let _: *const u64 = &x.scrub_period_s;
+ let _: *const u64 = &x.file_bytes_min;
+ let _: *const bool = &x.accepts_loss;
+ let _: *const Blocking = &x.blocking;
+ let _: fn(&MemoryVolume) -> Tiering = Tiering::in_memory;
+ let _: fn(&Tiering) -> Usage_2 = Tiering::usage;
+ let _: fn(&Tiering) -> bool = Tiering::may_have_cold_values;
+ let _: for<'this> fn(&'this Tiering) -> Option<&'this Arc<ValueStore>> = Tiering::writable_store;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x);
+}
+fn f3301(x: &Usage_2) {
+ let _: *const Usage_2 = x;
+ let _: *const u64 = &x.files;
+ let _: *const u64 = &x.missing_files;
+ let _: *const u64 = &x.file_bytes;
+ let _: *const u64 = &x.live_bytes;
+ let _: *const u64 = &x.cold_count;
+ let _: *const u64 = &x.cold_bytes;
+ let _: fn(&Usage_2) -> u64 = Usage_2::reserve_bytes;
+ let _: fn(&Usage_2) -> u64 = Usage_2::garbage_bytes;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f3302(x: &ValueFile) {
+ let _: *const ValueFile = x;
+ is_Send(x); is_Sync(x);
+}
+fn f3303(x: &ValueStore) {
+ let _: *const ValueStore = x;
+ let _: fn(Box<dyn Volume_3>, Box<dyn Ciphers>, u64) -> Result_2<Arc<ValueStore>, String> = ValueStore::open;
+ let _: fn(&ValueStore) -> Usage_2 = ValueStore::usage;
+ let _: fn(&ValueStore) -> bool = ValueStore::may_have_cold_values;
+ let _: fn(&ValueStore) -> Vec<u64> = ValueStore::unheld_files;
+ let _: fn(&ValueStore) -> Result_2<(), String> = ValueStore::find_missing;
+ let _: fn(&ValueStore, u64) -> Result_2<(), String> = ValueStore::remove;
+ let _: fn(&ValueStore, u64) -> Option<Arc<ValueFile>> = ValueStore::file;
+ let _: fn(&ValueStore) -> Result_2<(), String> = ValueStore::encrypt_files;
+ is_Send(x); is_Sync(x); is_Debug(x);
+}
+fn f3304() {
+ { fn f<This: Volume_3>(a0: &This) -> Result<Vec<(String, u64)>> { <This as Volume_3>::list(a0) } }
+ { fn f<This: Volume_3>(a0: &This, a1: &str) -> Result<Box<dyn RawFile>> { <This as Volume_3>::open(a0, a1) } }
+ { fn f<This: Volume_3>(a0: &This, a1: &str) -> Result<Box<dyn RawFile>> { <This as Volume_3>::create(a0, a1) } }
+ { fn f<This: Volume_3>(a0: &This, a1: &str) -> Result<()> { <This as Volume_3>::remove(a0, a1) } }
+ { fn f<This: Volume_3>(a0: &This, a1: usize, a2: &(dyn Fn(usize) + Sync)) { <This as Volume_3>::overlap(a0, a1, a2) } }
+}
+fn f3305(x: &MemoryVolume) {
+ let _: *const MemoryVolume = x;
+ let _: for<'this> fn(&'this MemoryVolume) -> MutexGuard<'this, State_2> = MemoryVolume::state;
+ let _: fn(&MemoryVolume) -> MemoryVolume = MemoryVolume::snapshot;
+ is_Volume_3(x); is_Send(x); is_Sync(x); is_Clone(x); is_Default(x);
+}
+fn f3306(x: &State_2) {
+ let _: *const State_2 = x;
+ let _: *const BTreeMap<String, Vec<u8>> = &x.files;
+ let _: *const usize = &x.failing_reads;
+ let _: *const bool = &x.is_full;
+ let _: *const bool = &x.forbids_io;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Default(x);
+}
+fn f3307() {
+ { fn f<This: Object>(a0: &This) -> usize { <This as Object>::compressed_elements(a0) } }
+}
+fn f3308(x: &ValueType) {
+ let ValueType { id: _, name: _, module: _, cluster_version: _, category: _, commands: _, event_class: _, event: _, apply: _, edits: _, rdb_versions: _, read_rdb: _, write_rdb: _, load_commands: _, samples: _ } = x;
+ let _: fn(&ValueType) -> &'static str = ValueType::label;
+}
+fn f3309() {
+ use ::engine::types::series as _;
+ use ::engine::types::sketch as _;
+ use ::engine::types::suggestions as _;
+}
+fn f3310(x: &Change_6) {
+ let _: *const Change_6 = x; { use Change_6::{}; }
+ match *x { Change_6::Put { time: _, value: _ } => {} Change_6::Delete { from: _, to: _ } => {} Change_6::Configure { retention_ms: _, labels: _ } => {} _ => {} }
+ if let Change_6::Put { time, value, .. } = x { let _: *const i64 = time; let _: *const f64 = value; }
+ if let Change_6::Delete { from, to, .. } = x { let _: *const i64 = from; let _: *const i64 = to; }
+ if let Change_6::Configure { retention_ms, labels, .. } = x { let _: *const i64 = retention_ms; let _: *const Vec<[Vec<u8>; 2]> = labels; }
+ is_Send(x); is_Sync(x);
+}
+fn f3311() {
+ let _: *const ValueType = &series_1::TYPE;
+ let _: fn(&[u8]) -> Option<Change_6> = series_1::describe;
+ use ::engine::types::series::links as _;
+ use ::engine::types::series::query as _;
+ let _: fn(Args_2<'_>) -> Option<OwnedArgs> = series_1::without_block;
+}
+fn f3312(x: &LinkTable) {
+ let _: *const LinkTable = x;
+ let _: fn(&LinkTable) -> bool = LinkTable::is_empty;
+ let _: fn(&LinkTable, (&CommandSpec, Args_2<'_>), usize) -> bool = LinkTable::leaves_shard;
+ { fn f(a0: &LinkTable, a1: (&CommandSpec, Args_2<'_>), a2: usize, a3: impl FnMut(u16)) { LinkTable::for_each_shard(a0, a1, a2, a3) } }
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f3313() {
+ let _: fn(Args_2<'_>) -> bool = links_4::wants_latest;
+}
+fn f3314() {
+ let _: *const &str = &query_3::UNREADABLE_KEYS;
+ { fn f(a0: &Request_2, a1: &mut Partial, a2: impl Fn(&[u8]) -> bool) -> Result_2<(), &'static str> { query_3::check_keys(a0, a1, a2) } }
+}
+fn f3315() {
+ use ::engine::types::sketch::count_min as _;
+ use ::engine::types::sketch::cuckoo as _;
+ use ::engine::types::sketch::t_digest as _;
+ use ::engine::types::sketch::top_k as _;
+}
+fn f3316() {
+ let _: *const ValueType = &count_min_1::TYPE;
+}
+fn f3317() {
+ let _: *const ValueType = &cuckoo_1::TYPE;
+}
+fn f3318() {
+ let _: *const ValueType = &t_digest_1::TYPE;
+}
+fn f3319() {
+ let _: *const ValueType = &top_k_1::TYPE;
+}
+fn f3320() {
+ let _: *const ValueType = &suggestions_1::TYPE;
+}
+fn f3321<'a>(x: &HashRef<'a>) {
+ match *x { HashRef::Embedded(_) => {} HashRef::Apart(_) => {} }
+}
+fn f3322<A, B, C>(x: &Form<A, B, C>) {
+ match *x { Form::A(_) => {} Form::B(_) => {} Form::C(_) => {} }
+}
+fn f3323() {
+ { type Alias<'a, A, B, C> = ::engine::value::compact::FormMut<'a, A, B, C>; }
+ { struct Own<This>(This); unsafe impl<This: ThinOwned> ThinOwned for Own<This> { type View<'a> = <This as ThinOwned>::View<'a> where Self: 'a; fn into_raw(self: Self) -> NonNull<u8> { any() } fn block_bytes(self: &Self) -> usize { any() } unsafe fn from_raw(_: NonNull<u8>) -> Self { any() } unsafe fn view<'a>(_: NonNull<u8>) -> Self::View<'a> where Self: 'a { any() } } }
+}
+fn f3324(x: &Never) {
+ match *x { }
+ is_ThinOwned(x);
+}
+fn f3325(x: &ThinBytes) {
+ is_ThinOwned(x);
+}
+fn f3326(x: &Packed) {
+ is_ThinOwned(x);
+}
+fn f3327(x: &IntSet) {
+ is_ThinOwned(x);
+}
+fn f3328<T>(x: &ThinBox<T>) {
+ is_ThinOwned(x);
+}
+fn f3329(x: &EncodingLimits) {
+ let EncodingLimits { hash_max_listpack_entries: _, hash_max_listpack_value: _, hll_sparse_max_bytes: _, set_max_intset_entries: _, set_max_listpack_entries: _, set_max_listpack_value: _, zset_max_listpack_entries: _, zset_max_listpack_value: _, list_max_listpack_size: _, list_compress_depth: _, list_packed_threshold_bytes: _, stream_node_max_entries: _, stream_node_max_bytes: _ } = x;
+}
+fn f3330(x: &End_2) {
+ match *x { End_2::Head => {} End_2::Tail => {} }
+}
+fn f3331<'a>(x: &Member<'a>) {
+ match *x { Member::Bytes(_) => {} Member::Text { text: _, len: _ } => {} }
+}
+fn f3332(x: &Delivery) {
+ let Delivery { id: _, at_ms: _, count: _ } = x;
+}
+fn f3333<'a>(x: &Edit_2<'a>) {
+ match *x { Edit_2::Add { id: _, fields: _, values: _ } => {} Edit_2::Trim { count: _ } => {} Edit_2::Remove { ids: _ } => {} Edit_2::SetCounters { last_id: _, max_deleted_id: _, entries_added: _ } => {} Edit_2::SetGroup { group: _, last_id: _, entries_read: _ } => {} Edit_2::RemoveGroup { group: _ } => {} Edit_2::SetConsumer { group: _, consumer: _, seen_ms: _, active_ms: _, deliveries: _ } => {} Edit_2::RemoveConsumer { group: _, consumer: _ } => {} Edit_2::Acknowledge { group: _, ids: _ } => {} Edit_2::AcknowledgeEverywhere { ids: _ } => {} Edit_2::SetIdempotence { duration_s: _, len_max: _, added: _, duplicates: _ } => {} Edit_2::Remember { producer: _, name: _, id: _ } => {} Edit_2::Forget { count: _ } => {} Edit_2::Release { group: _, deliveries: _ } => {} }
+}
+fn f3334(x: &Id) {
+ let Id { ms: _, seq: _ } = x;
+}
+fn f3335(x: &Pending) {
+ let Pending { delivery: _, consumer: _ } = x;
+}
+fn f3336<'a>(x: &StreamEntry<'a>) {
+ let StreamEntry { id: _, fields: _, values: _ } = x;
+}
+fn f3337<'a>(x: &Word<'a>) {
+ match *x { Word::Integer(_) => {} Word::Bytes(_) => {} }
+}
+fn f3338(x: &Piece) {
+ let Piece { elements: _, ordinal: _, bytes: _ } = x;
+}
+fn f3339<'a>(x: &LexBound<'a>) {
+ match *x { LexBound::Min => {} LexBound::Max => {} LexBound::Included(_) => {} LexBound::Excluded(_) => {} }
+}
+fn f3340(x: &Side) {
+ match *x { Side::Min => {} Side::Max => {} }
+}
+fn f3341() {
+ let _: fn(&Path) -> Result<()> = files_1::replay_journal;
+}
+fn f3342() {
+ let _: fn(&Path) -> Result<()> = files_5::replay_journal;
+}
+fn f3343(x: &Error_5) {
+ match *x { Error_5::Syntax(_) => {} Error_5::TooDeep => {} Error_5::TooLarge => {} Error_5::TooManyMatches => {} Error_5::TooMuchWork => {} Error_5::NoMemory => {} Error_5::TextTooLong => {} Error_5::PatternTooLarge => {} Error_5::OutOfRange => {} Error_5::Computed => {} Error_5::Damaged => {} }
+}
+fn f3344<'a>(x: &Match<'a>) {
+ let Match { value: _, location: _ } = x;
+}
+fn f3345(x: &Number) {
+ match *x { Number::Signed(_) => {} Number::Unsigned(_) => {} Number::Float(_) => {} }
+}
+fn f3346(x: &Precision) {
+ match *x { Precision::F16 => {} Precision::Bf16 => {} Precision::F32 => {} Precision::F64 => {} }
+}
+fn f3347<'a>(x: &Step_2<'a>) {
+ match *x { Step_2::Name(_) => {} Step_2::Index(_) => {} }
+}
+fn f3348<'a>(x: &Style<'a>) {
+ let Style { indent: _, newline: _, space: _ } = x;
+}
+fn f3349<'a>(x: &Value_2<'a>) {
+ match *x { Value_2::Null => {} Value_2::Bool(_) => {} Value_2::Number(_) => {} Value_2::String(_) => {} Value_2::Array(_) => {} Value_2::Object(_) => {} }
+}
+fn f3350(x: &Callee) {
+ match *x { Callee::Script(_) => {} Callee::Function(_) => {} }
+}
+fn f3351(x: &Pace) {
+ match *x { Pace::Go => {} Pace::Pause => {} Pace::Stop => {} }
+}
+fn f3352<'a>(x: &Filling<'a>) {
+ let Filling { workload: _, pool: _, key: _, length: _, seed: _, size: _ } = x;
+}
+fn f3353(x: &Distribution) {
+ match *x { Distribution::Uniform => {} Distribution::Zipfian => {} Distribution::Hot => {} Distribution::Latest => {} }
+}
+fn f3354(x: &Keys) {
+ match *x { Keys::Uniform => {} Keys::Zipfian(_) => {} Keys::Hot { count: _, share: _ } => {} Keys::Latest(_) => {} }
+}
+fn f3355(x: &Random) {
+ let Random(_) = x;
+}
+fn f3356(x: &Command_2) {
+ match *x { Command_2::Workloads => {} Command_2::Report { run: _, outputs: _ } => {} Command_2::Compare { first: _, second: _, outputs: _ } => {} }
+}
+fn f3357(x: &Io) {
+ match *x { Io::Uring => {} Io::Epoll => {} }
+}
+fn f3358(x: &Options) {
+ let Options { command: _, at: _, user: _, password: _, db: _, workload: _, commands: _, settings: _, no_load: _, verify: _, clients: _, pipeline: _, threads: _, rate: _, duration: _, warm_up: _, timeout: _, seed: _, io: _, name: _, quiet: _, outputs: _, tls: _ } = x;
+}
+fn f3359(x: &Outputs) {
+ let Outputs { json: _, csv: _, html: _ } = x;
+}
+fn f3360(x: &Rate) {
+ match *x { Rate::Max => {} Rate::PerSecond(_) => {} Rate::Share(_) => {} }
+}
+fn f3361(x: &Kind_3) {
+ match *x { Kind_3::Something => {} Kind_3::Nothing => {} Kind_3::Error => {} }
+}
+fn f3362(x: &Value_3) {
+ match *x { Value_3::Text(_) => {} Value_3::Error(_) => {} Value_3::Array(_) => {} }
+}
+fn f3363(x: &Operation) {
+ let Operation { name: _, commands: _, value_size: _, inserts: _, scan: _, transaction: _ } = x;
+}
+fn f3364(x: &Size) {
+ let Size(_) = x;
+}
+fn f3365(x: &Workload) {
+ let Workload { name: _, key_count: _, keys: _, prefix: _, suffix: _, scripts: _, operations: _, bounds: _, description: _ } = x;
+}
+fn f3366(x: &Point_2) {
+ match *x { Point_2::LogWriteWaits => {} Point_2::LogSegmentShort => {} Point_2::LogBatchShort => {} Point_2::LogFragments => {} Point_2::LogSegmentEarly => {} Point_2::ElectionSoon => {} Point_2::StandsUncalled => {} Point_2::LeaseAskedLate => {} Point_2::MessageLost => {} Point_2::MessageTwice => {} Point_2::MessagesTurned => {} Point_2::ProposalRefused => {} Point_2::EntriesForgotten => {} Point_2::DurableToldLate => {} Point_2::GroupPolledLate => {} Point_2::CommittedToldLate => {} Point_2::AppliesLittle => {} Point_2::UncommittedFull => {} Point_2::MarkerLate => {} Point_2::CoordinatorLate => {} Point_2::LeaseToldLate => {} Point_2::HandoverGivenUp => {} Point_2::HandoverTakenBack => {} Point_2::SendingGivenUp => {} Point_2::ReceivingGivenUp => {} Point_2::PieceLost => {} Point_2::PieceRotten => {} Point_2::GossipSoon => {} Point_2::LinkFull => {} Point_2::LinkBreaks => {} Point_2::CheckpointSoon => {} Point_2::CheckpointGivenUp => {} Point_2::TurnShort => {} Point_2::MeshFull => {} Point_2::ClientSlow => {} Point_2::DeliversLittle => {} Point_2::GatheringSmall => {} Point_2::FreesLittle => {} Point_2::ExpiresLittle => {} Point_2::TunnelFull => {} Point_2::TunnelSendsLittle => {} Point_2::ScriptSliceShort => {} Point_2::ScriptAnnouncedSoon => {} Point_2::UndoInParts => {} Point_2::ScatterRefused => {} Point_2::TripPreferred => {} Point_2::NodeCrowded => {} }
+}
+fn f3367(x: &Abandoned) {
+ let Abandoned { what: _, errno: _ } = x;
+}
+fn f3368(x: &CheckpointIdentity) {
+ let CheckpointIdentity { cluster: _, node: _, shard: _, index: _, term: _, stamp: _ } = x;
+}
+fn f3369() {
+ { fn f<S: CheckpointSource>(a0: &mut CheckpointReader<S>) -> Result_2<(), FileError> { <CheckpointReader<S>>::rewind(a0) } }
+}
+fn f3370(x: &CheckpointWriter) {
+ let _: fn(CheckpointIdentity, Option<&GroupMetadata>, &[u8], &Keyring) -> CheckpointWriter = CheckpointWriter::new;
+ let _: fn(CheckpointIdentity, Option<&GroupMetadata>, (&[u8], bool), &Keyring) -> CheckpointWriter = CheckpointWriter::with_references;
+}
+fn f3371(x: &Decision) {
+ let Decision { newest: _, log_from: _, remove: _, damaged: _ } = x;
+}
+fn f3372(x: &FileError) {
+ match *x { FileError::Newer { version: _ } => {} FileError::Version(_) => {} FileError::Damaged { offset: _, what: _ } => {} FileError::Cipher { offset: _, error: _ } => {} FileError::Foreign { found: _ } => {} FileError::Contents { block: _, offset: _, message: _ } => {} FileError::Read { offset: _, message: _ } => {} }
+ if let FileError::Version(a0) = x { let _: *const UnsupportedVersion = a0; }
+}
+fn f3373(x: &FileOperation) {
+ match *x { FileOperation::Create { name: _ } => {} FileOperation::Write { offset: _, buffer: _ } => {} FileOperation::Sync => {} FileOperation::Rename { from: _, to: _ } => {} FileOperation::SyncDirectory => {} FileOperation::Remove { name: _ } => {} }
+}
+fn f3374(x: &Found) {
+ let Found { name: _, verdict: _ } = x;
+}
+fn f3375(x: &GroupMetadata) {
+ let _: *const GroupMetadata = x;
+ let _: *const file_2::GroupMetadata = x;
+ let GroupMetadata { members: _, ended: _ } = x;
+ let _: *const Members = &x.members;
+ let _: *const Option<Index> = &x.ended;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3376(x: &OfGroup) {
+ let _: *const GroupMetadata = x;
+}
+fn f3377(x: &Outcome) {
+ match *x { Outcome::Catalogued { name: _, file_bytes: _ } => {} Outcome::Abandoned(_) => {} }
+}
+fn f3378(x: &Summary) {
+ let _: *const GroupMetadata = &x.group;
+ let _: fn(&Summary) -> bool = Summary::has_references;
+}
+fn f3379(x: &Unusable) {
+ match *x { Unusable::Newer { name: _, version: _ } => {} Unusable::Version { name: _, error: _ } => {} Unusable::Key { name: _, error: _ } => {} Unusable::Missing { index: _, log_first: _, damaged: _ } => {} }
+ if let Unusable::Version { name, error, .. } = x { let _: *const String = name; let _: *const UnsupportedVersion = error; }
+}
+fn f3380(x: &Encoder) {
+ let _: fn(&CheckpointIdentity, Option<&GroupMetadata>, &[u8], &mut Vec<u8>) -> Encoder = Encoder::begin;
+}
+fn f3381(x: &OfGroup_2) {
+ let _: *const OfGroup_2 = x;
+ let _: *const GroupMetadata = x;
+}
+fn f3382(x: &CipherError) {
+ match *x { CipherError::NoKeys(_) => {} CipherError::UnknownKey(_) => {} CipherError::Plain => {} CipherError::Changed => {} }
+}
+fn f3383(x: &DataKey) {
+ let DataKey { id: _, bytes: _, made_s: _ } = x;
+}
+fn f3384(x: &KeyId) {
+ let KeyId(_) = x;
+}
+fn f3385(x: &Label) {
+ let Label { key: _, salt: _ } = x;
+}
+fn f3386(x: &Fault) {
+ match *x { Fault::ReplyBeforeSync => {} Fault::LongEntryDurableEarly => {} Fault::ReadsUnaligned => {} Fault::CheckpointUnaligned => {} Fault::ScriptsUnshared => {} Fault::MovedClientUnchecked => {} Fault::SplitUnarchived => {} Fault::SplitTailUnarchived => {} Fault::SplitLogUnchecked => {} Fault::SplitSettledEarly => {} Fault::SettingsIgnored => {} Fault::MembershipResetsSettings => {} Fault::EventRepeated => {} Fault::WritesUnleased => {} Fault::ReadUnreleased => {} Fault::DurableOutOfOrder => {} Fault::FailedWriteTaken => {} Fault::CorruptionCut => {} Fault::ChainUnchecked => {} Fault::SaltsRepeated => {} Fault::LinkForgotten => {} Fault::WitnessForgotten => {} Fault::DecidedEarly => {} Fault::PredecessorIgnored => {} Fault::MarkedEarly => {} Fault::MarkerForgotten => {} Fault::HalvesTaken => {} Fault::CutOnce => {} Fault::VoidForgotten => {} Fault::SegmentsUnmissed => {} Fault::LastIdUnresolved => {} Fault::TimesUnchecked => {} Fault::WaitsAfterEnd => {} Fault::DropsAtEnd => {} Fault::CheckpointUnsynced => {} Fault::CheckpointUnreleased => {} Fault::StartUnawaited => {} Fault::SegmentsReleasedEarly => {} Fault::NoFallback => {} Fault::BlocksUnchecked => {} Fault::RecordsUnchecked => {} Fault::IncarnationKept => {} Fault::ZerosAwaitWrites => {} Fault::UnwrittenForgotten => {} Fault::VolumeIgnored => {} Fault::VacantTakesEntries => {} Fault::ShardUnleased => {} Fault::ShardAnswersKept => {} Fault::SpreadUnsettled => {} Fault::SplitUnawaited => {} Fault::CutUnheld => {} Fault::FullKeepsLead => {} Fault::VotesUnmet => {} Fault::LivingNodeReplaced => {} Fault::ReplacedTooEarly => {} Fault::DeadReplicasKept => {} Fault::MembershipUnmarked => {} Fault::HeartbeatAwaitsDisk => {} Fault::LineJumped => {} Fault::HomeForgets => {} Fault::GroupAnswersBeforeSync => {} Fault::VoteAtOnce => {} Fault::ShorterAtOnce => {} Fault::PromiseForgotten => {} Fault::FullLeaseCutShort => {} Fault::LeaseKept => {} Fault::LeaseForEver => {} Fault::LeaseByWallClock => {} Fault::LearnerCounted => {} Fault::HandoverUndrained => {} Fault::FollowerExpires => {} Fault::ExpiryUnlogged => {} Fault::JsonEditUnlogged => {} Fault::BloomEditUnlogged => {} Fault::SuggestionEditUnlogged => {} Fault::SketchEditUnlogged => {} Fault::AnswersUncommitted => {} Fault::HeardUnreleased => {} Fault::NotifiedUnreleased => {} Fault::UntrackedSilently => {} Fault::NoticesLeftAbroad => {} Fault::CacheOutlivesLeader => {} Fault::RepliesUnleased => {} Fault::EffectsKept => {} Fault::AsideUnchecked => {} Fault::ReachForgotten => {} Fault::NamesForgotten => {} Fault::PinsUnchecked => {} Fault::MovedUnnoted => {} Fault::DoubtDenied => {} Fault::GrowsUndrained => {} Fault::GrowsUndecided => {} Fault::AppliesUncommitted => {} Fault::DecidedAhead => {} Fault::ServesAtOnce => {} Fault::DirectoriesUnchecked => {} Fault::StartsUnchecked => {} Fault::TwinsTaken => {} Fault::LossUnnoticed => {} Fault::FollowerAnswers => {} Fault::EndForgotten => {} Fault::RemovesAnyway => {} Fault::OpenTaken => {} Fault::TunnelRepeats => {} Fault::WatchForgotten => {} Fault::LeasesToldKept => {} Fault::PartAssumed => {} Fault::ReplacedTermsKept => {} Fault::ReplacedEntriesRead => {} Fault::ReadSegmentsReleased => {} Fault::ReceivedUnchecked => {} Fault::SpoiltAtOnce => {} Fault::EmitsUnraised => {} Fault::VersionsUnchecked => {} Fault::HoldersAssumed => {} Fault::SendsOnlyServing => {} Fault::RestartUnsaid => {} Fault::FirstReceivedKept => {} Fault::PiecesMixed => {} Fault::FurtherUnsaid => {} Fault::UnheardRead => {} Fault::FirstEntryIgnored => {} Fault::OwnEntryUncounted => {} Fault::FullAwaitsMarker => {} Fault::EndUnsaid => {} Fault::MarkerUnsaid => {} Fault::AbandonedAwaited => {} Fault::ReplayOvertaken => {} Fault::OutIgnored => {} Fault::LeavesAlone => {} Fault::WaitingQueued => {} Fault::MessagesJoined => {} Fault::AskersUnseen => {} Fault::ExpiresStopping => {} Fault::ScriptHalfSeen => {} Fault::ScriptHalfLogged => {} Fault::LargeUnfenced => {} Fault::MovedToOwnCore => {} Fault::LargeEntryRepeated => {} Fault::ScriptWaitsHolding => {} Fault::RevokedUnconfirmed => {} Fault::RevokedOnOneCore => {} Fault::TokenOutlivesExpiry => {} Fault::GapUnrecorded => {} Fault::CopyContinuesArchive => {} Fault::ArchiveUninspected => {} Fault::StopUnpaused => {} Fault::ReaderSkipsGap => {} Fault::StandbyRepeats => {} Fault::PromotesUnaligned => {} Fault::PromotesEarly => {} Fault::SealIgnored => {} Fault::SealUnchecked => {} Fault::SwitchIgnoresMemory => {} Fault::EarlierLogsUnread => {} Fault::VotesUnarchived => {} Fault::JournalUnchecked => {} Fault::JournalOverwritten => {} Fault::JournaledOutOfOrder => {} Fault::JournaledBatchMoves => {} Fault::JournalIgnored => {} Fault::BaseTooEarly => {} Fault::TimeGoesBack => {} Fault::ArchivesUndecided => {} Fault::RoundUnlinked => {} Fault::PartsUnfenced => {} Fault::ScatterJumpsLine => {} Fault::ExecNotUndone => {} Fault::ChainOvertakes => {} Fault::EvictsLocally => {} Fault::ReadsWithoutCopy => {} Fault::FollowerUnindexed => {} Fault::SearchUnfenced => {} Fault::SearchPartial => {} Fault::ReservedEntryClosed => {} Fault::StrayKept => {} Fault::PooledUnfenced => {} Fault::TokenExpiryByStaleClock => {} Fault::SystemLeaseByStaleClock => {} Fault::SegmentRetryAwaitsDue => {} Fault::CollectorReportsEarly => {} Fault::CommandUnordered => {} Fault::RoundUnordered => {} Fault::ScriptUnordered => {} Fault::ReservedKeysExpire => {} Fault::ReadPointIgnored => {} Fault::ReadPointIncomplete => {} Fault::ReadOvertakes => {} Fault::LeaderReplyForgotten => {} Fault::ReferenceKept => {} Fault::ColdReadUnfenced => {} Fault::SeriesEditUnlogged => {} Fault::RollbackSkipped => {} Fault::RollbackUnfenced => {} Fault::EventUnlogged => {} Fault::ValueFilesRemovedEarly => {} }
+ if let Fault::MovedClientUnchecked = x {}
+ if let Fault::SplitUnarchived = x {}
+ if let Fault::SplitTailUnarchived = x {}
+ if let Fault::SplitLogUnchecked = x {}
+ if let Fault::SplitSettledEarly = x {}
+ if let Fault::MembershipResetsSettings = x {}
+ if let Fault::SuggestionEditUnlogged = x {}
+ if let Fault::SketchEditUnlogged = x {}
+ if let Fault::SealUnchecked = x {}
+ if let Fault::SwitchIgnoresMemory = x {}
+ if let Fault::EarlierLogsUnread = x {}
+ if let Fault::VotesUnarchived = x {}
+ if let Fault::JournalUnchecked = x {}
+ if let Fault::JournalOverwritten = x {}
+ if let Fault::JournaledOutOfOrder = x {}
+ if let Fault::JournaledBatchMoves = x {}
+ if let Fault::JournalIgnored = x {}
+ if let Fault::TokenExpiryByStaleClock = x {}
+ if let Fault::SystemLeaseByStaleClock = x {}
+ if let Fault::SegmentRetryAwaitsDue = x {}
+ if let Fault::CollectorReportsEarly = x {}
+ if let Fault::CommandUnordered = x {}
+ if let Fault::RoundUnordered = x {}
+ if let Fault::ScriptUnordered = x {}
+ if let Fault::ReservedKeysExpire = x {}
+ if let Fault::ReadPointIgnored = x {}
+ if let Fault::ReadPointIncomplete = x {}
+ if let Fault::ReadOvertakes = x {}
+ if let Fault::LeaderReplyForgotten = x {}
+ if let Fault::ReferenceKept = x {}
+ if let Fault::ColdReadUnfenced = x {}
+ if let Fault::SeriesEditUnlogged = x {}
+ if let Fault::RollbackSkipped = x {}
+ if let Fault::RollbackUnfenced = x {}
+ if let Fault::EventUnlogged = x {}
+ if let Fault::ValueFilesRemovedEarly = x {}
+}
+fn f3387(x: &Base_2) {
+ let _: *const SnapshotMeta = x;
+}
+fn f3388(x: &Entry_5) {
+ let Entry_5 { index: _, term: _, kind: _, payload: _ } = x;
+}
+fn f3389() {
+ { fn f(x: Entry_5) -> impl From<&'static Entry_8> { x } }
+ { fn f(x: Entry_8) -> impl From<&'static Entry_5> { x } }
+ { fn f(x: ConfState) -> impl From<&'static Members> { x } }
+ { fn f(x: Members) -> impl From<ConfState> { x } }
+}
+fn f3390(x: &EntryKind) {
+ match *x { EntryKind::Data => {} EntryKind::Members => {} }
+}
+fn f3391(x: &Envelope) {
+ let Envelope { to: _, bytes: _, long_entry: _, is_heartbeat: _, checkpoint: _ } = x;
+}
+fn f3392(x: &Group_2) {
+ let _: fn(&Group_2) -> Option<LogLoss> = Group_2::loss;
+ let _: fn(&mut Group_2, &[u8]) = Group_2::receive_as_removed;
+ let _: fn(&mut Group_2, bool) = Group_2::set_has_readers;
+ let _: fn(&mut Group_2, bool) = Group_2::set_notifies_all;
+ let _: fn(&mut Group_2, u64) = Group_2::inherit_leadership;
+ let _: fn(&mut Group_2, NodeId) = Group_2::inherit_leader;
+ let _: fn(&mut Group_2) = Group_2::send_heartbeats;
+ let _: fn(&mut Group_2, SnapshotMeta) = Group_2::offer;
+}
+fn f3393(x: &GroupConfig) {
+ let GroupConfig { tick_ns: _, heartbeat_ticks: _, election_ticks: _, patience_ticks: _, message_bytes_max: _, messages_in_flight_max: _, uncommitted_bytes_max: _ } = x;
+}
+fn f3394(x: &GroupError) {
+ let GroupError(_) = x;
+}
+fn f3395(x: &GroupStart) {
+ let GroupStart { base: _, applied: _, checkpoint: _, vote: _, committed: _, entries: _, terms: _, lost: _ } = x;
+ let _: *const SnapshotMeta = &x.base;
+ let _: *const Option<SnapshotMeta> = &x.checkpoint;
+}
+fn f3396(x: &LogLoss) {
+ let _: *const LogLoss = x;
+ let LogLoss { confirmed: _, has: _, leader: _ } = x;
+ let _: *const Index = &x.confirmed;
+ let _: *const Index = &x.has;
+ let _: *const NodeId = &x.leader;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3397(x: &Loss) {
+ let _: *const LogLoss = x;
+}
+fn f3398(x: &Members) {
+ let Members { voters: _, learners: _, voters_outgoing: _, learners_next: _, auto_leave: _, is_vacant: _, roster: _ } = x;
+}
+fn f3399(x: &NodeId) {
+ let NodeId(_) = x;
+}
+fn f3400(x: &Refusal) {
+ match *x { Refusal::NotLeader(_) => {} Refusal::Busy => {} }
+}
+fn f3401(x: &Role_2) {
+ match *x { Role_2::Follower => {} Role_2::Candidate => {} Role_2::Leader => {} }
+}
+fn f3402(x: &SnapshotMeta) {
+ let _: *const SnapshotMeta = x;
+ let _: *const entry_2::SnapshotMeta = x;
+ let SnapshotMeta { index: _, term: _, members: _, ended: _ } = x;
+ let _: *const u64 = &x.index;
+ let _: *const u64 = &x.term;
+ let _: *const Members = &x.members;
+ let _: *const Option<Index> = &x.ended;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3403(x: &Vote) {
+ let Vote { term: _, voted_for: _ } = x;
+}
+fn f3404(x: &Work) {
+ let Work { number: _, vote: _, entries: _, install: _, messages: _, committed: _, members: _, reads: _ } = x;
+ let _: *const Option<SnapshotMeta> = &x.install;
+}
+fn f3405(x: &Base_3) {
+ let _: *const Base_3 = x;
+ let _: *const SnapshotMeta = x;
+}
+fn f3406(x: &CatchUpWay) {
+ match *x { CatchUpWay::None => {} CatchUpWay::Memory => {} CatchUpWay::Log => {} CatchUpWay::Checkpoint => {} }
+}
+fn f3407(x: &Lease) {
+ let _: fn(&mut Lease, u64, u64) -> Option<LeaseRound> = Lease::begin_round;
+ let _: fn(&mut Lease, LeaseRound, u64) = Lease::on_confirmed;
+}
+fn f3408(x: &LeaseRound) {
+ let _: *const LeaseRound = x;
+ let LeaseRound { number: _, length: _ } = x;
+ let _: *const u64 = &x.number;
+ let _: *const Length = &x.length;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3409(x: &Length) {
+ match *x { Length::Full => {} Length::Short => {} }
+}
+fn f3410(x: &Round) {
+ let _: *const LeaseRound = x;
+}
+fn f3411(x: &Contradiction) {
+ match *x { Contradiction::Gap { shard: _, expected: _, found: _ } => {} Contradiction::Replaces { shard: _, index: _, term: _ } => {} Contradiction::LacksBase { shard: _, index: _ } => {} Contradiction::Version { shard: _, index: _, error: _ } => {} }
+ if let Contradiction::Version { shard, index, error, .. } = x { let _: *const ShardId = shard; let _: *const Index = index; let _: *const UnsupportedVersion = error; }
+}
+fn f3412() {
+ { fn f<P: Deref<Target = [u8]>>(a0: Vec<SnapshotMeta>, a1: Versions) -> Restart<P> { <Restart<P>>::new(a0, a1) } }
+}
+fn f3413(x: &Duty) {
+ match *x { Duty::Full => {} Duty::Drained => {} Duty::Leaving => {} }
+}
+fn f3414(x: &Known) {
+ let _: *const RosterEntry = x;
+}
+fn f3415(x: &Layout) {
+ let Layout { leaders: _, replicas: _, is_balanced: _, revision: _, split: _ } = x;
+}
+fn f3416(x: &Leaders) {
+ match *x { Leaders::Together => {} Leaders::Spreading => {} Leaders::Spread => {} }
+}
+fn f3417(x: &Roster) {
+ let Roster { nodes: _, last_node: _, version: _, layout: _ } = x;
+ let _: *const Vec<RosterEntry> = &x.nodes;
+ let _: for<'this> fn(&'this Roster, NodeId) -> Option<&'this RosterEntry> = Roster::get;
+ let _: for<'this> fn(&'this mut Roster, NodeId) -> Option<&'this mut RosterEntry> = Roster::get_mut;
+}
+fn f3418(x: &RosterEntry) {
+ let _: *const RosterEntry = x;
+ let RosterEntry { node: _, address: _, directory: _, duty: _, key: _ } = x;
+ let _: *const NodeId = &x.node;
+ let _: *const SocketAddr = &x.address;
+ let _: *const DirectoryId = &x.directory;
+ let _: *const Duty = &x.duty;
+ let _: *const Option<Fingerprint> = &x.key;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3419(x: &Split) {
+ match *x { Split::None => {} Split::Asked(_) => {} Split::Decided(_) => {} }
+}
+fn f3420(x: &CoreId) {
+ let CoreId(_) = x;
+}
+fn f3421(x: &Incarnation) {
+ let Incarnation(_) = x;
+}
+fn f3422(x: &Index) {
+ let Index(_) = x;
+}
+fn f3423(x: &Lsn) {
+ let Lsn(_) = x;
+}
+fn f3424(x: &ShardId) {
+ let ShardId(_) = x;
+}
+fn f3425(x: &Term) {
+ let Term(_) = x;
+}
+fn f3426(x: &TransactionId) {
+ let TransactionId { node: _, incarnation: _, core: _, counter: _ } = x;
+}
+fn f3427(x: &LinkError) {
+ match *x { LinkError::NoHello => {} LinkError::OtherCluster { node: _ } => {} LinkError::OtherToken { node: _ } => {} LinkError::Unproven { node: _ } => {} LinkError::Plain { node: _ } => {} LinkError::OtherKey { node: _ } => {} LinkError::KnownByOtherKey { node: _ } => {} LinkError::OtherFoundation { node: _ } => {} LinkError::NotForMe { wanted: _ } => {} LinkError::OtherNode { node: _ } => {} LinkError::OtherLink { link: _ } => {} LinkError::UnknownNode { node: _ } => {} LinkError::WrongWay { node: _ } => {} LinkError::NoCommonVersion { least: _, most: _ } => {} LinkError::SameNode { node: _ } => {} LinkError::OtherShards { node: _, shards: _, own: _ } => {} LinkError::OtherTimeout { node: _, timeout_ms: _, own_ms: _ } => {} LinkError::Removed { node: _ } => {} LinkError::RemovedNode { node: _ } => {} LinkError::CannotApply { node: _, error: _ } => {} LinkError::MustApply { node: _, error: _ } => {} LinkError::OtherBeginning { node: _, founded: _, own: _ } => {} LinkError::OtherEpoch { node: _, epoch: _, own: _ } => {} LinkError::OtherDirectory { node: _ } => {} LinkError::KnownByOther { node: _ } => {} LinkError::EarlierStart { node: _ } => {} LinkError::StartedSince { node: _ } => {} LinkError::Twin { node: _ } => {} LinkError::PerhapsTwin { node: _ } => {} LinkError::TwinLinked { node: _ } => {} LinkError::Outdated { node: _ } => {} LinkError::NotNoted { node: _ } => {} LinkError::TooLong { bytes: _ } => {} LinkError::Damaged => {} }
+ if let LinkError::CannotApply { node, error, .. } = x { let _: *const u64 = node; let _: *const UnsupportedVersion = error; }
+ if let LinkError::MustApply { node, error, .. } = x { let _: *const u64 = node; let _: *const UnsupportedVersion = error; }
+}
+fn f3428(x: &Binding) {
+ let Binding(_) = x;
+}
+fn f3429(x: &Channel) {
+ let Channel { binding: _, peer: _ } = x;
+}
+fn f3430(x: &Credential) {
+ match *x { Credential::Key(_) => {} Credential::Certificate => {} }
+}
+fn f3431(x: &Fingerprint) {
+ let Fingerprint(_) = x;
+}
+fn f3432<'a>(x: &Frame<'a>) {
+ let Frame { shard: _, payload: _ } = x;
+}
+fn f3433<'a>(x: &Received<'a>) {
+ let Received { shard: _, payload: _, block: _ } = x;
+}
+fn f3434(x: &Agreed) {
+ let _: *const LinkParameters = x;
+}
+fn f3435(x: &DirectoryId) {
+ let DirectoryId(_) = x;
+}
+fn f3436(x: &Hello) {
+ let Hello { purpose: _, versions: _, cluster: _, node: _, core: _, cores: _, to_node: _, to_core: _, link: _, number: _, shards: _, directory: _, known_by: _, epoch: _, notice: _, election_timeout_ms: _, founded: _, applied: _, version: _, start: _, known_start: _ } = x;
+ let _: *const StartId = &x.start;
+ let _: fn(Hello, u16) -> Hello = Hello::with_peer_port;
+ let _: fn(&Hello) -> Option<u16> = Hello::peer_port;
+ let _: fn(&Hello, &Hello) -> Result_2<LinkParameters, LinkError> = Hello::agree;
+}
+fn f3437(x: &LinkParameters) {
+ let _: *const LinkParameters = x;
+ let LinkParameters { version: _, send_seed: _, receive_seed: _ } = x;
+ let _: *const u16 = &x.version;
+ let _: *const u32 = &x.send_seed;
+ let _: *const u32 = &x.receive_seed;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3438(x: &Notice_2) {
+ match *x { Notice_2::None => {} Notice_2::Removed => {} Notice_2::OtherProcess => {} Notice_2::Outdated => {} Notice_2::OtherKey => {} }
+}
+fn f3439(x: &Purpose) {
+ match *x { Purpose::Link => {} Purpose::Client => {} }
+}
+fn f3440(x: &JoinRequest) {
+ let _: *const JoinRequest = x;
+ let _: *const meeting_1::JoinRequest = x;
+ let JoinRequest { cluster: _, directory: _, shards: _, address: _, election_timeout_ms: _, applied: _, capabilities: _ } = x;
+ let _: *const [u8; 16] = &x.cluster;
+ let _: *const DirectoryId = &x.directory;
+ let _: *const u16 = &x.shards;
+ let _: *const SocketAddr = &x.address;
+ let _: *const u16 = &x.election_timeout_ms;
+ let _: *const Versions = &x.applied;
+ let _: *const JoinerCapabilities = &x.capabilities;
+ let _: fn(&JoinRequest) -> [u8; 100] = JoinRequest::encode;
+ let _: fn(&[u8; 100]) -> Option<JoinRequest> = JoinRequest::decode;
+ let _: fn(&JoinRequest, [u8; 16], &str) -> Option<String> = JoinRequest::differs_in_token;
+ let _: fn(&JoinRequest, u16) -> Option<String> = JoinRequest::differs_in_timeout;
+ let _: fn(&JoinRequest, u16) -> Option<String> = JoinRequest::differs_in_shards;
+ let _: fn(&JoinRequest, Version) -> Option<String> = JoinRequest::lacks_version;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3441(x: &JoinerCapabilities) {
+ let JoinerCapabilities { has_key: _, has_archive: _ } = x;
+}
+fn f3442(x: &Answer) {
+ match *x { Answer::Wait(_) => {} Answer::Welcome(_) => {} Answer::Cluster(_) => {} Answer::TryArchive(_) => {} }
+}
+fn f3443(x: &Question) {
+ let _: *const JoinRequest = x;
+}
+fn f3444(x: &Welcome) {
+ let Welcome { node: _, epoch: _, shards: _, founded: _, founders: _, lost: _, roster: _ } = x;
+}
+fn f3445(x: &Exchange) {
+ let Exchange { keys: _, caller: _, called: _, binding: _ } = x;
+}
+fn f3446(x: &Greeting) {
+ let Greeting { kind: _, encrypts: _, node: _, to_node: _, nonce: _ } = x;
+}
+fn f3447(x: &Key) {
+ let Key(_) = x;
+}
+fn f3448(x: &Keys_2) {
+ let Keys_2 { newest: _, before: _ } = x;
+}
+fn f3449(x: &Kind_4) {
+ match *x { Kind_4::Token => {} Kind_4::HashedId => {} }
+}
+fn f3450(x: &Side_2) {
+ match *x { Side_2::Caller => {} Side_2::Called => {} }
+}
+fn f3451(x: &Step_3) {
+ match *x { Step_3::Wait => {} Step_3::Say(_) => {} Step_3::Trusted(_) => {} }
+}
+fn f3452(x: &KnownStart) {
+ let _: fn(KnownStart, StartId) -> bool = KnownStart::passes;
+}
+fn f3453() {
+ { fn f(x: KnownStart) -> impl From<StartId> { x } }
+}
+fn f3454(x: &Start) {
+ let _: *const StartId = x;
+}
+fn f3455(x: &StartId) {
+ let _: *const StartId = x;
+ let StartId { count: _, chance: _ } = x;
+ let _: *const u32 = &x.count;
+ let _: *const u32 = &x.chance;
+ let _: *const StartId = &StartId::UNSAID;
+ let _: fn(StartId) -> bool = StartId::is_said;
+ let _: fn(StartId, StartId) -> bool = StartId::is_behind;
+ let _: fn(StartId) -> [u8; 8] = StartId::encode;
+ let _: fn([u8; 8]) -> StartId = StartId::decode;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x); is_PartialOrd(x); is_Ord(x);
+}
+fn f3456(x: &Starts) {
+ let _: fn(Vec<StartId>) -> Starts = Starts::new;
+ let _: fn(&mut Starts, StartId) = Starts::begin;
+ { fn f(a0: &Starts) -> impl Iterator<Item = StartId> { Starts::iter(a0) } }
+}
+fn f3457<'a>(x: &EntryRef<'a>) {
+ let EntryRef { shard: _, term: _, index: _, decided: _, transaction: _, payload: _ } = x;
+}
+fn f3458<'k>(x: &FollowerRetention<'k>) {
+ let _: *const FollowerRetention<'k> = x;
+ let _: *const writer_2::FollowerRetention<'k> = x;
+ let FollowerRetention { needed_behind: _, bytes_max: _ } = x;
+ let _: *const &'k dyn Fn(ShardId) -> Index = &x.needed_behind;
+ let _: *const u64 = &x.bytes_max;
+}
+fn f3459<'l0>() {
+ let _: *const FollowerRetention<'static> = &<FollowerRetention<'l0>>::NOBODY;
+}
+fn f3460<'a>(x: &GroupEntryRef<'a>) {
+ let GroupEntryRef { shard: _, term: _, index: _, decided: _, kind: _, participants: _, payload: _ } = x;
+}
+fn f3461<'k>(x: &KeptFor<'k>) {
+ let _: *const FollowerRetention<'k> = x;
+}
+fn f3462(x: &Lack) {
+ match *x { Lack::Space => {} Lack::Descriptors => {} Lack::File => {} }
+}
+fn f3463(x: &LogFailed) {
+ match *x { LogFailed::Write { segment: _, offset: _, errno: _ } => {} LogFailed::PrepareSegment { number: _, errno: _ } => {} }
+}
+fn f3464(x: &LogIdentity) {
+ let LogIdentity { cluster: _, node: _, core: _ } = x;
+}
+fn f3465(x: &LogOperation) {
+ match *x { LogOperation::Write { id: _, segment: _, offset: _, buffer: _ } => {} LogOperation::PrepareSegment { number: _, header: _, size_bytes: _, recycle: _, within_bytes: _ } => {} LogOperation::RemoveSegment { number: _ } => {} }
+}
+fn f3466(x: &LogReader) {
+ let _: fn(LogIdentity, &Keyring, ShardId, Index, LogPosition) -> LogReader = LogReader::new;
+}
+fn f3467(x: &LogWriter) {
+ let _: fn(&LogWriter, ShardId, Index) -> Option<LogPosition> = LogWriter::place_of;
+ let _: fn(&mut LogWriter, &dyn Fn(ShardId) -> Index, &FollowerRetention<'_>) -> bool = LogWriter::release_segments;
+ let _: fn(&LogWriter) -> Lsn = LogWriter::written;
+ let _: fn(&LogWriter) -> usize = LogWriter::journaled_bytes;
+ let _: fn(&LogWriter) -> usize = LogWriter::unsent_bytes;
+ let _: fn(&LogWriter) -> bool = LogWriter::has_write_in_flight;
+ { fn f(a0: &mut LogWriter, a1: impl FnOnce(Piece_4<'_>, RecordRange) -> bool) -> bool { LogWriter::offer_unsent(a0, a1) } }
+ let _: fn(&mut LogWriter, RecordRange) -> Lsn = LogWriter::on_journaled;
+}
+fn f3468(x: &Readable) {
+ match *x { Readable::Until(_) => {} Readable::In(_) => {} Readable::End => {} Readable::Gone => {} }
+}
+fn f3469(x: &RecoveryError) {
+ match *x { RecoveryError::Read { file: _, message: _ } => {} RecoveryError::Corrupt { file: _, offset: _, lsn: _, durable: _ } => {} RecoveryError::DamagedHeader { file: _ } => {} RecoveryError::WrongSize { file: _, size: _, whole: _ } => {} RecoveryError::Missing { file: _ } => {} RecoveryError::Foreign { file: _, found: _ } => {} RecoveryError::UnknownVersion { file: _, version: _ } => {} RecoveryError::Cipher { file: _, offset: _, error: _ } => {} RecoveryError::Refused { file: _, offset: _, message: _ } => {} }
+}
+fn f3470(x: &SegmentUse) {
+ let SegmentUse { number: _, size_bytes: _, lasts: _ } = x;
+}
+fn f3471(x: &Tail) {
+ let Tail { segment: _, newest: _, offset: _, last_end: _, segment_bytes: _, last_lsn: _, last_crc: _, sealed: _, incarnation: _, cut_records: _, torn_at: _, uses: _, leftovers: _, released: _, votes: _, runs: _, kept: _ } = x;
+ let _: *const SparseIndex = &x.runs;
+ let _: *const RetainedTerms = &x.kept;
+}
+fn f3472() {
+ use ::replication::log::backoff as _;
+ use ::replication::log::device as _;
+ use ::replication::log::journal as _;
+}
+fn f3473(x: &Backoff_2) {
+ let _: *const Backoff_2 = x;
+ let _: fn(&mut Backoff_2) -> bool = Backoff_2::takes_turn;
+ let _: fn(&mut Backoff_2, bool) = Backoff_2::record;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3474(x: &Device) {
+ let _: *const Device = x;
+ let _: fn(usize, Option<JournalHeader>) -> Device = Device::new;
+ let _: fn(Device, u64) -> Device = Device::with_slow_write_ns;
+ let _: fn(u64) -> bool = Device::is_journal_write;
+ let _: fn(&Device) -> bool = Device::is_limited;
+ let _: fn(&Device) -> bool = Device::has_room_for_checkpoint;
+ let _: fn(&Device, u64) -> bool = Device::is_in_use;
+ let _: fn(&Device, u64) -> u64 = Device::checkpoint_rate;
+ let _: fn(&Device, bool) = Device::count_checkpoint;
+ let _: for<'this> fn(&'this Device) -> MutexGuard<'this, DeviceState> = Device::lock;
+ let _: fn(&Device, &mut DeviceState, u64, u64) = Device::record_latency;
+ is_Send(x); is_Sync(x);
+}
+fn f3475(x: &DeviceState) {
+ let _: *const DeviceState = x;
+ let _: fn(&DeviceState) -> bool = DeviceState::has_journal;
+ let _: fn(&DeviceState) -> u64 = DeviceState::journal_writes;
+ let _: fn(&DeviceState) -> u64 = DeviceState::interval_ns;
+ let _: fn(&DeviceState) -> bool = DeviceState::is_single_core;
+ let _: fn(&mut DeviceState, u64, usize) -> bool = DeviceState::is_idle;
+ let _: fn(&DeviceState) -> bool = DeviceState::allows_overlap;
+ let _: fn(&mut DeviceState, u64, usize) -> u64 = DeviceState::start_ns;
+ let _: fn(&mut DeviceState, u64) = DeviceState::on_overdue;
+ let _: fn(&mut DeviceState, u64) = DeviceState::on_own_write;
+ let _: fn(&mut DeviceState, u64) -> u64 = DeviceState::reserve_write;
+ let _: fn(&mut DeviceState, u16, usize) = DeviceState::begin_lone_write;
+ let _: fn(&mut DeviceState, u16, u64, usize) = DeviceState::end_lone_write;
+ let _: fn(&mut DeviceState, Piece_4<'_>, RecordRange) -> bool = DeviceState::offer;
+ let _: fn(&mut DeviceState, u16, Lsn) = DeviceState::on_log_written;
+ let _: fn(&mut DeviceState, u16, u64) -> Option<JournalStep> = DeviceState::poll_journal;
+ let _: fn(&mut DeviceState, (u64, BlockBuffer), u64, &mut Vec<RecordRange>) = DeviceState::on_journal_written;
+ let _: fn(&mut DeviceState) -> bool = DeviceState::on_journal_failed;
+ is_Send(x); is_Sync(x);
+}
+fn f3476(x: &JournalStep) {
+ let _: *const JournalStep = x; { use JournalStep::{}; }
+ match *x { JournalStep::Write(_) => {} JournalStep::WakeAt(_) => {} _ => {} }
+ if let JournalStep::Write(a0) = x { let _: *const LogOperation = a0; }
+ if let JournalStep::WakeAt(a0) = x { let _: *const u64 = a0; }
+ is_Send(x); is_Sync(x); is_Debug(x);
+}
+fn f3477() {
+ let _: *const u64 = &journal_1::JOURNAL_SEGMENT;
+ let _: fn(&[u8]) -> Option<JournalContents<'_>> = journal_1::read_journal;
+}
+fn f3478<'a>(x: &JournalContents<'a>) {
+ let _: *const JournalContents<'a> = x;
+ let _: *const JournalHeader = &x.header;
+ let _: *const Vec<Piece_4<'a>> = &x.pieces;
+ let _: *const bool = &x.is_damaged;
+ is_Send(x); is_Sync(x);
+}
+fn f3479(x: &JournalHeader) {
+ let _: *const JournalHeader = x;
+ let _: *const u128 = &x.cluster;
+ let _: *const u64 = &x.node;
+ let _: *const u64 = &x.size_bytes;
+ let _: *const u64 = &x.nonce;
+ let _: fn(u128, u64, u64, u64) -> JournalHeader = JournalHeader::new;
+ let _: fn(&JournalHeader) -> Vec<u8> = JournalHeader::encode;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3480<'a>(x: &Piece_4<'a>) {
+ let _: *const Piece_4<'a> = x;
+ let _: *const u16 = &x.core;
+ let _: *const u64 = &x.segment;
+ let _: *const u64 = &x.offset;
+ let _: *const &'a [u8] = &x.bytes;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3481(x: &RecordRange) {
+ let _: *const RecordRange = x;
+ let _: *const u16 = &x.core;
+ let _: *const Lsn = &x.first;
+ let _: *const Lsn = &x.last;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3482(x: &Kept) {
+ let _: *const RetainedTerms = x;
+}
+fn f3483(x: &RetainedTerms) {
+ let _: *const RetainedTerms = x;
+ let _: fn(&mut RetainedTerms, &RecordHeader) = RetainedTerms::note;
+ let _: fn(&RetainedTerms, ShardId, (Index, Term), Incarnation) -> TermRuns = RetainedTerms::terms_until;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3484() {
+ let _: *const u32 = &limits_6::CALM_PERIODS;
+ let _: *const u64 = &limits_6::CONGESTED_WRITE_NS_MIN;
+ let _: *const u64 = &limits_6::CONGESTION_PERIOD_NS;
+ let _: *const usize = &limits_6::CORES_PER_CHECKPOINT;
+ let _: *const u64 = &limits_6::GATHERING_NS_MAX;
+ let _: *const u32 = &limits_6::HALVINGS_MAX;
+ let _: *const u64 = &limits_6::JOURNAL_BYTES;
+ let _: *const u64 = &limits_6::JOURNAL_WRITE_PARTS;
+ let _: *const u64 = &limits_6::LATENCY_WINDOW_NS;
+ let _: *const u64 = &limits_6::OVERLAPPING_WRITES_FACTOR;
+ let _: *const usize = &limits_6::PIECE_BYTES_MAX;
+ let _: *const u64 = &limits_6::RATION_CYCLE_NS_MAX;
+ let _: *const u64 = &limits_6::RATION_INTERVAL_NS_MAX;
+ let _: *const u32 = &limits_6::SKIPPED_TRIES_MAX;
+ let _: *const u64 = &limits_6::SLOW_WRITE_NS;
+ let _: *const u64 = &limits_6::SPACED_WRITES_MAX;
+ let _: *const u64 = &limits_6::SPACED_WRITES_MIN;
+ let _: *const u64 = &limits_6::STALL_NS_MIN;
+ let _: *const u64 = &limits_6::YIELDING_BYTES_PER_SECOND_MIN;
+}
+fn f3485(x: &Unreadable) {
+ let Unreadable { file: _, offset: _, why: _ } = x;
+}
+fn f3486(x: &Fragment) {
+ let Fragment { first: _, last: _ } = x;
+}
+fn f3487(x: &NoRecord) {
+ match *x { NoRecord::Invalid => {} NoRecord::NeedsBytes(_) => {} NoRecord::UnknownVersion(_) => {} }
+}
+fn f3488(x: &RecordHeader) {
+ let RecordHeader { kind: _, fragment: _, lsn: _, incarnation: _, durable: _, term: _, index: _, shard: _, participants: _, decided: _, is_encrypted: _, payload_len: _, previous_crc: _ } = x;
+}
+fn f3489(x: &RecordKind) {
+ match *x { RecordKind::Entry => {} RecordKind::Seal => {} RecordKind::Void => {} RecordKind::Release => {} RecordKind::Vote => {} RecordKind::Change => {} RecordKind::Members => {} RecordKind::Base => {} RecordKind::Marker => {} }
+}
+fn f3490(x: &Beyond) {
+ let _: *const RecordsPastEnd = x;
+}
+fn f3491<'a>(x: &Entry_6<'a>) {
+ let Entry_6 { incarnation: _, shard: _, term: _, index: _, decided: _, content: _ } = x;
+}
+fn f3492(x: &RecordsPastEnd) {
+ let _: *const RecordsPastEnd = x;
+ let RecordsPastEnd { records: _, durable: _, first: _, contradicts: _, incarnation: _ } = x;
+ let _: *const u64 = &x.records;
+ let _: *const Lsn = &x.durable;
+ let _: *const Option<(u64, u64)> = &x.first;
+ let _: *const bool = &x.contradicts;
+ let _: *const Incarnation = &x.incarnation;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3493(x: &Verdict) {
+ match *x { Verdict::CleanEnd => {} Verdict::TornTail => {} Verdict::Corrupt => {} }
+}
+fn f3494() {
+ let _: fn(Lsn, RecordsPastEnd) -> Verdict = recovery_1::decide;
+}
+fn f3495(x: &LogPosition) {
+ let _: *const LogPosition = x;
+ let LogPosition { segment: _, offset: _, lsn: _ } = x;
+ let _: *const u64 = &x.segment;
+ let _: *const u64 = &x.offset;
+ let _: *const Lsn = &x.lsn;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x); is_PartialOrd(x); is_Ord(x);
+}
+fn f3496(x: &Place_3) {
+ let _: *const LogPosition = x;
+}
+fn f3497(x: &Runs) {
+ let _: *const SparseIndex = x;
+}
+fn f3498(x: &SparseIndex) {
+ let _: *const SparseIndex = x;
+ let _: fn(&mut SparseIndex, LogPosition, u64, &[(ShardId, Index)]) = SparseIndex::note;
+ let _: fn(&mut SparseIndex, u64) = SparseIndex::release_before;
+ let _: fn(&SparseIndex, ShardId, Index) -> Option<LogPosition> = SparseIndex::place_of;
+ let _: fn(&SparseIndex, ShardId, u64) -> Option<Index> = SparseIndex::reach;
+ let _: fn(&SparseIndex, u64) -> Option<u64> = SparseIndex::segment_from;
+ let _: fn(&SparseIndex, u64) -> Option<u64> = SparseIndex::end_of;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3499(x: &HeaderError) {
+ match *x { HeaderError::Blank => {} HeaderError::Damaged => {} HeaderError::UnknownVersion(_) => {} }
+}
+fn f3500(x: &SegmentHeader) {
+ let SegmentHeader { identity: _, number: _, size_bytes: _ } = x;
+}
+fn f3501<'a>(x: &Stored<'a>) {
+ let Stored { offset: _, header: _, payload: _, crc: _ } = x;
+}
+fn f3502<'k>(x: &KeptFor_2<'k>) {
+ let _: *const KeptFor_2<'k> = x;
+ let _: *const FollowerRetention<'k> = x;
+}
+fn f3503(x: &CommitReport) {
+ let _: *const CommitReport = x;
+ let CommitReport { transaction: _, from: _, to: _, to_index: _ } = x;
+ let _: *const TransactionId = &x.transaction;
+ let _: *const ShardId = &x.from;
+ let _: *const ShardId = &x.to;
+ let _: *const Index = &x.to_index;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x); is_Hash(x);
+}
+fn f3504(x: &Participant) {
+ let Participant { shard: _, index: _ } = x;
+}
+fn f3505(x: &Release) {
+ let _: *const ReleaseTracker = x;
+}
+fn f3506(x: &ReleaseTracker) {
+ let _: *const ReleaseTracker = x;
+ let _: fn(&ReleaseTracker, ShardId, Index) -> TakeoverLog = ReleaseTracker::log;
+ let _: fn(usize) -> ReleaseTracker = ReleaseTracker::new;
+ let _: fn(&mut ReleaseTracker, usize) = ReleaseTracker::limit_early;
+ let _: fn(&mut ReleaseTracker, usize) = ReleaseTracker::collect_above;
+ let _: fn(&mut ReleaseTracker) = ReleaseTracker::begin_deciding;
+ let _: fn(&mut ReleaseTracker, ShardId, Index) = ReleaseTracker::resume;
+ let _: fn(&mut ReleaseTracker, ShardId, Option<Index>) = ReleaseTracker::resume_ended;
+ let _: fn(&mut ReleaseTracker, ShardId, Index) = ReleaseTracker::reset;
+ let _: fn(&ReleaseTracker, ShardId) -> Index = ReleaseTracker::point;
+ let _: fn(&ReleaseTracker) -> bool = ReleaseTracker::is_idle;
+ let _: fn(&mut ReleaseTracker, ShardId, Index, Arc<Transaction>) = ReleaseTracker::begin;
+ let _: fn(&mut ReleaseTracker, ShardId, Index) = ReleaseTracker::commit;
+ let _: fn(&mut ReleaseTracker, ShardId, Index) = ReleaseTracker::decide_through;
+ let _: fn(&mut ReleaseTracker, ShardId, Index, Index) = ReleaseTracker::void;
+ let _: fn(&mut ReleaseTracker, ShardId, Index) = ReleaseTracker::note_ended;
+ let _: fn(&mut ReleaseTracker, ShardId) = ReleaseTracker::note_served;
+ let _: fn(&ReleaseTracker, ShardId) -> Option<Index> = ReleaseTracker::ended;
+ let _: fn(&mut ReleaseTracker, ShardId, Index) = ReleaseTracker::note_marked;
+ let _: fn(&ReleaseTracker, ShardId) -> bool = ReleaseTracker::lacks_marker;
+ let _: fn(&ReleaseTracker, ShardId) -> bool = ReleaseTracker::may_lack_marker;
+ let _: fn(&mut ReleaseTracker, CommitReport) = ReleaseTracker::on_report;
+ let _: fn(&mut ReleaseTracker) -> Option<CommitReport> = ReleaseTracker::poll_report;
+ let _: fn(&mut ReleaseTracker) -> Option<(ShardId, Index)> = ReleaseTracker::poll_advanced;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_PartialEq(x); is_Eq(x); is_Hash(x);
+}
+fn f3507(x: &Report) {
+ let _: *const CommitReport = x;
+}
+fn f3508(x: &Transaction) {
+ let Transaction { id: _, participants: _ } = x;
+}
+fn f3509<P>(x: &Content<P>) {
+ match *x { Content::Entry { transaction: _, payload: _ } => {} Content::Void { from: _ } => {} Content::Change { payload: _ } => {} Content::Marker => {} Content::Members { members: _, installed: _ } => {} }
+}
+fn f3510(x: &Contradiction_2) {
+ match *x { Contradiction_2::Half { shard: _, index: _, missing: _, missing_index: _ } => {} Contradiction_2::VoidsDecided { shard: _, index: _, from: _ } => {} Contradiction_2::OutOfOrder { shard: _, index: _, expected: _ } => {} Contradiction_2::OfGroup { shard: _ } => {} }
+}
+fn f3511(x: &Ending) {
+ let _: *const ShardLogEnd = x;
+}
+fn f3512<P>(x: &Placed<P>) {
+ let Placed { incarnation: _, shard: _, index: _, term: _, decided: _, content: _ } = x;
+}
+fn f3513() {
+ { fn f<P, E: From<Contradiction_2>>(a0: Resolver<P>, a1: &mut impl FnMut(ShardId, Index, P) -> Result_2<(), E>) -> Result_2<Vec<ShardLogEnd>, E> { <Resolver<P>>::finish::<E>(a0, a1) } }
+}
+fn f3514(x: &ShardLogEnd) {
+ let _: *const ShardLogEnd = x;
+ let ShardLogEnd { last: _, used: _, void_from: _ } = x;
+ let _: *const Index = &x.last;
+ let _: *const Index = &x.used;
+ let _: *const Option<Index> = &x.void_from;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3515(x: &Log) {
+ let _: *const TakeoverLog = x;
+}
+fn f3516(x: &TakeoverLog) {
+ let _: *const TakeoverLog = x;
+ let TakeoverLog { last: _, point: _, ended: _, open: _ } = x;
+ let _: *const Index = &x.last;
+ let _: *const Index = &x.point;
+ let _: *const Option<Index> = &x.ended;
+ let _: *const Vec<(Index, Arc<Transaction>)> = &x.open;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x);
+}
+fn f3517() {
+ let _: fn(&[TakeoverLog]) -> Vec<Option<Index>> = takeover_1::find_cuts;
+}
+fn f3518(x: &NotApplied) {
+ let _: *const UnsupportedVersion = x;
+}
+fn f3519(x: &UnsupportedVersion) {
+ let _: *const UnsupportedVersion = x;
+ let UnsupportedVersion { version: _, applied: _ } = x;
+ let _: *const Version = &x.version;
+ let _: *const Versions = &x.applied;
+ let _: fn(Versions, Version) -> Result_2<(), UnsupportedVersion> = UnsupportedVersion::check;
+ let _: fn(&UnsupportedVersion, &str) -> String = UnsupportedVersion::remedy;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x); is_Display(x); is_Error(x);
+}
+fn f3520(x: &Version) {
+ let Version(_) = x;
+ let _: *const Version = &Version::ARCHIVED_SPLITS;
+ let _: *const Version = &Version::ONLINE_SPLITS;
+ let _: *const Version = &Version::VALUE_FILES;
+ let _: *const Version = &Version::ROLLBACK;
+}
+fn f3521(x: &Versions) {
+ let Versions { least: _, most: _ } = x;
+}
+fn f3522(x: &Budget_2) {
+ let Budget_2(_) = x;
+}
+fn f3523() {
+ { type Alias<T> = ::search::Result<T>; }
+ use ::search::highlight as _;
+ let _: fn(&[u8]) -> SmallVec<[u8; 16]> = search_6::lowercase;
+ use ::search::meter as _;
+ use ::search::profile as _;
+ use ::search::spelling as _;
+}
+fn f3524(x: &Pipeline) {
+ { fn f<'a>(a0: &Request_2, a1: &'a Partial, a2: &mut Budget_2, a3: &mut dyn FnMut(&'static str, usize)) -> Result_6<(usize, Vec<Record_4<'a>>)> { Pipeline::run_observed(a0, a1, a2, a3) } }
+}
+fn f3525<'a>(x: &Record_4<'a>) {
+ let Record_4 { values: _, rest: _ } = x;
+}
+fn f3526(x: &Value_4) {
+ match *x { Value_4::Missing => {} Value_4::Null => {} Value_4::Number(_) => {} Value_4::Text(_) => {} Value_4::List(_) => {} Value_4::Shown(_, _) => {} }
+ if let Value_4::Shown(a0, a1) = x { let _: *const Box<Value_4> = a0; let _: *const Vec<u8> = a1; }
+ let _: fn(&Value_4) -> usize = Value_4::bytes;
+}
+fn f3527<'a>(x: &Highlighter<'a>) {
+ let _: *const Highlighter<'a> = x;
+ is_Send(x); is_Sync(x);
+}
+fn f3528() {
+ { fn f<'a>(a0: &'a Request_2) -> Option<Highlighter<'a>> { <Highlighter<'a>>::new(a0) } }
+ { fn f<'a>(a0: &mut Highlighter<'a>, a1: Cells<'_>, a2: &mut Meter<'_>) -> Result_6<Vec<u8>> { <Highlighter<'a>>::rewrite(a0, a1, a2) } }
+}
+fn f3529(x: &Cause_2) {
+ match *x { Cause_2::Write => {} Cause_2::Backfill => {} Cause_2::Compaction => {} }
+}
+fn f3530(x: &Index_2) {
+ { fn f<'this>(a0: &'this Index_2) -> impl Iterator<Item = &'this [u8]> { Index_2::keys(a0) } }
+ let _: fn(&Index_2) -> bool = Index_2::has_waste;
+}
+fn f3531() {
+ let _: *const usize = &limits_7::HEADROOM_BYTES;
+ let _: *const usize = &limits_7::MEMORY_CHECK_BYTES;
+}
+fn f3532() {
+ let _: *const &str = &meter_1::CANCELLED;
+ let _: *const &str = &meter_1::NO_MEMORY;
+}
+fn f3533<'a>(x: &Meter<'a>) {
+ let _: *const Meter<'a> = x;
+ is_Send(x); is_Sync(x);
+}
+fn f3534() {
+ { fn f<'a>(a0: &'a Request_2, a1: &'a mut Budget_2) -> Meter<'a> { <Meter<'a>>::new(a0, a1) } }
+ { fn f<'a>(a0: &mut Meter<'a>, a1: usize) -> Result_6<()> { <Meter<'a>>::reserve(a0, a1) } }
+}
+fn f3535(x: &Clause) {
+ let _: *const Clause = x;
+ let _: *const &'static str = &x.kind;
+ let _: *const Option<String> = &x.term;
+ let _: *const Vec<Clause> = &x.children;
+ let _: fn(&Clause, &Partial, usize) -> (usize, f64) = Clause::counts;
+ is_Send(x); is_Sync(x); is_Debug(x);
+}
+fn f3536(x: &Profile) {
+ let _: *const Profile = x;
+ let _: *const Clause = &x.root;
+ is_Send(x); is_Sync(x); is_Debug(x);
+}
+fn f3537(x: &Command_3) {
+ match *x { Command_3::Search => {} Command_3::Aggregate => {} Command_3::Hybrid => {} Command_3::Info => {} Command_3::TagValues => {} Command_3::SpellCheck => {} Command_3::Profile => {} Command_3::Labels => {} }
+ if let Command_3::SpellCheck = x {}
+ if let Command_3::Profile = x {}
+ if let Command_3::Labels = x {}
+}
+fn f3538(x: &CursorOptions) {
+ let CursorOptions { count: _, idle_ms: _ } = x;
+}
+fn f3539(x: &Request_2) {
+ let _: *const Option<usize> = &x.explanation;
+ let _: *const Option<Profile> = &x.profile;
+ let _: *const Spelling = &x.spelling;
+ let _: fn(Request_2, fn(usize) -> bool) -> Request_2 = Request_2::with_memory_check;
+ let _: fn(&Request_2, usize) -> Result_6<()> = Request_2::check_memory;
+ let _: fn(&Request_2) = Request_2::cancel;
+ { fn f(a0: u16, a1: impl Any + Send + Sync) -> Request_2 { Request_2::for_labels(a0, a1) } }
+ { fn f<'this, T: Any>(a0: &'this Request_2) -> Option<&'this T> { Request_2::payload::<T>(a0) } }
+ let _: fn(u8, Arc<Schema>, Command_3, &[&[u8]]) -> Result_6<Request_2> = Request_2::parse_in;
+ { fn f<'a>(a0: &mut Request_2, a1: &dyn Fn(&[u8]) -> Vec<&'a [u8]>) -> Result_6<()> { Request_2::add_synonyms(a0, a1) } }
+ let _: fn(&Request_2) -> u64 = Request_2::parser_id;
+ let _: fn(&Request_2) -> u16 = Request_2::cluster_version;
+ let _: fn(&Request_2) -> bool = Request_2::is_timed;
+}
+fn f3540(x: &Shape) {
+ let Shape { omits_content: _, has_score: _, has_sort_key: _, payload: _ } = x;
+}
+fn f3541<'a>(x: &Cell_2<'a>) {
+ match *x { Cell_2::Missing => {} Cell_2::Null => {} Cell_2::Number(_) => {} Cell_2::Text(_) => {} }
+}
+fn f3542<'a>(x: &Cells<'a>) {
+ let Cells(_) = x;
+}
+fn f3543(x: &Partial) {
+ let Partial { counts: _, chunks: _ } = x;
+}
+fn f3544(x: &IndexStat) {
+ match *x { IndexStat::Documents => {} IndexStat::Failures => {} IndexStat::Bytes => {} IndexStat::VectorBytes => {} IndexStat::VectorBacklog => {} IndexStat::Terms => {} IndexStat::Records => {} IndexStat::Keys => {} IndexStat::UnreadKeys => {} }
+}
+fn f3545(x: &Scan) {
+ let _: fn(&mut Scan, &Request_2) = Scan::run_first_steps;
+}
+fn f3546<'a>(x: &View<'a>) {
+ let View { request: _, index: _, source: _ } = x;
+}
+fn f3547(x: &Field) {
+ let _: fn(&Field, &[&[u8]]) -> bool = Field::takes_option;
+}
+fn f3548(x: &FieldKind) {
+ match *x { FieldKind::Text { weight: _ } => {} FieldKind::Tag { separator: _ } => {} FieldKind::Numeric => {} FieldKind::Geo => {} FieldKind::Vector(_) => {} FieldKind::GeoShape { is_flat: _ } => {} }
+ if let FieldKind::GeoShape { is_flat, .. } = x { let _: *const bool = is_flat; }
+}
+fn f3549(x: &Flag) {
+ match *x { Flag::CaseSensitive => {} Flag::Sortable => {} Flag::Unnormalized => {} Flag::NoStem => {} Flag::NoIndex => {} Flag::SuffixTrie => {} Flag::IndexEmpty => {} Flag::IndexMissing => {} }
+}
+fn f3550(x: &KeyType) {
+ match *x { KeyType::Hash => {} KeyType::Json => {} }
+}
+fn f3551(x: &Schema) {
+ let _: *const u16 = &x.cluster_version;
+ let _: *const Option<i64> = &x.idle_ms;
+}
+fn f3552() {
+ { fn f<This: Document_2>(a0: &This, a1: &str) -> Option<f64> { <This as Document_2>::number(a0, a1) } }
+}
+fn f3553(x: &Point_3) {
+ let Point_3 { longitude: _, latitude: _ } = x;
+}
+fn f3554<'a>(x: &Scalar<'a>) {
+ match *x { Scalar::Null => {} Scalar::Boolean(_) => {} Scalar::Number(_) => {} Scalar::Text(_) => {} Scalar::Other => {} }
+}
+fn f3555<'a>(x: &Correction<'a>) {
+ let _: *const Correction<'a> = x;
+ let _: *const &'a [u8] = &x.word;
+ let _: *const Vec<(&'a [u8], f64)> = &x.suggestions;
+ is_Send(x); is_Sync(x);
+}
+fn f3556(x: &Dictionary) {
+ let _: *const Dictionary = x;
+ let _: *const Vec<u8> = &x.name;
+ let _: *const Vec<Arc<[u8]>> = &x.parts;
+ is_Send(x); is_Sync(x); is_Debug(x);
+}
+fn f3557(x: &Spelling) {
+ let _: *const Spelling = x;
+ let _: *const Vec<Dictionary> = &x.dictionaries;
+ { fn f<'a>(a0: &'a Request_2, a1: &'a Partial, a2: &mut Meter<'_>) -> Result_6<Vec<Correction<'a>>> { Spelling::corrections(a0, a1, a2) } }
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f3558<'a>(x: &CurrentUsers<'a>) {
+ let _: *const CurrentUsers<'a> = x;
+ let _: *const changes_2::CurrentUsers<'a> = x;
+ let CurrentUsers { users: _, records: _ } = x;
+ let _: *const &'a Users = &x.users;
+ let _: *const &'a Records = &x.records;
+ is_Send(x); is_Sync(x);
+}
+fn f3559() {
+ { fn f<'l0>(a0: &CurrentUsers<'l0>, a1: &[u8], a2: Args_2<'_>, a3: ParseOptions) -> Result_2<Changes, CommandError> { <CurrentUsers<'l0>>::set_user(a0, a1, a2, a3) } }
+ { fn f<'l0, 'n>(a0: &CurrentUsers<'l0>, a1: impl Iterator<Item = &'n [u8]>) -> Result_2<Changes, CommandError> { <CurrentUsers<'l0>>::delete_users(a0, a1) } }
+ { fn f<'l0>(a0: &CurrentUsers<'l0>, a1: Vec<User>) -> Result_2<Changes, CommandError> { <CurrentUsers<'l0>>::load(a0, a1) } }
+}
+fn f3560<'a>(x: &Present<'a>) {
+ let _: *const CurrentUsers<'a> = x;
+}
+fn f3561(x: &Denial) {
+ let Denial { reason: _, at: _ } = x;
+}
+fn f3562(x: &Reason) {
+ match *x { Reason::Database => {} Reason::Command => {} Reason::Key => {} Reason::Channel => {} Reason::Password => {} Reason::Certificate => {} }
+}
+fn f3563<'a>(x: &Request_3<'a>) {
+ let Request_3 { spec: _, args: _, db: _ } = x;
+}
+fn f3564() {
+ { fn f<'a>(a0: Request_3<'a>, a1: &User, a2: Option<&[u8]>) -> bool { <Request_3<'a>>::may_read(a0, a1, a2) } }
+}
+fn f3565(x: &RuleError) {
+ let RuleError { rule: _, why: _ } = x;
+}
+fn f3566() {
+ let _: fn(&str, &str, ParseOptions) -> Result_2<Vec<User>, String> = file_3::parse;
+}
+fn f3567() {
+ let _: fn(&str, &str, ParseOptions) -> Result_2<Vec<User>, String> = file_4::parse;
+}
+fn f3568(x: &Refusal_2) {
+ let Refusal_2 { reason: _, context: _, object: _, user: _, client: _, address: _ } = x;
+}
+fn f3569(x: &Method) {
+ match *x { Method::Unset => {} Method::Password => {} Method::Certificate => {} Method::Jwt { issuer: _, subjects: _ } => {} Method::Iam => {} }
+}
+fn f3570(x: &Passwords) {
+ match *x { Passwords::Any => {} Passwords::OneOf(_) => {} }
+}
+fn f3571(x: &Record_5) {
+ let Record_5 { generation: _, password_changes: _, replaced_requirepass: _, user: _ } = x;
+}
+fn f3572(x: &ParseOptions) {
+ let _: *const ParseOptions = x;
+ let _: *const selector_2::ParseOptions = x;
+ let ParseOptions { grants_channels: _, is_stored: _ } = x;
+ let _: *const bool = &x.grants_channels;
+ let _: *const bool = &x.is_stored;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f3573(x: &Reading_2) {
+ let _: *const ParseOptions = x;
+}
+fn f3574(x: &Selector) {
+ let _: fn(ParseOptions) -> Selector = Selector::new;
+ let _: fn(&mut Selector, &[u8], ParseOptions) -> Result_2<(), Why> = Selector::apply;
+}
+fn f3575(x: &Rejection) {
+ let Rejection { reason: _, detail: _ } = x;
+}
+fn f3576(x: &AccessKey) {
+ let AccessKey { secret: _, users: _ } = x;
+}
+fn f3577(x: &Iam) {
+ let Iam { cluster_name: _, session_s: _, keys: _ } = x;
+}
+fn f3578(x: &Issuer) {
+ let Issuer { issuer: _, audience: _, audience_claim: _, claim: _, leeway_s: _, keys_url: _, keys_file: _, ca_file: _, bearer_file: _, refresh_s: _ } = x;
+}
+fn f3579(x: &Issuers) {
+ let Issuers { jwt: _, iam: _ } = x;
+}
+fn f3580(x: &Verified) {
+ let Verified { subject: _, until_ms: _ } = x;
+}
+fn f3581(x: &User) {
+ let _: fn(&[u8], ParseOptions) -> User = User::new;
+ { fn f<'a>(a0: User, a1: impl Iterator<Item = &'a [u8]>, a2: ParseOptions) -> Result_2<User, RuleError> { User::with_rules(a0, a1, a2) } }
+}
+fn f3582(x: &CallCounts) {
+ let _: *const CallCounts_2 = x;
+}
+fn f3583(x: &ClientFilter) {
+ let _: *const ClientFilter_2 = x;
+}
+fn f3584(x: &DebugSetting) {
+ let _: *const question_1::DebugSetting = x; { use question_1::DebugSetting::{}; }
+ let _: *const core_request_1::DebugSetting = x; { use core_request_1::DebugSetting::{}; }
+ let _: *const question_2::DebugSetting = x; { use question_2::DebugSetting::{}; }
+ let _: *const core_request_2::DebugSetting = x; { use core_request_2::DebugSetting::{}; }
+ match *x { DebugSetting::ActiveExpire(_) => {} DebugSetting::ScriptsMayDebug(_) => {} DebugSetting::ListPackedThreshold(_) => {} }
+ if let DebugSetting::ScriptsMayDebug(a0) = x { let _: *const bool = a0; }
+}
+fn f3585(x: &Purpose_2) {
+ let _: *const fan_outs_1::ReplyKind = x; { use fan_outs_1::ReplyKind::{}; }
+ let _: *const inquiries_1::ReplyKind = x; { use inquiries_1::ReplyKind::{}; }
+ let _: *const fan_outs_1::Purpose = x; { use fan_outs_1::Purpose::{}; }
+ let _: *const inquiries_1::Purpose = x; { use inquiries_1::Purpose::{}; }
+ let _: *const fan_outs_2::Purpose = x; { use fan_outs_2::Purpose::{}; }
+ let _: *const inquiries_2::Purpose = x; { use inquiries_2::Purpose::{}; }
+ let _: *const fan_outs_2::ReplyKind = x; { use fan_outs_2::ReplyKind::{}; }
+ let _: *const inquiries_2::ReplyKind = x; { use inquiries_2::ReplyKind::{}; }
+ match *x { Purpose_2::Ok => {} Purpose_2::Nothing => {} Purpose_2::Said(_) => {} Purpose_2::Info { sections: _, is_at_core_port: _, is_replica: _ } => {} Purpose_2::ClientList => {} Purpose_2::AclLog => {} Purpose_2::Count => {} Purpose_2::CountUpTo(_) => {} Purpose_2::KillOne => {} Purpose_2::ForwardKill(_) => {} Purpose_2::KillScripts => {} Purpose_2::FunctionStats => {} Purpose_2::Redirect { tracking: _, id: _, in_exec: _ } => {} Purpose_2::Slowlog { count: _ } => {} Purpose_2::SlowStages { count: _ } => {} Purpose_2::Hotkeys => {} Purpose_2::CancelSave => {} Purpose_2::Latency(_) => {} Purpose_2::Histograms { names: _ } => {} Purpose_2::Memory(_) => {} Purpose_2::Role => {} Purpose_2::Nodes => {} Purpose_2::Members => {} Purpose_2::Text => {} Purpose_2::Wait { aof: _ } => {} Purpose_2::Started(_) => {} Purpose_2::Save => {} Purpose_2::LastSave => {} }
+ if let Purpose_2::Info { sections, is_at_core_port, is_replica, .. } = x { let _: *const Vec<String> = sections; let _: *const bool = is_at_core_port; let _: *const bool = is_replica; }
+ if let Purpose_2::AclLog = x {}
+ if let Purpose_2::ForwardKill(a0) = x { let _: *const Vec<u8> = a0; }
+ if let Purpose_2::KillScripts = x {}
+ if let Purpose_2::FunctionStats = x {}
+ if let Purpose_2::Redirect { tracking, id, in_exec, .. } = x { let _: *const Tracking = tracking; let _: *const u64 = id; let _: *const bool = in_exec; }
+ if let Purpose_2::SlowStages { count, .. } = x { let _: *const usize = count; }
+ if let Purpose_2::Hotkeys = x {}
+ if let Purpose_2::CancelSave = x {}
+ if let Purpose_2::Memory(a0) = x { let _: *const MemoryView_2 = a0; }
+ if let Purpose_2::Text = x {}
+ if let Purpose_2::Started(a0) = x { let _: *const &'static str = a0; }
+}
+fn f3586<'a>(x: &Hello_2<'a>) {
+ let Hello_2 { protocol: _, login: _, name: _ } = x;
+}
+fn f3587(x: &Histogram_2) {
+ let _: *const Histogram_3 = x;
+}
+fn f3588(x: &Holders) {
+ let _: *const DurabilityWatches = x;
+}
+fn f3589(x: &Watching) {
+ let _: *const question_1::Watching = x; { use question_1::Watching::{}; }
+ let _: *const question_1::WatchMode = x; { use question_1::WatchMode::{}; }
+ let _: *const core_request_1::Watching = x; { use core_request_1::Watching::{}; }
+ let _: *const core_request_1::WatchMode = x; { use core_request_1::WatchMode::{}; }
+ let _: *const question_2::Watching = x; { use question_2::Watching::{}; }
+ let _: *const question_2::WatchMode = x; { use question_2::WatchMode::{}; }
+ let _: *const core_request_2::Watching = x; { use core_request_2::Watching::{}; }
+ let _: *const core_request_2::WatchMode = x; { use core_request_2::WatchMode::{}; }
+ match *x { Watching::Always => {} Watching::Once => {} Watching::OnceDurable => {} }
+}
+fn f3590(x: &Event) {
+ let _: *const Event_2 = x;
+}
+fn f3591(x: &Events) {
+ let _: *const events_6::Events = x;
+ let _: *const events_2::Events = x;
+ let _: fn(&Events) -> Vec<(&'static str, Event_2)> = Events::all;
+ let _: fn(&mut Events, &[String]) -> Vec<(&'static str, Event_2)> = Events::reset;
+}
+fn f3592(x: &Sample) {
+ let _: *const Sample_2 = x;
+}
+fn f3593(x: &View_2) {
+ let _: *const fan_outs_1::LatencyView = x; { use fan_outs_1::LatencyView::{}; }
+ let _: *const inquiries_1::LatencyView = x; { use inquiries_1::LatencyView::{}; }
+ let _: *const fan_outs_1::View = x; { use fan_outs_1::View::{}; }
+ let _: *const inquiries_1::View = x; { use inquiries_1::View::{}; }
+ let _: *const fan_outs_2::View = x; { use fan_outs_2::View::{}; }
+ let _: *const inquiries_2::View = x; { use inquiries_2::View::{}; }
+ let _: *const fan_outs_2::LatencyView = x; { use fan_outs_2::LatencyView::{}; }
+ let _: *const inquiries_2::LatencyView = x; { use inquiries_2::LatencyView::{}; }
+ match *x { View_2::Latest => {} View_2::History(_) => {} View_2::Graph(_) => {} View_2::Doctor => {} View_2::ResetCount => {} }
+}
+fn f3594() {
+ let _: fn(&mut Reply<'_>, &[Answer_3], &[String]) = histogram_1::write_histograms;
+}
+fn f3595(x: &Measures) {
+ let _: *const CommandMetrics = x;
+}
+fn f3596(x: &Timing) {
+ let _: *const Timing_2 = x;
+}
+fn f3597() {
+ let _: fn(&mut Reply<'_>, &MemoryStats, MemoryView_2) = memory_command_1::write_memory;
+}
+fn f3598() {
+ let _: fn(&mut Reply<'_>, &MemoryStats, MemoryView_2) = memory_command_2::write_memory;
+}
+fn f3599(x: &Figures) {
+ let _: *const MemoryStats = x;
+}
+fn f3600(x: &Pause) {
+ let _: *const Pause_2 = x;
+}
+fn f3601(x: &GroupsSeen) {
+ let _: *const RaftGroupStats = x;
+}
+fn f3602(x: &Way) {
+ match *x { Way::Direct => {} Way::Exec => {} Way::Script(_) => {} }
+}
+fn f3603(x: &SlowCommand) {
+ let _: *const SlowCommand_2 = x;
+}
+fn f3604(x: &SlowEntry) {
+ let _: *const SlowEntry_2 = x;
+}
+fn f3605(x: &Slowlog) {
+ let _: *const Slowlog_2 = x;
+}
+fn f3606(x: &CoreStats) {
+ let _: *const CoreStats_2 = x;
+}
+fn f3607(x: &Snapshot) {
+ let _: *const Snapshot_2 = x;
+}
+fn f3608(x: &TurnMeter) {
+ let _: *const TurnMeter_2 = x;
+}
+fn f3609(x: &TurnTimes) {
+ let _: *const TurnTimes_2 = x;
+}
+fn f3610(x: &Asker) {
+ let _: *const Requester = x;
+}
+fn f3611(x: &Heard) {
+ let _: *const AckCounts = x;
+}
+fn f3612(x: &NodeWait) {
+ let _: *const NodeWait_2 = x;
+}
+fn f3613(x: &CheckpointStats) {
+ let _: *const CheckpointStats_2 = x;
+}
+fn f3614(x: &Checkpoints) {
+ let _: *const Vec<(Requester, bool)> = &x.answered;
+}
+fn f3615(x: &Growth) {
+ let _: *const LogGrowth = x;
+}
+fn f3616(x: &LogFileCheck) {
+ let _: *const LogFileCheck = x;
+ let _: *const checkpoint_3::LogFileCheck = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3617(x: &LogGrowth) {
+ let _: *const LogGrowth = x;
+ let _: *const checkpoint_3::LogGrowth = x;
+ let _: fn(usize, u64) -> LogGrowth = LogGrowth::new;
+ let _: fn(&mut LogGrowth, u16, u64) = LogGrowth::note_begun;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3618(x: &Presence) {
+ let _: *const LogFileCheck = x;
+}
+fn f3619(x: &ActiveCheckpoint) {
+ let _: *const ActiveCheckpoint = x;
+ let _: *const active_2::ActiveCheckpoint = x;
+ let _: *const round_1::ActiveCheckpoint = x;
+ let _: *const round_2::ActiveCheckpoint = x;
+ let _: *const CheckpointWriter = &x.writer;
+ let _: *const Option<GroupMetadata> = &x.group;
+ let _: fn((LogIdentity, &Keyring), u16, (Term, Index), u64, Option<GroupMetadata>, &Contents, u64) -> ActiveCheckpoint = ActiveCheckpoint::new;
+ let _: fn(&ActiveCheckpoint) -> u16 = ActiveCheckpoint::shard;
+ let _: fn(&ActiveCheckpoint) -> Index = ActiveCheckpoint::index;
+ let _: fn(&ActiveCheckpoint) -> u64 = ActiveCheckpoint::file_bytes;
+ let _: fn(&mut ActiveCheckpoint, &mut Shard, &EncodingLimits, u64, u64) = ActiveCheckpoint::walk;
+ let _: fn(&mut ActiveCheckpoint) = ActiveCheckpoint::lose_shard;
+ let _: fn(&mut ActiveCheckpoint, Option<&mut Shard>, &EncodingLimits) -> bool = ActiveCheckpoint::end;
+ let _: fn(&ActiveCheckpoint, u64) -> Option<u64> = ActiveCheckpoint::wake_ns;
+ is_Send(x); is_Sync(x);
+}
+fn f3620(x: &Archiving) {
+ let _: *const ArchiveStats = &x.figures;
+ let _: *const VecDeque<(String, Requester)> = &x.marks;
+ let _: *const CutState = &x.cutting;
+}
+fn f3621(x: &Poll) {
+ let Poll { period: _, is_for_step: _, is_for_cut: _, answers: _ } = x;
+}
+fn f3622(x: &Attempt) {
+ let _: *const CutAttempt = x;
+}
+fn f3623(x: &CutAttempt) {
+ let _: *const CutAttempt = x;
+ let _: *const cutting_2::CutAttempt = x;
+ let CutAttempt { id: _, until_ns: _, has_mark: _, notes: _, time_ms: _ } = x;
+ let _: *const u64 = &x.id;
+ let _: *const u64 = &x.until_ns;
+ let _: *const bool = &x.has_mark;
+ let _: *const Vec<Option<(ShardCutPoint, NodeId, bool)>> = &x.notes;
+ let _: *const Option<i64> = &x.time_ms;
+ let _: fn(&mut CutAttempt, NodeId, &[ShardCutPoint]) = CutAttempt::take_notes;
+ let _: fn(&mut CutAttempt, NodeId, &[ShardCutPoint]) = CutAttempt::confirm;
+ let _: fn(&CutAttempt) -> Vec<u16> = CutAttempt::awaited;
+ let _: fn(&CutAttempt) -> bool = CutAttempt::is_confirmed;
+ is_Send(x); is_Sync(x);
+}
+fn f3624(x: &CutParticipation) {
+ let _: *const CutParticipation = x;
+ let _: *const cutting_2::CutParticipation = x;
+ let CutParticipation { id: _, asker: _, held_until_ns: _, notes: _ } = x;
+ let _: *const u64 = &x.id;
+ let _: *const NodeId = &x.asker;
+ let _: *const Option<u64> = &x.held_until_ns;
+ let _: *const Vec<ShardCutPoint> = &x.notes;
+ is_Send(x); is_Sync(x);
+}
+fn f3625(x: &CutState) {
+ let _: *const CutState = x;
+ let _: *const cutting_2::CutState = x;
+ let CutState { part: _, attempt: _, late_count: _, made_ns: _, kept_ms: _ } = x;
+ let _: *const Option<CutParticipation> = &x.part;
+ let _: *const Option<CutAttempt> = &x.attempt;
+ let _: *const u32 = &x.late_count;
+ let _: *const u64 = &x.made_ns;
+ let _: *const Option<i64> = &x.kept_ms;
+ let _: fn(&CutState) -> bool = CutState::is_active;
+ let _: fn(&CutState) -> u64 = CutState::wake_ns;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3626(x: &Cutting) {
+ let _: *const CutState = x;
+}
+fn f3627(x: &Part) {
+ let _: *const CutParticipation = x;
+}
+fn f3628<'a>(x: &GroupsView<'a>) {
+ let GroupsView { group: _, receives: _, reads: _, commits_no_more: _ } = x;
+}
+fn f3629(x: &Files) {
+ let _: *const Files_3 = x;
+}
+fn f3630(x: &Growth_2) {
+ let _: *const LogGrowth = x;
+}
+fn f3631() {
+ use ::server::checkpoint::active as _;
+}
+fn f3632() {
+ use ::server_core::checkpoint::active as _;
+}
+fn f3633(x: &Round_2) {
+ let _: *const active_1::Round = x;
+ let _: *const active_2::Round = x;
+ let _: *const ActiveCheckpoint = x;
+}
+fn f3634(x: &FinalCut) {
+ let FinalCut { deadline_ns: _, errors_max: _ } = x;
+}
+fn f3635(x: &ShutdownTracker) {
+ let ShutdownTracker { wait_deadline_ns: _, is_shutdown_allowed: _, stopping_nodes: _, final_cut: _, next_tick_ns: _ } = x;
+}
+fn f3636(x: &DiskSpace) {
+ let _: *const DiskSpace = x;
+ let _: *const space_4::DiskSpace = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3637(x: &DiskUsage) {
+ let _: *const DiskUsage = x;
+ let _: *const space_4::DiskUsage = x;
+ let DiskUsage { cores: _, shards: _, segment_bytes: _, log_bytes: _, checkpoint_bytes: _, newest_bytes: _, data_bytes: _, next_bytes: _, written_bytes: _ } = x;
+ let _: *const u64 = &x.cores;
+ let _: *const u64 = &x.shards;
+ let _: *const u64 = &x.segment_bytes;
+ let _: *const u64 = &x.log_bytes;
+ let _: *const u64 = &x.checkpoint_bytes;
+ let _: *const u64 = &x.newest_bytes;
+ let _: *const u64 = &x.data_bytes;
+ let _: *const u64 = &x.next_bytes;
+ let _: *const u64 = &x.written_bytes;
+ let _: fn(&DiskUsage, u64) -> u64 = DiskUsage::room_bytes;
+ let _: fn(&DiskUsage, u64) -> bool = DiskUsage::is_short;
+ let _: fn(&DiskUsage, u64) -> bool = DiskUsage::is_outgrown;
+ let _: fn(&DiskUsage, u64) -> u64 = DiskUsage::wanted_bytes_max;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f3638(x: &Holdings) {
+ let _: *const DiskUsage = x;
+}
+fn f3639(x: &Space_2) {
+ let _: *const DiskSpace = x;
+}
+fn f3640(x: &Clients) {
+ let _: *const ReadAhead = &x.ahead;
+}
+fn f3641(x: &Ahead) {
+ let _: *const ReadAhead = x;
+}
+fn f3642(x: &Next) {
+ let _: *const ahead_3::Next = x; { use ahead_3::Next::{}; }
+ match *x { Next::More => {} Next::Incomplete => {} Next::Inline { consumed: _ } => {} Next::Broken(_) => {} }
+}
+fn f3643(x: &Listing) {
+ let Listing { asker: _, filter: _, asking: _, next_place: _, lines: _ } = x;
+ let _: *const Requester = &x.asker;
+}
+fn f3644(x: &Migration) {
+ let Migration { begun_at: _, keys: _, stage: _ } = x;
+}
+fn f3645(x: &SentKey) {
+ let SentKey { watched: _, expires_at_ms: _, stream_checksum: _ } = x;
+}
+fn f3646(x: &Stage_2) {
+ match *x { Stage_2::Packed(_) => {} Stage_2::Sent(_) => {} Stage_2::Answered(_) => {} }
+}
+fn f3647(x: &ReadAhead) {
+ let _: *const ReadAhead = x;
+ let _: *const read_ahead_2::ReadAhead = x;
+ let _: *const ahead_1::ReadAhead = x;
+ let _: *const ahead_2::ReadAhead = x;
+ let _: fn(&mut ReadAhead, &mut Parser_2, &[u8], ParseLimits, usize) -> (usize, Next) = ReadAhead::read;
+ let _: fn(&ReadAhead) -> usize = ReadAhead::count;
+ { fn f<'a>(a0: &'a ReadAhead, a1: usize, a2: &'a [u8]) -> (Args_2<'a>, usize) { ReadAhead::get(a0, a1, a2) } }
+ let _: fn(&ReadAhead, usize) -> Option<KeyPlace> = ReadAhead::key_place;
+ let _: fn(&ReadAhead, usize) -> usize = ReadAhead::start_of;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3648(x: &WaitingRoom) {
+ let _: fn(&mut WaitingRoom, &mut Connection, Waiting) = WaitingRoom::enter;
+ let _: fn(&mut WaitingRoom, &mut Connection) -> Waiting = WaitingRoom::leave;
+ let _: fn(&mut WaitingRoom, u16, Parked_2) = WaitingRoom::park;
+ let _: for<'this> fn(&'this mut WaitingRoom, u16) -> &'this mut VecDeque<Parked_2> = WaitingRoom::line;
+}
+fn f3649(x: &Woken) {
+ match *x { Woken::Client(_) => {} Woken::Line(_) => {} Woken::Trip(_) => {} }
+}
+fn f3650(x: &Gate) {
+ let _: *const Gate_2 = x;
+}
+fn f3651(x: &Transactions) {
+ let _: *const Transactions_2 = x;
+}
+fn f3652(x: &ClusterOptions) {
+ let _: *const ClusterOptions = x;
+ let _: *const config_3::ClusterOptions = x;
+ let ClusterOptions { token: _, join: _, advertise: _, nodes: _, node: _, overrides: _ } = x;
+ let _: *const Option<String> = &x.token;
+ let _: *const Option<String> = &x.join;
+ let _: *const Option<String> = &x.advertise;
+ let _: *const Option<String> = &x.nodes;
+ let _: *const Option<u64> = &x.node;
+ let _: *const LocalOverrides = &x.overrides;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x);
+}
+fn f3653(x: &Config) {
+ let Config { file: _, of_environment: _, port: _, peer_port: _, peer_port_told: _, token_told: _, told: _, cluster: _, join: _, discovery: _, tls: _, election_timeout_ms: _, catch_up_memory_bytes: _, catch_up_log_bytes: _, catch_up_bytes_per_second: _, bind: _, metrics: _, dir: _, cores: _, multicore: _, shards: _, durability: _, log_segment_bytes: _, fits_segments: _, log_writes_in_flight: _, checkpoint_bytes_per_second: _, checkpoint_log_bytes: _, requirepass: _, access: _, protected_mode: _, disable_thp: _, defrag: _, tiering: _, can_spare: _, size_logs: _, maxclients: _, clients_possible: _, timeout_s: _, tcp_keepalive_s: _, io: _, poll_us: _, proto_max_bulk_len: _, encoding: _, query_buffer_bytes_max: _, output_limits: _, maxmemory_bytes: _, maxmemory_clients: _, eviction: _, entry: _, applied: _, slowlog_slower_than_us: _, slowlog_entries_max: _, latency_threshold_ms: _, latency_tracking: _, notified: _, tracked_keys_max: _, latency_percentiles: _, enable_debug: _, active_expire: _, scripts_may_debug: _, busy_reply_threshold_ms: _, busy_blocks_node: _, script_stall_limit_ms: _, large: _, serves_stale_data: _, archive: _, encryption: _, run_id: _, lone_address: _, keys_loaded: _, started: _ } = x;
+ let _: *const ClusterOptions = &x.told;
+ let _: *const Multicore = &x.multicore;
+ let _: *const Tiering = &x.tiering;
+ let _: fn(&Config, u64, u64) -> Result_2<(), String> = Config::check_tiering;
+}
+fn f3654(x: &DebugAccess) {
+ match *x { DebugAccess::No => {} DebugAccess::Yes => {} DebugAccess::Local => {} }
+}
+fn f3655(x: &Durability) {
+ match *x { Durability::Sync => {} Durability::Interval => {} Durability::None => {} }
+}
+fn f3656(x: &Large) {
+ let Large { command_elements: _, string_bytes: _, huge_elements_min: _ } = x;
+}
+fn f3657(x: &LocalOverrides) {
+ let LocalOverrides { flag_names: _, local_settings: _, is_password_outdated: _, maxmemory_cap_bytes: _ } = x;
+}
+fn f3658(x: &MetricsPort) {
+ let MetricsPort { port: _, bind: _ } = x;
+}
+fn f3659(x: &SizeLogs) {
+ let SizeLogs { bytes_min: _, entries_max: _ } = x;
+}
+fn f3660(x: &Told) {
+ let _: *const ClusterOptions = x;
+}
+fn f3661(x: &Access) {
+ let Access { omits_events: _, file: _, lines: _, users: _, reading: _, log_entries_max: _, delay_ms_max: _, rescue: _, issuers_file: _, audit: _ } = x;
+ let _: *const ParseOptions = &x.reading;
+}
+fn f3662(x: &Audit) {
+ let Audit { file: _, file_bytes_max: _, files_kept: _ } = x;
+}
+fn f3663() {
+ use ::server::config::access::join_rules as _;
+}
+fn f3664(x: &Archive) {
+ let Archive { location: _, s3: _, policy: _, every_ms: _, rehearse_every_ms: _, log_bytes: _, cut_ms: _, standby: _ } = x;
+}
+fn f3665(x: &Checksum) {
+ match *x { Checksum::Crc32c => {} Checksum::Md5 => {} Checksum::None => {} }
+}
+fn f3666(x: &PathStyle) {
+ match *x { PathStyle::Auto => {} PathStyle::Yes => {} PathStyle::No => {} }
+}
+fn f3667(x: &S3Settings) {
+ let S3Settings { endpoint: _, region: _, path_style: _, checksum: _, ca_file: _, instance_metadata: _, sse: _, sse_kms_key_id: _, upload_concurrency: _, outage_max: _ } = x;
+}
+fn f3668(x: &Standby_2) {
+ let Standby_2 { location: _, endpoint: _, region: _, delay_ms: _, sealed_archive: _ } = x;
+ let _: *const Option<String> = &x.sealed_archive;
+}
+fn f3669(x: &Cluster) {
+ let Cluster { id: _, keys: _, node: _, nodes: _, names: _, told: _, founders: _, founded: _, epoch: _, lost: _, detached: _, grown: _ } = x;
+}
+fn f3670(x: &Token_2) {
+ let Token_2 { key: _, hashed_id: _, trimmed_key: _ } = x;
+}
+fn f3671(x: &DefragSettings) {
+ let DefragSettings { is_on: _, ignored_bytes: _, threshold_lower: _, threshold_upper: _, cycle_min: _, cycle_max: _, step_allocations: _ } = x;
+}
+fn f3672(x: &Discovery) {
+ let Discovery { cluster_enabled: _, has_core_ports: _, port_step: _, replica_port_offset: _, zone: _, healing: _, has_move_notices: _, announced_host: _, announced_port: _, sentinel_port: _, master_name: _, sentinel_auth: _, version: _, replica_read_only: _, search_default_dialect: _ } = x;
+ let _: *const u8 = &x.search_default_dialect;
+}
+fn f3673(x: &Encryption) {
+ let Encryption { key: _, previous_key: _, required: _, rotate_every_ms: _, instance_metadata: _, keyring: _ } = x;
+}
+fn f3674(x: &KeySource) {
+ match *x { KeySource::File(_) => {} KeySource::Command(_) => {} KeySource::Vault(_) => {} KeySource::AwsKms(_) => {} }
+}
+fn f3675(x: &Fixed) {
+ let Fixed { name: _, value: _, instead: _ } = x;
+}
+fn f3676(x: &ConfigError) {
+ let ConfigError(_) = x;
+}
+fn f3677(x: &Flags) {
+ { fn f(a0: Flags, a1: impl FnOnce(&Config) -> usize) -> Result_2<Config, ConfigError> { Flags::into_config_with(a0, a1) } }
+}
+fn f3678(x: &AutoInit) {
+ match *x { AutoInit::No => {} AutoInit::Command(_) => {} }
+}
+fn f3679(x: &Healing) {
+ let Healing { is_enabled: _, node_name: _, dead_node_timeout_ms: _, auto_init: _, auto_rejoin: _ } = x;
+}
+fn f3680(x: &Join) {
+ let Join { token: _, named: _, advertise: _ } = x;
+}
+fn f3681() {
+ use ::server::config::multicore as _;
+}
+fn f3682() {
+ use ::server_base::config::multicore as _;
+}
+fn f3683(x: &Multicore) {
+ let _: *const Multicore = x;
+ let _: *const multicore_2::Multicore = x;
+ let _: *const Vec<usize> = &x.cpus;
+ let _: *const bool = &x.orders_writes;
+ let _: *const u32 = &x.client_move_threshold;
+ let _: *const EventStreams = &x.event_streams;
+ let _: *const Arc<LinkTable> = &x.series_links;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x);
+}
+fn f3684() {
+ let _: fn(&[usize]) -> String = multicore_1::format_cpu_list;
+ let _: fn(&str) -> Result_2<Vec<usize>, String> = multicore_1::parse_cpu_list;
+}
+fn f3685() {
+ let _: fn(&[usize]) -> String = multicore_2::format_cpu_list;
+ let _: fn(&str) -> Result_2<Vec<usize>, String> = multicore_2::parse_cpu_list;
+}
+fn f3686(x: &ClientClass) {
+ match *x { ClientClass::Normal => {} ClientClass::Replica => {} ClientClass::Pubsub => {} }
+}
+fn f3687(x: &ClientMemory) {
+ match *x { ClientMemory::Bytes(_) => {} ClientMemory::Percent(_) => {} }
+}
+fn f3688(x: &OutputLimit) {
+ let OutputLimit { hard_bytes: _, soft_bytes: _, soft_s: _ } = x;
+}
+fn f3689(x: &Found_2) {
+ let _: *const ParsedConf = x;
+}
+fn f3690(x: &ParsedConf) {
+ let _: *const ParsedConf = x;
+ let _: *const redis_conf_2::ParsedConf = x;
+ let ParsedConf { settings: _, passed_over: _ } = x;
+ let _: *const Vec<(String, Vec<u8>)> = &x.settings;
+ let _: *const Vec<String> = &x.passed_over;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3691() {
+ let _: fn(&str, &dyn Fn(&str) -> bool, &dyn Fn(&str) -> Result_2<Vec<String>, String>) -> Result_2<ParsedConf, String> = redis_conf_1::parse;
+}
+fn f3692() {
+ let _: fn(&str, &dyn Fn(&str) -> bool, &dyn Fn(&str) -> Result_2<Vec<String>, String>) -> Result_2<ParsedConf, String> = redis_conf_2::parse;
+}
+fn f3693(x: &Change_2) {
+ match *x { Change_2::Never => {} Change_2::Always => {} Change_2::If(_) => {} }
+}
+fn f3694(x: &Set_2) {
+ match *x { Set_2::Text(_) => {} Set_2::Bytes(_) => {} Set_2::Never => {} }
+}
+fn f3695(x: &SetError_2) {
+ let _: *const names_1::SetError = x;
+}
+fn f3696() {
+ { fn f(a0: &Config) -> impl Iterator<Item = (&'static str, Vec<u8>)> { names_1::all(a0) } }
+}
+fn f3697(x: &ClusterSettings) {
+ let _: fn(&ClusterSettings) -> bool = ClusterSettings::has_tiering;
+}
+fn f3698(x: &Electorate) {
+ let Electorate { voters: _, is_upgraded: _ } = x;
+}
+fn f3699(x: &NodeSettings) {
+ let _: fn(&mut NodeSettings, &[u8]) = NodeSettings::offer_password;
+ { fn f<'a>(a0: &NodeSettings, a1: &'a Config) -> Option<&'a [u8]> { NodeSettings::ordered_password(a0, a1) } }
+}
+fn f3700(x: &Tls) {
+ let Tls { port: _, announced_port: _, for_sentinel: _, settings: _ } = x;
+}
+fn f3701(x: &BlockedCommand) {
+ let _: *const BlockedCommand_2 = x;
+}
+fn f3702(x: &Connection) {
+ let _: *const QueryBuffer = &x.query;
+ let _: *const Option<Box<SplitCommand>> = &x.pieces;
+ let _: *const ObserverState = &x.listening;
+}
+fn f3703(x: &CostClass) {
+ match *x { CostClass::Small => {} CostClass::Proportional => {} CostClass::Unknown => {} }
+}
+fn f3704(x: &ReplyMode) {
+ match *x { ReplyMode::On => {} ReplyMode::Off => {} ReplyMode::SkipNext => {} ReplyMode::Skipping => {} }
+}
+fn f3705(x: &SyncState) {
+ let SyncState { supports_eof_marker: _, is_rdb_only: _, omits_keys: _, is_running: _, transfer: _ } = x;
+}
+fn f3706(x: &Waiting) {
+ let _: *const waiting_1::Waiting = x; { use waiting_1::Waiting::{}; }
+ let _: *const waiting_2::Waiting = x; { use waiting_2::Waiting::{}; }
+ match *x { Waiting::Nothing => {} Waiting::Shard { command: _, shard: _ } => {} Waiting::Trip { command: _, needed: _ } => {} Waiting::Scatter { command: _, needed: _ } => {} Waiting::Delegation => {} Waiting::Lead { command: _ } => {} Waiting::Load { command: _ } => {} Waiting::Key(_) => {} Waiting::Nodes(_) => {} Waiting::Release { command: _ } => {} Waiting::Pause { command: _ } => {} Waiting::Login { command: _, until_ns: _ } => {} Waiting::Publishing(_) => {} Waiting::Tunnel { command: _, until: _ } => {} Waiting::Script => {} Waiting::Search(_) => {} Waiting::Answer => {} }
+ if let Waiting::Shard { command, shard, .. } = x { let _: *const OwnedArgs = command; let _: *const u16 = shard; }
+ if let Waiting::Trip { command, needed, .. } = x { let _: *const OwnedArgs = command; let _: *const ShardSet_2 = needed; }
+ if let Waiting::Scatter { command, needed, .. } = x { let _: *const OwnedArgs = command; let _: *const ShardSet_2 = needed; }
+ if let Waiting::Delegation = x {}
+ if let Waiting::Lead { command, .. } = x { let _: *const OwnedArgs = command; }
+ if let Waiting::Load { command, .. } = x { let _: *const OwnedArgs = command; }
+ if let Waiting::Key(a0) = x { let _: *const BlockedCommand_2 = a0; }
+ if let Waiting::Nodes(a0) = x { let _: *const NodeWait_2 = a0; }
+ if let Waiting::Login { command, until_ns, .. } = x { let _: *const OwnedArgs = command; let _: *const u64 = until_ns; }
+ if let Waiting::Publishing(a0) = x { let _: *const Vec<Publication> = a0; }
+ if let Waiting::Script = x {}
+ if let Waiting::Search(a0) = x { let _: *const u64 = a0; }
+ let _: fn(Args_2<'_>) -> Waiting = Waiting::for_release;
+ let _: fn(Args_2<'_>, Until_2) -> Waiting = Waiting::for_tunnel;
+ let _: fn(Until_2) -> Waiting = Waiting::next_for_tunnel;
+ let _: for<'this> fn(&'this Waiting) -> Option<&'this OwnedArgs> = Waiting::postponed_command;
+ let _: fn(&Waiting) -> bool = Waiting::is_blocked;
+ let _: fn(&Waiting) -> usize = Waiting::memory_bytes;
+}
+fn f3707(x: &SessionFlags) {
+ let SessionFlags { reads_follower_shards: _, accepts_redirects: _, has_killed_at_follower: _, rolls_back: _ } = x;
+ let _: *const bool = &x.rolls_back;
+}
+fn f3708(x: &Listener) {
+ let _: *const ObserverOptions = x;
+}
+fn f3709(x: &Listening) {
+ let _: *const ObserverState = x;
+}
+fn f3710(x: &Mode_2) {
+ match *x { Mode_2::Default => {} Mode_2::OptIn => {} Mode_2::OptOut => {} Mode_2::Broadcast => {} }
+}
+fn f3711(x: &ObserverOptions) {
+ let _: *const ObserverOptions = x;
+ let _: *const listener_2::ObserverOptions = x;
+ let ObserverOptions { tracking: _, monitors: _, classes: _ } = x;
+ let _: *const Option<Tracking> = &x.tracking;
+ let _: *const bool = &x.monitors;
+ let _: *const Classes = &x.classes;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3712(x: &ObserverState) {
+ let _: *const ObserverState = x;
+ let _: *const listener_2::ObserverState = x;
+ let ObserverState { listener: _, tracks_reads: _, is_caching_given: _, keeps_caching: _, is_streamed: _, awaits_target: _, is_redirect_broken: _, is_target: _, classes: _ } = x;
+ let _: *const Option<Arc<ObserverOptions>> = &x.listener;
+ let _: *const bool = &x.tracks_reads;
+ let _: *const bool = &x.is_caching_given;
+ let _: *const bool = &x.keeps_caching;
+ let _: *const bool = &x.is_streamed;
+ let _: *const bool = &x.awaits_target;
+ let _: *const bool = &x.is_redirect_broken;
+ let _: *const bool = &x.is_target;
+ let _: *const Classes = &x.classes;
+ let _: for<'this> fn(&'this ObserverState) -> Option<&'this Tracking> = ObserverState::tracking;
+ let _: fn(&ObserverState) -> bool = ObserverState::monitors;
+ let _: fn(&ObserverState) -> bool = ObserverState::is_bound_to_leader;
+ let _: fn(&ObserverState) -> i64 = ObserverState::redirect_id;
+ let _: fn(&mut ObserverState, bool) = ObserverState::set_caching;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f3713(x: &Tracking) {
+ let Tracking { mode: _, no_loop: _, redirect: _, prefixes: _ } = x;
+ let _: *const Vec<Name_2> = &x.prefixes;
+}
+fn f3714(x: &Patience) {
+ let _: *const BlockingTimeout = x;
+}
+fn f3715(x: &Pieces_2) {
+ let _: *const SplitCommand = x;
+}
+fn f3716(x: &SplitCommand) {
+ let _: *const SplitCommand = x;
+ let _: *const pieces_2::SplitCommand = x;
+ let _: *const &'static CommandSpec = &x.spec;
+ let _: *const u32 = &x.period;
+ is_Send(x); is_Sync(x); is_Debug(x);
+}
+fn f3717(x: &Publication) {
+ let _: *const Kind_7 = &x.kind;
+}
+fn f3718(x: &Query_2) {
+ let _: *const QueryBuffer = x;
+}
+fn f3719(x: &QueryBuffer) {
+ let _: *const QueryBuffer = x;
+ let _: *const query_2::QueryBuffer = x;
+ let _: fn(&QueryBuffer) -> usize = QueryBuffer::len;
+ let _: fn(&QueryBuffer) -> bool = QueryBuffer::is_empty;
+ let _: fn(&QueryBuffer) -> usize = QueryBuffer::capacity;
+ let _: fn(&QueryBuffer) -> usize = QueryBuffer::received_bytes;
+ let _: for<'this> fn(&'this QueryBuffer) -> &'this [u8] = QueryBuffer::as_slice;
+ let _: fn(&mut QueryBuffer, &[u8], usize) = QueryBuffer::push;
+ let _: fn(&mut QueryBuffer, usize) -> Vec<u8> = QueryBuffer::lend;
+ let _: fn(&mut QueryBuffer, Vec<u8>) = QueryBuffer::take_back;
+ { fn f(a0: &mut QueryBuffer, a1: impl FnOnce(&SharedBytes) -> usize) { QueryBuffer::run_shared(a0, a1) } }
+ let _: fn(&mut QueryBuffer, usize) = QueryBuffer::consume;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f3720() {
+ { fn f(x: QueryBuffer) -> impl From<Vec<u8>> { x } }
+}
+fn f3721(x: &Hold) {
+ match *x { Hold::Release { shard: _, index: _ } => {} Hold::Answer { ticket: _, soon: _ } => {} Hold::Open => {} }
+}
+fn f3722(x: &Subscriptions) {
+ let _: fn(&mut Subscriptions, Kind_7, &Name_2) -> bool = Subscriptions::add;
+ let _: fn(&mut Subscriptions, Kind_7, &[u8]) -> Option<Name_2> = Subscriptions::remove;
+ let _: fn(&mut Subscriptions, Kind_7) -> Option<Name_2> = Subscriptions::pop;
+ let _: for<'this> fn(&'this Subscriptions, Kind_7) -> &'this BTreeSet<Name_2> = Subscriptions::names;
+ let _: fn(&Subscriptions, Kind_7) -> usize = Subscriptions::count;
+ let _: fn(&Subscriptions, Kind_7) -> usize = Subscriptions::shown_count;
+}
+fn f3723(x: &Connections_2) {
+ let _: *const Connections = x;
+}
+fn f3724(x: &BlockingTimeout) {
+ let _: *const BlockingTimeout = x;
+ let _: *const timeout_2::BlockingTimeout = x;
+ let _: *const patience_1::BlockingTimeout = x;
+ let _: *const patience_3::BlockingTimeout = x;
+ let _: *const usize = &x.place;
+ let _: fn(&CommandSpec, Args_2<'_>) -> Option<BlockingTimeout> = BlockingTimeout::of;
+ let _: fn(&mut BlockingTimeout, u64) = BlockingTimeout::begin;
+ let _: fn(&BlockingTimeout, u64) -> Option<String> = BlockingTimeout::rest;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x);
+}
+fn f3725(x: &Listens) {
+ let _: *const UpstreamObserver = x;
+}
+fn f3726(x: &UpstreamObserver) {
+ let _: *const UpstreamObserver = x;
+ let _: *const listens_2::UpstreamObserver = x;
+ let _: *const bool = &x.monitors;
+ let _: *const bool = &x.is_target;
+ let _: *const bool = &x.is_caching_given;
+ let _: fn(UpstreamObserver) -> bool = UpstreamObserver::any;
+ let _: fn(&mut UpstreamObserver, &CommandSpec, Args_2<'_>, bool) = UpstreamObserver::note;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f3727(x: &Kind_6) {
+ let _: *const queue_2::Kind = x; { use queue_2::Kind::{}; }
+ match *x { Kind_6::Plain => {} Kind_6::Watch => {} Kind_6::Unwatch => {} Kind_6::Subscribe => {} Kind_6::Exec => {} }
+}
+fn f3728(x: &Passed) {
+ let _: *const ProxiedCommand = x;
+}
+fn f3729(x: &ProxiedCommand) {
+ let _: *const ProxiedCommand = x;
+ let _: *const queue_3::ProxiedCommand = x;
+ let _: *const Kind_6 = &x.kind;
+ let _: *const bool = &x.silent;
+ let _: *const bool = &x.harmless;
+ let _: *const bool = &x.reads;
+ let _: *const bool = &x.blocking;
+ let _: *const bool = &x.is_blocked;
+ let _: *const Option<Box<BlockingTimeout>> = &x.patience;
+ let _: *const usize = &x.hidden;
+ let _: *const Protocol = &x.protocol;
+ let _: *const Vec<OwnedArgs> = &x.after;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f3730(x: &Queue) {
+ { fn f(a0: &mut Queue, a1: ProxiedCommand, a2: Option<&[u8]>, a3: impl FnOnce(&mut Vec<u8>)) { Queue::push(a0, a1, a2, a3) } }
+}
+fn f3731(x: &Scanner_2) {
+ let _: fn(&mut Scanner_2, &[u8]) -> (usize, What_2) = Scanner_2::scan;
+}
+fn f3732(x: &AckCounts) {
+ let _: *const AckCounts = x;
+ let _: *const waiting_2::AckCounts = x;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f3733(x: &BlockedCommand_2) {
+ let BlockedCommand_2 { command: _, ticket: _, keys: _, awaited: _, readings: _, served_by: _, deadline_ns: _, retrying: _ } = x;
+}
+fn f3734(x: &Heard_2) {
+ let _: *const AckCounts = x;
+}
+fn f3735(x: &WatchedKey) {
+ let WatchedKey { db: _, key: _, version: _ } = x;
+}
+fn f3736(x: &Context) {
+ let _: *const Vec<Output_4<Message_2, StorageOperation>> = &x.outputs;
+ let _: *const CommandMetrics = &x.measures;
+ is_DerefMut(x);
+}
+fn f3737() {
+ { fn f(x: Context) -> impl Deref<Target = Auth> { x } }
+}
+fn f3738(x: &Auth) {
+ let Auth { users: _, failed_logins: _, acl_log: _, tokens: _ } = x;
+ let _: *const Users = &x.users;
+ let _: *const Failures = &x.failed_logins;
+ let _: *const Log_2 = &x.acl_log;
+ let _: *const Tokens = &x.tokens;
+}
+fn f3739(x: &SystemCopy) {
+ let SystemCopy { released: _, draft: _, settings: _, role: _, currency: _, unconfirmed: _ } = x;
+ let _: *const Freshness = &x.currency;
+}
+fn f3740(x: &Unconfirmed) {
+ let Unconfirmed { revision: _, conn: _, ticket: _ } = x;
+}
+fn f3741(x: &Core) {
+ let _: fn(&mut Core, MembersOrder_2) -> Result_2<NodeId, String> = Core::order_members;
+ let _: fn(&mut Core) = Core::assume_readers;
+ let _: fn(&mut Core) = Core::disable_ordering;
+}
+fn f3742() {
+ { fn f(x: Core) -> impl Machine_2<Message = Message_2, LogDone = LogDone_2, LogOperation = StorageOperation> { x } }
+}
+fn f3743(x: &CoreStart) {
+ let CoreStart { id: _, config: _, shard_count: _, shards: _, system: _, hasher: _, log: _, node: _, incarnation: _, checkpoints: _, groups: _, logged_bytes: _, seed: _, host: _ } = x;
+}
+fn f3744(x: &Account) {
+ let _: *const MemoryAccount = x;
+}
+fn f3745(x: &MemoryReport) {
+ let _: *const MemoryReport_2 = x;
+}
+fn f3746(x: &Budget_4) {
+ let _: *const Budget_3 = x;
+}
+fn f3747(x: &ConnId) {
+ let _: *const ConnId_2 = x;
+}
+fn f3748(x: &Now) {
+ let _: *const Now_2 = x;
+}
+fn f3749(x: &Answers) {
+ let _: *const Answers_2 = x;
+}
+fn f3750(x: &ForwardedCommands) {
+ let _: *const ForwardedCommands_2 = x;
+}
+fn f3751(x: &ForwardedHead) {
+ let _: *const ForwardedHead_2 = x;
+}
+fn f3752(x: &Gather) {
+ let _: *const Gather_2 = x;
+}
+fn f3753(x: &HandoverSeen) {
+ let _: *const HandoverView = x;
+}
+fn f3754() {
+ { fn f<'a>(a0: &Inspection_2<'a>) -> usize { <Inspection_2<'a>>::shard_count(a0) } }
+ { fn f<'a>(a0: &Inspection_2<'a>) -> bool { <Inspection_2<'a>>::is_splitting(a0) } }
+ { fn f<'a>(a0: Inspection_2<'a>, a1: u16) -> Option<ReplicaView> { <Inspection_2<'a>>::replica(a0, a1) } }
+ { fn f<'a>(a0: Inspection_2<'a>) -> impl Iterator<Item = u16> { <Inspection_2<'a>>::held_shards(a0) } }
+ { fn f<'a>(a0: Inspection_2<'a>) -> impl Iterator<Item = u16> { <Inspection_2<'a>>::loaded_shards(a0) } }
+ { fn f<'a>(a0: Inspection_2<'a>) -> (bool, u64) { <Inspection_2<'a>>::read_order(a0) } }
+ { fn f<'a>(a0: Inspection_2<'a>) -> HandoverView { <Inspection_2<'a>>::handover(a0) } }
+ { fn f<'a>(a0: Inspection_2<'a>) -> &'a Config { <Inspection_2<'a>>::config(a0) } }
+ { fn f<'a>(a0: Inspection_2<'a>) -> MemoryUse { <Inspection_2<'a>>::memory_use(a0) } }
+}
+fn f3755(x: &Seen) {
+ let _: *const ReplicaView = x;
+}
+fn f3756(x: &StorageOperation) {
+ let _: *const orders_3::StorageOperation = x; { use orders_3::StorageOperation::{}; }
+ let _: *const orders_1::StorageOperation = x; { use orders_1::StorageOperation::{}; }
+ let _: *const orders_2::StorageOperation = x; { use orders_2::StorageOperation::{}; }
+ match *x { StorageOperation::Log(_) => {} StorageOperation::Checkpoint(_) => {} StorageOperation::Rebuild(_) => {} StorageOperation::ReadPiece(_) => {} StorageOperation::VerifyCheckpoint(_) => {} StorageOperation::ReadLog(_) => {} StorageOperation::LookUp(_) => {} StorageOperation::Exchange(_) => {} StorageOperation::Archive(_) => {} StorageOperation::Standby(_) => {} StorageOperation::Rehearse(_, _) => {} StorageOperation::PrepareGrowth(_) => {} StorageOperation::Keys(_) => {} StorageOperation::InspectKeys(_, _) => {} StorageOperation::RunLarge(_) => {} StorageOperation::Values(_) => {} }
+ if let StorageOperation::Rebuild(a0) = x { let _: *const Box<RebuildOrder_2> = a0; }
+ if let StorageOperation::ReadPiece(a0) = x { let _: *const Box<PieceOrder_2> = a0; }
+ if let StorageOperation::VerifyCheckpoint(a0) = x { let _: *const Box<VerifyOrder_2> = a0; }
+ if let StorageOperation::ReadLog(a0) = x { let _: *const Box<LogPieceOrder_2> = a0; }
+ if let StorageOperation::LookUp(a0) = x { let _: *const Box<LookUpOrder> = a0; }
+ if let StorageOperation::Exchange(a0) = x { let _: *const Box<Exchange_3> = a0; }
+ if let StorageOperation::Archive(a0) = x { let _: *const Box<ArchiveStep> = a0; }
+ if let StorageOperation::Standby(a0) = x { let _: *const Box<StandbyStep> = a0; }
+ if let StorageOperation::Rehearse(a0, a1) = x { let _: *const Vec<u64> = a0; let _: *const Box<Archive> = a1; }
+ if let StorageOperation::PrepareGrowth(a0) = x { let _: *const Box<Preparation> = a0; }
+ if let StorageOperation::Keys(a0) = x { let _: *const Box<KeysOrder> = a0; }
+ if let StorageOperation::InspectKeys(a0, a1) = x { let _: *const Box<Encryption> = a0; let _: *const (u16, u64) = a1; }
+ if let StorageOperation::RunLarge(a0) = x { let _: *const LargeWork = a0; }
+ if let StorageOperation::Values(a0) = x { let _: *const Box<ValueWork> = a0; }
+}
+fn f3757(x: &HandoverView) {
+ let _: *const HandoverView = x;
+ let _: *const view_2::HandoverView = x;
+ let _: *const seen_1::HandoverView = x;
+ let _: *const seen_2::HandoverView = x;
+ let HandoverView { done: _, is_under_way: _ } = x;
+ let _: *const u64 = &x.done;
+ let _: *const bool = &x.is_under_way;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3758(x: &ReplicaView) {
+ let _: *const ReplicaView = x;
+ let _: *const view_2::ReplicaView = x;
+ let _: *const seen_1::ReplicaView = x;
+ let _: *const seen_2::ReplicaView = x;
+ let ReplicaView { role: _, term: _, committed: _, last: _, first: _, applied: _, standing: _, voids: _, uncommitted_bytes: _, kept_bytes: _ } = x;
+ let _: *const Role_2 = &x.role;
+ let _: *const Term = &x.term;
+ let _: *const Index = &x.committed;
+ let _: *const Index = &x.last;
+ let _: *const Index = &x.first;
+ let _: *const Index = &x.applied;
+ let _: *const Standing = &x.standing;
+ let _: *const u64 = &x.voids;
+ let _: *const usize = &x.uncommitted_bytes;
+ let _: *const usize = &x.kept_bytes;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3759(x: &FanOuts) {
+ let _: *const FanOuts = x;
+ let _: *const inquiries_1::FanOuts = x;
+ let _: *const fan_outs_2::FanOuts = x;
+ let _: *const inquiries_2::FanOuts = x;
+ let _: fn(&mut FanOuts, Question_3, Purpose_2) = FanOuts::ask;
+ let _: fn(&mut FanOuts) -> Option<(Question_3, Purpose_2)> = FanOuts::take_new;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3760(x: &Gatherings) {
+ is_Sync(x);
+}
+fn f3761(x: &Inquiries) {
+ let _: *const FanOuts = x;
+}
+fn f3762(x: &MemoryView_2) {
+ let _: *const memory_command_1::MemoryView = x; { use memory_command_1::MemoryView::{}; }
+ match *x { MemoryView_2::Stats => {} MemoryView_2::Doctor => {} }
+}
+fn f3763(x: &Scatters) {
+ is_Sync(x);
+}
+fn f3764(x: &Batch_2) {
+ let Batch_2 { conn: _, ticket: _, steps: _, input_bytes: _, input_commands: _, unsized_replies: _ } = x;
+}
+fn f3765(x: &Merge) {
+ match *x { Merge::Unsplit => {} Merge::Array => {} Merge::Sum => {} Merge::Ok => {} Merge::Multi(_) => {} Merge::Exec(_) => {} }
+}
+fn f3766<'a>(x: &ReplyCursors<'a>) {
+ let ReplyCursors(_) = x;
+}
+fn f3767(x: &Step_4) {
+ let Step_4 { spec: _, arg_range: _, merge: _, parts: _, timed: _ } = x;
+}
+fn f3768(x: &Route) {
+ let _: *const route_1::Route = x; { use route_1::Route::{}; }
+ match *x { Route::Here => {} Route::Away(_) => {} Route::Core { core: _, shard: _ } => {} Route::Gather(_) => {} }
+}
+fn f3769(x: &Ahead_2) {
+ let _: *const ReadAhead = x;
+}
+fn f3770(x: &Caller_2) {
+ let Caller_2 { db: _, protocol: _, no_touch: _, scope: _, reads_replica: _, lacks_memory: _, is_admitted: _, is_alone: _, large_elements: _ } = x;
+}
+fn f3771(x: &Outcome_2) {
+ match *x { Outcome_2::Answered => {} Outcome_2::Rejected => {} Outcome_2::Blocked(_) => {} Outcome_2::Large => {} Outcome_2::Shared(_) => {} }
+ if let Outcome_2::Rejected = x {}
+}
+fn f3772<'a>(x: &Recipient<'a>) {
+ match *x { Recipient::Client(_) => {} Recipient::Remote { core: _, head: _, buffer: _ } => {} }
+}
+fn f3773(x: &Forwards_2) {
+ let _: *const Forwards = x;
+}
+fn f3774(x: &Gatherings_2) {
+ let _: *const Gatherings = x;
+}
+fn f3775(x: &Caller_3) {
+ let _: *const Caller_2 = x;
+}
+fn f3776(x: &Parked_2) {
+ let _: *const waiting_room_1::QueuedWork = x; { use waiting_room_1::QueuedWork::{}; }
+ let _: *const waiting_room_2::QueuedWork = x; { use waiting_room_2::QueuedWork::{}; }
+ let _: *const waiting_room_1::Parked = x; { use waiting_room_1::Parked::{}; }
+ let _: *const waiting_room_2::Parked = x; { use waiting_room_2::Parked::{}; }
+ match *x { Parked_2::Client(_) => {} Parked_2::Forwarded { from: _, head: _, command: _ } => {} Parked_2::Delegated(_) => {} Parked_2::Claim(_) => {} Parked_2::OverdueClaim => {} Parked_2::Forget { db: _, keys: _, waiter: _ } => {} Parked_2::Unwatch(_) => {} Parked_2::ApplyThrough(_) => {} }
+ if let Parked_2::Client(a0) = x { let _: *const ConnId_2 = a0; }
+ if let Parked_2::Forwarded { from, head, command, .. } = x { let _: *const u16 = from; let _: *const ForwardedHead_2 = head; let _: *const OwnedArgs = command; }
+ if let Parked_2::Delegated(a0) = x { let _: *const Box<Delegation> = a0; }
+ if let Parked_2::Claim(a0) = x { let _: *const Claim = a0; }
+ if let Parked_2::OverdueClaim = x {}
+ if let Parked_2::Unwatch(a0) = x { let _: *const Vec<UnwatchedKey_2> = a0; }
+ if let Parked_2::ApplyThrough(a0) = x { let _: *const Index = a0; }
+ let _: fn(u16, ForwardedHead_2, Args_2<'_>) -> Parked_2 = Parked_2::forwarded;
+ is_Sync(x);
+}
+fn f3777(x: &Response) {
+ let Response { status: _, body: _ } = x;
+}
+fn f3778(x: &Route_3) {
+ match *x { Route_3::Metrics => {} Route_3::Health => {} Route_3::Readiness => {} Route_3::Synced => {} }
+}
+fn f3779(x: &Memory) {
+ let _: *const MemoryAccount = &x.account;
+ let _: fn(MemoryAccount) -> Memory = Memory::new;
+}
+fn f3780(x: &Account_2) {
+ let _: *const MemoryAccount = x;
+}
+fn f3781(x: &MemoryAccount) {
+ let _: *const MemoryAccount = x;
+ let _: *const account_2::MemoryAccount = x;
+ let _: *const u64 = &x.borrowed_growth_bytes;
+ let _: fn(usize, usize, u64) -> MemoryAccount = MemoryAccount::new;
+ let _: fn(&MemoryAccount) -> u64 = MemoryAccount::limit_bytes;
+ let _: fn(&mut MemoryAccount, u64) = MemoryAccount::set_limit;
+ let _: fn(&MemoryAccount) -> u64 = MemoryAccount::room_bytes;
+ let _: fn(&mut MemoryAccount, u16) = MemoryAccount::set_part_count;
+ let _: fn(&mut MemoryAccount, bool) = MemoryAccount::set_spread;
+ let _: fn(&mut MemoryAccount, &[u64]) = MemoryAccount::set_allowances;
+ let _: fn(&mut MemoryAccount, usize, usize, usize) = MemoryAccount::note_shard;
+ let _: fn(&mut MemoryAccount, u16, usize, usize) = MemoryAccount::note_rest;
+ let _: fn(&mut MemoryAccount, bool) = MemoryAccount::note_can_evict;
+ let _: fn(&mut MemoryAccount, u16, MemoryReport_2) = MemoryAccount::note_other;
+ let _: fn(&MemoryAccount) -> u64 = MemoryAccount::used_bytes;
+ let _: fn(&MemoryAccount) -> u64 = MemoryAccount::own_bytes;
+ let _: fn(&MemoryAccount) -> u64 = MemoryAccount::peak_bytes;
+ let _: fn(&MemoryAccount) -> u64 = MemoryAccount::own_garbage_bytes;
+ let _: fn(&MemoryAccount) -> u64 = MemoryAccount::excess_bytes;
+ let _: fn(&MemoryAccount) -> u64 = MemoryAccount::free_bytes;
+ let _: fn(&MemoryAccount) -> u64 = MemoryAccount::own_excess_bytes;
+ { fn f(a0: &mut MemoryAccount, a1: Rank, a2: impl FnOnce(&Rank) -> bool) { MemoryAccount::record_rank(a0, a1, a2) } }
+ { fn f(a0: &MemoryAccount) -> impl Iterator<Item = Rank> { MemoryAccount::other_core_ranks(a0) } }
+ let _: fn(&mut MemoryAccount) = MemoryAccount::clear_other_core_ranks;
+ let _: fn(&mut MemoryAccount) -> bool = MemoryAccount::is_catching_up;
+ let _: fn(&MemoryAccount) -> bool = MemoryAccount::any_can_evict;
+ let _: fn(&MemoryAccount) -> bool = MemoryAccount::others_can_evict;
+ let _: fn(&mut MemoryAccount) -> Option<MemoryReport_2> = MemoryAccount::next_report;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f3782(x: &DrivenCore) {
+ let DrivenCore(_) = x;
+}
+fn f3783() {
+ { fn f(x: DrivenCore) -> impl Machine_2<Message = Message_2, LogDone = LogDone_2, LogOperation = StorageOperation> { x } }
+}
+fn f3784() {
+ let _: *const u64 = &limits_8::CHECKPOINT_WAIT_NS_MAX;
+ let _: *const usize = &limits_8::CHECKPOINT_YIELDING_SLICE_BYTES;
+ let _: *const u64 = &limits_8::JOURNAL_FLUSH_NS;
+ let _: *const u64 = &limits_8::LATENCY_REPORT_NS;
+ let _: *const u64 = &limits_8::READ_COLLECTION_NS_PER_CORE;
+ let _: *const usize = &limits_8::READ_SCATTERS_SENT_MAX;
+ let _: *const u64 = &limits_8::SPARE_NOTICE_BURST;
+ let _: *const u64 = &limits_8::SPARE_NOTICE_NS;
+ let _: *const usize = &limits_8::VALUE_READS_MAX;
+}
+fn f3785() {
+ let _: *const u64 = &limits_12::CHECKPOINT_WAIT_NS_MAX;
+ let _: *const usize = &limits_12::CHECKPOINT_YIELDING_SLICE_BYTES;
+ let _: *const u64 = &limits_12::JOURNAL_FLUSH_NS;
+ let _: *const u64 = &limits_12::LATENCY_REPORT_NS;
+ let _: *const u64 = &limits_12::READ_COLLECTION_NS_PER_CORE;
+ let _: *const usize = &limits_12::READ_SCATTERS_SENT_MAX;
+ let _: *const u64 = &limits_12::SPARE_NOTICE_BURST;
+ let _: *const u64 = &limits_12::SPARE_NOTICE_NS;
+ let _: *const usize = &limits_12::VALUE_READS_MAX;
+}
+fn f3786() {
+ let _: *const usize = &limits_15::VALUE_READS_MAX;
+ let _: *const u64 = &limits_15::AWAITED_POLL_NS;
+ let _: *const u64 = &limits_15::CONTENTION_DEMAND_NS_MIN;
+ let _: *const u64 = &limits_15::CONTENTION_MEMORY_NS;
+ let _: *const u64 = &limits_15::CONTENTION_PERIOD_NS;
+}
+fn f3787() {
+ let _: *const usize = &limits_9::VALUE_READS_MAX;
+}
+fn f3788() {
+ let _: *const usize = &limits_11::VALUE_READS_MAX;
+ let _: *const u64 = &limits_11::AWAITED_POLL_NS;
+ let _: *const u64 = &limits_11::CONTENTION_DEMAND_NS_MIN;
+ let _: *const u64 = &limits_11::CONTENTION_MEMORY_NS;
+ let _: *const u64 = &limits_11::CONTENTION_PERIOD_NS;
+}
+fn f3789() {
+ let _: *const usize = &limits_13::VALUE_READS_MAX;
+}
+fn f3790(x: &Arrival) {
+ let _: *const ProxiedClient = x;
+}
+fn f3791(x: &Links) {
+ let _: fn(&Links, Version) -> Vec<(NodeId, StartId)> = Links::peers_supporting;
+ let _: fn(LocalIdentity, Arc<dyn Acquaintances>, Incarnation, u64) -> Links = Links::new;
+ let _: fn(&mut Links) -> Option<(ConnId_2, JoinRequest)> = Links::take_question;
+ let _: fn(&mut Links) -> Option<ProxiedClient> = Links::take_arrival;
+}
+fn f3792(x: &LocalIdentity) {
+ let _: *const LocalIdentity = x;
+ let _: *const links_2::LocalIdentity = x;
+ let LocalIdentity { cluster: _, keys: _, node: _, core: _, cores: _, shard_count: _, epoch: _, election_timeout_ms: _, founded: _, applied: _, encrypts: _ } = x;
+ let _: *const [u8; 16] = &x.cluster;
+ let _: *const Option<Keys_2> = &x.keys;
+ let _: *const NodeId = &x.node;
+ let _: *const u16 = &x.core;
+ let _: *const u16 = &x.cores;
+ let _: *const usize = &x.shard_count;
+ let _: *const u8 = &x.epoch;
+ let _: *const u16 = &x.election_timeout_ms;
+ let _: *const Version = &x.founded;
+ let _: *const Versions = &x.applied;
+ let _: *const bool = &x.encrypts;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x);
+}
+fn f3793(x: &Place_4) {
+ let _: *const LocalIdentity = x;
+}
+fn f3794(x: &ProxiedClient) {
+ let _: *const ProxiedClient = x;
+ let _: *const links_2::ProxiedClient = x;
+ let ProxiedClient { conn: _, node: _, address: _, answer: _, rest: _ } = x;
+ let _: *const ConnId_2 = &x.conn;
+ let _: *const NodeId = &x.node;
+ let _: *const SocketAddr = &x.address;
+ let _: *const Vec<u8> = &x.answer;
+ let _: *const Vec<u8> = &x.rest;
+ is_Send(x); is_Sync(x);
+}
+fn f3795(x: &GroupMessages) {
+ let _: *const GroupMessages_2 = x;
+}
+fn f3796() {
+ { fn f<This: Acquaintances>(a0: &This) -> StartId { <This as Acquaintances>::start(a0) } }
+ { fn f<This: Acquaintances>(a0: &This, a1: KnownStart) -> bool { <This as Acquaintances>::lacks_start(a0, a1) } }
+ { fn f<This: Acquaintances>(a0: &This, a1: u64) -> StartId { <This as Acquaintances>::known_start(a0, a1) } }
+ { fn f<This: Acquaintances>(a0: &This, a1: u64, a2: DirectoryId, a3: StartId) -> Result<DirectoryId> { <This as Acquaintances>::meet(a0, a1, a2, a3) } }
+ { fn f<'this, This: Acquaintances>(a0: &'this This) -> &'this Announced { <This as Acquaintances>::announced(a0) } }
+ { fn f<This: Acquaintances>(a0: &This) -> Result<()> { <This as Acquaintances>::note_outdated(a0) } }
+ { fn f<This: Acquaintances>(a0: &This) -> bool { <This as Acquaintances>::is_outdated(a0) } }
+ { fn f<This: Acquaintances>(a0: &This, a1: Keys_2, a2: KeysChange<'_>) -> Result_2<Keys_2, String> { <This as Acquaintances>::change_keys(a0, a1, a2) } }
+ { fn f<This: Acquaintances>(a0: &This) -> Result<()> { <This as Acquaintances>::end_token_before(a0) } }
+ { fn f<This: Acquaintances>(a0: &This, a1: &Founding) -> Result_2<(), FoundingError> { <This as Acquaintances>::found_cluster(a0, a1) } }
+ { fn f<This: Acquaintances>(a0: &This) -> Option<SplitPlan> { <This as Acquaintances>::split(a0) } }
+ { fn f<This: Acquaintances>(a0: &This, a1: Option<SplitPlan>) -> Result<()> { <This as Acquaintances>::note_split(a0, a1) } }
+ { fn f<This: Acquaintances>(a0: &This) -> SplitHistory { <This as Acquaintances>::split_history(a0) } }
+ { fn f<This: Acquaintances>(a0: &This, a1: SplitHistory) -> Result<()> { <This as Acquaintances>::store_split_history(a0, a1) } }
+ { fn f<This: Acquaintances>(a0: &This, a1: usize) -> Result_2<(), String> { <This as Acquaintances>::check_split_space(a0, a1) } }
+}
+fn f3797() {
+ { struct Own<This>(This); impl<This: Acquaintances> Acquaintances for Own<This> { fn own(self: &Self) -> DirectoryId { any() } fn start(self: &Self) -> StartId { any() } fn lacks_start(self: &Self, _: KnownStart) -> bool { any() } fn known(self: &Self, _: u64) -> Option<DirectoryId> { any() } fn known_start(self: &Self, _: u64) -> StartId { any() } fn meet(self: &Self, _: u64, _: DirectoryId, _: StartId) -> Result<DirectoryId> { any() } fn announced(self: &Self) -> &Announced { any() } fn note_outdated(self: &Self) -> Result<()> { any() } fn is_outdated(self: &Self) -> bool { any() } fn end_token_before(self: &Self) -> Result<()> { any() } fn found_cluster(self: &Self, _: &Founding) -> Result_2<(), FoundingError> { any() } fn split(self: &Self) -> Option<SplitPlan> { any() } fn note_split(self: &Self, _: Option<SplitPlan>) -> Result<()> { any() } } }
+}
+fn f3798(x: &InMemoryPeers) {
+ let _: *const InMemoryPeers = x;
+ let _: *const known_peers_3::InMemoryPeers = x;
+ let _: *const acquaintances_1::InMemoryPeers = x;
+ let _: *const acquaintances_3::InMemoryPeers = x;
+ let _: fn(DirectoryId) -> InMemoryPeers = InMemoryPeers::new;
+ let _: fn(&InMemoryPeers, u32) -> InMemoryPeers = InMemoryPeers::begin;
+ let _: fn(&InMemoryPeers) -> InMemoryPeers = InMemoryPeers::copied;
+ let _: for<'this> fn(&'this InMemoryPeers) -> Option<&'this Founding> = InMemoryPeers::founding;
+ is_Acquaintances(x); is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x);
+}
+fn f3799(x: &Remembered) {
+ let _: *const InMemoryPeers = x;
+}
+fn f3800(x: &Acquaintance) {
+ let _: *const KnownPeer = x;
+}
+fn f3801(x: &Announced) {
+ let _: fn(&Announced, u64, StartId) = Announced::add;
+ let _: fn(&Announced, u64, StartId) -> bool = Announced::has;
+}
+fn f3802(x: &Remembered_2) {
+ let _: *const InMemoryPeers = x;
+}
+fn f3803(x: &Commands_2) {
+ let Commands_2 { bytes: _, count: _ } = x;
+}
+fn f3804(x: &DumpedKey) {
+ let DumpedKey { key: _, expires_at_ms: _, stream_checksum: _ } = x;
+}
+fn f3805(x: &Exchange_3) {
+ let Exchange_3 { client: _, target: _, socket: _, commands: _, timeout_ms: _, outcome: _ } = x;
+}
+fn f3806(x: &Failure) {
+ match *x { Failure::Connecting => {} Failure::Writing => {} Failure::Reading => {} Failure::Refused(_) => {} }
+}
+fn f3807(x: &Outcome_3) {
+ let Outcome_3 { confirmed: _, failure: _ } = x;
+}
+fn f3808(x: &RestoreBatch) {
+ let RestoreBatch { commands: _, keys: _ } = x;
+}
+fn f3809(x: &Target_2) {
+ let Target_2 { host: _, port: _, greeting: _ } = x;
+}
+fn f3810(x: &Founding) {
+ let Founding { key: _, address: _, version: _, election_timeout_ms: _ } = x;
+}
+fn f3811(x: &FoundingError) {
+ match *x { FoundingError::Unchanged(_) => {} FoundingError::InDoubt(_) => {} }
+}
+fn f3812(x: &GrowthOrder) {
+ let GrowthOrder { token: _, advertise: _, peer_port: _ } = x;
+}
+fn f3813(x: &Preparation) {
+ let Preparation { order: _, listen: _ } = x;
+}
+fn f3814(x: &Prepared) {
+ let Prepared { key: _, address: _ } = x;
+}
+fn f3815(x: &ClientCounts) {
+ let _: *const ClientCounts = x;
+ let _: *const host_3::ClientCounts = x;
+ let _: *const AtomicUsize = &x.served;
+ let _: *const AtomicUsize = &x.tunnelled;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f3816() {
+ { fn f<This: Host_3>(a0: &This) -> Arc<dyn Acquaintances> { <This as Host_3>::acquaintances(a0) } }
+ { fn f<This: Host_3>(a0: &This) -> Option<Arc<Device>> { <This as Host_3>::log_device(a0) } }
+ { fn f<This: Host_3>(a0: &This) -> Arc<ClientCounts> { <This as Host_3>::client_counts(a0) } }
+ { fn f<This: Host_3>(a0: &This) -> bool { <This as Host_3>::can_move_clients(a0) } }
+ { fn f<This: Host_3>(a0: &This) -> Option<RestartObstacle> { <This as Host_3>::restart_obstacle(a0) } }
+ { fn f<This: Host_3>(a0: &This) -> Option<TlsStats> { <This as Host_3>::tls_figures(a0) } }
+}
+fn f3817() {
+ { struct Own<This>(This); impl<This: Host_3> Host_3 for Own<This> { fn monotonic_ns(self: &Self) -> u64 { any() } fn thread_cpu_ns(self: &Self) -> u64 { any() } fn sleep_ns(self: &Self, _: u64) { any() } fn acquaintances(self: &Self) -> Arc<dyn Acquaintances> { any() } fn available_bytes(self: &Self, _: &Path) -> Result<u64> { any() } fn file_number(self: &Self, _: &Path) -> Result<Option<u64>> { any() } fn note_reach(self: &Self, _: &Path, _: u16, _: u64) -> Result<()> { any() } fn note_removed(self: &Self, _: bool) { any() } fn fill_secret(self: &Self, _: &mut [u8]) -> Result<()> { any() } fn read_text(self: &Self, _: &Path) -> Result<String> { any() } fn replace_text(self: &Self, _: &Path, _: &str) -> Result<()> { any() } } }
+}
+fn f3818(x: &RestartObstacle) {
+ let _: *const RestartObstacle = x; { use RestartObstacle::{}; }
+ let _: *const host_3::RestartObstacle = x; { use host_3::RestartObstacle::{}; }
+ match *x { RestartObstacle::EncryptionKey => {} RestartObstacle::Configuration => {} _ => {} }
+ if let RestartObstacle::EncryptionKey = x {}
+ if let RestartObstacle::Configuration = x {}
+ let _: *const [RestartObstacle] = &RestartObstacle::ALL;
+ let _: fn(RestartObstacle) -> &'static str = RestartObstacle::name;
+ let _: fn(RestartObstacle) -> &'static str = RestartObstacle::advice;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3819(x: &ConnId_2) {
+ let ConnId_2 { index: _, generation: _ } = x;
+}
+fn f3820<'a, M, W>(x: &Input_4<'a, M, W>) {
+ let _: *const io_2::Input<'a, M, W> = x; { use io_2::Input::{}; }
+ match *x { Input_4::Accepted { conn: _, port: _, peer: _, local: _ } => {} Input_4::Connected { attempt: _, result: _ } => {} Input_4::Received { conn: _, bytes: _ } => {} Input_4::ReceiveEnded { conn: _, error: _ } => {} Input_4::Sent { conn: _, buffer: _ } => {} Input_4::SentPart { conn: _ } => {} Input_4::SendFailed { conn: _, error: _ } => {} Input_4::Filled { conn: _, buffer: _, count: _ } => {} Input_4::Mesh { from: _, message: _ } => {} Input_4::Log(_) => {} Input_4::Shutdown => {} }
+}
+fn f3821() {
+ { fn f<This: Machine_2>(a0: &This) -> bool { <This as Machine_2>::has_blocked_clients(a0) } }
+ { fn f<This: Machine_2>(a0: &mut This, a1: ConnId_2, a2: u64) { <This as Machine_2>::on_client_moved(a0, a1, a2) } }
+ { fn f<This: Machine_2>(a0: &This) -> bool { <This as Machine_2>::awaits_prompt_event(a0) } }
+}
+fn f3822(x: &MovedClient) {
+ let _: *const MovedClient = x;
+ let _: *const io_1::MovedClient = x;
+ let _: fn(u64) -> Vec<u8> = MovedClient::encode;
+ let _: fn(&[u8]) -> Option<(u64, &[u8])> = MovedClient::decode;
+ is_Send(x); is_Sync(x);
+}
+fn f3823(x: &Now_2) {
+ let Now_2 { unix_ms: _, unix_us: _, mono_ns: _ } = x;
+}
+fn f3824(x: &OsError_2) {
+ let io_2::OsError(..) = x;
+ let OsError_2(_) = x;
+}
+fn f3825<M, L>(x: &Output_4<M, L>) {
+ let _: *const io_2::Output<M, L> = x; { use io_2::Output::{}; }
+ match *x { Output_4::Send { conn: _, bytes: _, await_sent: _ } => {} Output_4::SendSpliced { conn: _, bytes: _, await_sent: _ } => {} Output_4::Close { conn: _ } => {} Output_4::EndSend { conn: _ } => {} Output_4::PauseReceive { conn: _ } => {} Output_4::ResumeReceive { conn: _ } => {} Output_4::AllowBackpressure { conn: _ } => {} Output_4::Keepalive { seconds: _ } => {} Output_4::ListenToNodes { addresses: _ } => {} Output_4::Connect { attempt: _, address: _ } => {} Output_4::HandOver { conn: _, to: _, bytes: _ } => {} Output_4::Mesh { to: _, message: _ } => {} Output_4::Log(_) => {} Output_4::Stop => {} Output_4::Fail(_) => {} }
+ if let Output_4::AllowBackpressure { conn, .. } = x { let _: *const ConnId_2 = conn; }
+}
+fn f3826(x: &Port_2) {
+ let _: *const io_2::Port = x; { use io_2::Port::{}; }
+ match *x { Port_2::Client => {} Port_2::Peer => {} }
+}
+fn f3827(x: &Trust) {
+ let Trust { jwt: _, iam: _ } = x;
+}
+fn f3828(x: &KnownPeer) {
+ let _: *const KnownPeer = x;
+ let _: *const known_peers_3::KnownPeer = x;
+ let _: *const acquaintances_1::KnownPeer = x;
+ let _: *const acquaintances_3::KnownPeer = x;
+ let KnownPeer { directory: _, start: _ } = x;
+ let _: *const DirectoryId = &x.directory;
+ let _: *const StartId = &x.start;
+ let _: fn(&KnownPeer, DirectoryId, StartId) -> bool = KnownPeer::lacks;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3829(x: &LargeBatch) {
+ let LargeBatch { batch: _, shards: _, settings: _, result: _ } = x;
+}
+fn f3830(x: &LargeCommand) {
+ let LargeCommand { trip: _, spec: _, words: _, shards: _, settings: _, db: _, scope: _, protocol: _, now_ms: _, keeps_expired: _, no_touch: _, elements_max: _, observer: _, rng: _, reply: _, packed: _ } = x;
+}
+fn f3831(x: &LargeEntry) {
+ let LargeEntry { shard: _, index: _, effects: _, shards: _, settings: _, result: _ } = x;
+}
+fn f3832(x: &LargeMerge) {
+ let LargeMerge { elapsed_ns: _, id: _, request: _, partial: _, protocol: _, reply: _, result: _ } = x;
+}
+fn f3833(x: &LargeUndo) {
+ let LargeUndo { trip: _, shards: _, settings: _ } = x;
+}
+fn f3834(x: &LargeWork) {
+ match *x { LargeWork::Command(_) => {} LargeWork::Entry(_) => {} LargeWork::Batch(_) => {} LargeWork::Undo(_) => {} LargeWork::Merge(_) => {} LargeWork::Rdb(_) => {} }
+}
+fn f3835() {
+ use ::server::machine::online_split as _;
+}
+fn f3836() {
+ use ::server_base::machine::online_split as _;
+}
+fn f3837(x: &OnlineSplit) {
+ let _: *const OnlineSplit = x;
+ let _: *const online_split_1::OnlineSplit = x;
+ let _: *const u64 = &x.revision;
+ let _: *const SplitPoint = &x.point;
+ let _: *const u64 = &x.term;
+ let _: *const Vec<(u64, Vec<u64>)> = &x.groups;
+ let _: *const Vec<u8> = &x.roster;
+ let _: fn(&OnlineSplit) -> (usize, usize) = OnlineSplit::counts;
+ let _: fn(&OnlineSplit, u16) -> usize = OnlineSplit::parent_of;
+ let _: fn(&OnlineSplit, u16, u64) -> SnapshotMeta = OnlineSplit::base_of;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x); is_Serialize(x);
+}
+fn f3838() {
+ { fn f<'de>(x: OnlineSplit) -> impl Deserialize<'de> { x } }
+ { fn f<'de>(x: SplitHistory) -> impl Deserialize<'de> { x } }
+}
+fn f3839(x: &SplitHistory) {
+ let _: *const SplitHistory = x;
+ let _: *const online_split_1::SplitHistory = x;
+ let _: *const Option<OnlineSplit> = &x.promised;
+ let _: *const Option<OnlineSplit> = &x.last;
+ let _: *const u64 = &x.previous_index;
+ let _: *const bool = &x.needs_parents;
+ let _: fn(&SplitHistory, OnlineSplit) -> SplitHistory = SplitHistory::after;
+ let _: fn(&SplitHistory) -> u64 = SplitHistory::first_index;
+ let _: fn(&SplitHistory, usize) -> Range<u64> = SplitHistory::indexes_of;
+ let _: for<'this> fn(&'this SplitHistory) -> Option<&'this OnlineSplit> = SplitHistory::unsettled;
+ let _: fn(&SplitHistory, usize) -> Option<LoggedSplit> = SplitHistory::for_archiver;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x); is_Serialize(x);
+}
+fn f3840(x: &Next_3) {
+ match *x { Next_3::Begin => {} Next_3::Retry => {} Next_3::Read(_) => {} Next_3::End(_) => {} }
+}
+fn f3841(x: &SplitPlan) {
+ let SplitPlan { shards: _, members: _, is_decided: _ } = x;
+}
+fn f3842(x: &ClientAuth) {
+ match *x { ClientAuth::No => {} ClientAuth::Yes => {} ClientAuth::Optional => {} }
+}
+fn f3843(x: &TlsFigures) {
+ let _: *const TlsStats = x;
+}
+fn f3844(x: &TlsSettings) {
+ let TlsSettings { cert_file: _, key_file: _, key_password: _, ca_file: _, ca_directory: _, client_auth: _, user_field: _, protocols: _, ciphers: _, ciphersuites: _, groups: _, prefers_own_ciphers: _, resumes_sessions: _, session_timeout_s: _, reload_interval_s: _, handshakes_per_turn: _, handshake_timeout_ms: _, for_cluster: _, for_replication: _ } = x;
+}
+fn f3845(x: &TlsStats) {
+ let _: *const TlsStats = x;
+ let _: *const tls_4::TlsStats = x;
+ let TlsStats { expires_unix_s: _, handshakes: _, resumed: _, refused: _, failed_reloads: _ } = x;
+ let _: *const i64 = &x.expires_unix_s;
+ let _: *const u64 = &x.handshakes;
+ let _: *const u64 = &x.resumed;
+ let _: *const u64 = &x.refused;
+ let _: *const u64 = &x.failed_reloads;
+ let _: fn(&TlsStats, i64) -> String = TlsStats::info;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f3846(x: &UserField) {
+ match *x { UserField::CommonName => {} UserField::Uri => {} UserField::Off => {} }
+}
+fn f3847(x: &AlignmentState) {
+ match *x { AlignmentState::Aligned => {} AlignmentState::Behind { shard: _, target: _ } => {} AlignmentState::Failed => {} }
+}
+fn f3848(x: &Floor) {
+ let Floor { loaded_ns: _, index: _ } = x;
+}
+fn f3849(x: &Position_2) {
+ let _: *const Position_2 = x;
+ let _: *const alignment_2::Position = x;
+ let _: *const ShardPosition = x;
+}
+fn f3850(x: &ShardPosition) {
+ let ShardPosition { shard: _, applied: _, floor: _ } = x;
+}
+fn f3851(x: &ArchiveNews) {
+ match *x { ArchiveNews::Poll => {} ArchiveNews::Polled(_) => {} ArchiveNews::Archived(_) => {} ArchiveNews::CheckpointWanted(_) => {} ArchiveNews::AllCheckpointsWanted => {} ArchiveNews::PauseWrites(_) => {} ArchiveNews::AllowShutdown => {} ArchiveNews::UploadWanted => {} }
+ if let ArchiveNews::UploadWanted = x {}
+}
+fn f3852(x: &ArchiveOrder) {
+ match *x { ArchiveOrder::Mark(_) => {} ArchiveOrder::Base => {} ArchiveOrder::Rehearse => {} }
+}
+fn f3853(x: &Polled) {
+ let Polled { view: _, changes: _, takes_entries: _ } = x;
+}
+fn f3854(x: &Claim) {
+ let Claim { origin: _, id: _, epoch: _, kind: _ } = x;
+}
+fn f3855(x: &ClaimKind) {
+ match *x { ClaimKind::Borrow { is_only_shard: _, accepts_copy: _ } => {} ClaimKind::Reserve => {} ClaimKind::Keep => {} }
+}
+fn f3856(x: &Grant) {
+ match *x { Grant::Lent { shard: _, leased_until_ns: _, alignment: _ } => {} Grant::Reserved { shard: _, index: _ } => {} Grant::Kept => {} Grant::Skipped => {} Grant::Refused => {} }
+}
+fn f3857(x: &CheckpointUpload) {
+ let CheckpointUpload { term: _, index: _, file_bytes: _, offset: _, bytes: _ } = x;
+}
+fn f3858(x: &TokenRotationStep) {
+ match *x { TokenRotationStep::Add(_) => {} TokenRotationStep::Commit(_, _) => {} }
+}
+fn f3859(x: &CutMessage) {
+ let CutMessage { step: _, id: _, notes: _ } = x;
+ let _: *const Vec<ShardCutPoint> = &x.notes;
+}
+fn f3860(x: &Note) {
+ let _: *const ShardCutPoint = x;
+}
+fn f3861(x: &Reason_2) {
+ match *x { Reason_2::Late => {} Reason_2::LeadEnds => {} Reason_2::Occupied => {} Reason_2::NoArchive => {} }
+}
+fn f3862(x: &ShardCutPoint) {
+ let _: *const ShardCutPoint = x;
+ let _: *const cuts_2::ShardCutPoint = x;
+ let ShardCutPoint { shard: _, index: _, keys: _ } = x;
+ let _: *const u16 = &x.shard;
+ let _: *const u64 = &x.index;
+ let _: *const u64 = &x.keys;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3863(x: &ShutdownStage) {
+ match *x { ShutdownStage::Waiting => {} ShutdownStage::Leaving => {} ShutdownStage::Left => {} }
+}
+fn f3864(x: &Step_5) {
+ match *x { Step_5::Hold(_) => {} Step_5::Noted => {} Step_5::Release => {} Step_5::Confirmed => {} Step_5::Declined(_) => {} Step_5::Made { time_ms: _, since_ms: _, mark: _ } => {} Step_5::Stopping(_) => {} Step_5::AllowShutdown => {} Step_5::HistoryDiverged => {} }
+}
+fn f3865(x: &Delegation) {
+ let Delegation { origin: _, head: _, needed_shards: _, follows_commands: _, command: _, transaction: _, user: _, acl_revision: _, client_id: _, addresses: _, client_name: _, result: _ } = x;
+}
+fn f3866(x: &DelegationResult) {
+ match *x { DelegationResult::NotRun => {} DelegationResult::NeedsOtherShards(_) => {} DelegationResult::Done { publications: _, command_count: _, touched_shards: _ } => {} }
+}
+fn f3867(x: &ClusterEvent) {
+ let ClusterEvent { unix_ms: _, kind: _, message: _ } = x;
+}
+fn f3868(x: &EventKind) {
+ match *x { EventKind::Leader => {} EventKind::Member => {} EventKind::Setting => {} EventKind::Flush => {} EventKind::Archive => {} }
+}
+fn f3869(x: &DiskReport) {
+ let DiskReport { is_full: _, latency_us: _ } = x;
+}
+fn f3870(x: &FitnessRanking) {
+ let FitnessRanking { unfit: _, mildest_reason: _, is_quorum_disk_full: _ } = x;
+}
+fn f3871(x: &UnfitReason) {
+ match *x { UnfitReason::SlowDisk => {} UnfitReason::Setting => {} UnfitReason::Isolated => {} UnfitReason::DiskFull => {} }
+}
+fn f3872(x: &GrowthStep) {
+ match *x { GrowthStep::Hold { attempt: _ } => {} GrowthStep::Idle(_) => {} GrowthStep::Resume => {} GrowthStep::Founded(_) => {} }
+}
+fn f3873(x: &IdleReport) {
+ let IdleReport { attempt: _, round: _, was_busy: _ } = x;
+}
+fn f3874(x: &CoreStatus) {
+ let _: *const CoreStatus = x;
+ let _: *const lead_5::CoreStatus = x;
+ let CoreStatus { from: _, period: _, ready: _, leased_until_ns: _ } = x;
+ let _: *const u16 = &x.from;
+ let _: *const Period = &x.period;
+ let _: *const Option<ReadyReport> = &x.ready;
+ let _: *const u64 = &x.leased_until_ns;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x);
+}
+fn f3875(x: &FailoverOrder) {
+ let _: *const handover_1::FailoverOrder = x; { use handover_1::FailoverOrder::{}; }
+ match *x { FailoverOrder::Begin { to: _, sync_ns_max: _ } => {} FailoverOrder::Abort => {} }
+}
+fn f3876(x: &Lead) {
+ let Lead { leader: _, is_own: _, is_apart: _, is_handing_over: _ } = x;
+}
+fn f3877(x: &Period) {
+ let period_1::Period(..) = x;
+ let Period(_) = x;
+}
+fn f3878(x: &Ready) {
+ let _: *const ReadyReport = x;
+}
+fn f3879(x: &ReadyReport) {
+ let _: *const ReadyReport = x;
+ let _: *const lead_5::ReadyReport = x;
+ let ReadyReport { number: _, is_caught_up: _, is_everywhere: _, logs: _ } = x;
+ let _: *const u64 = &x.number;
+ let _: *const bool = &x.is_caught_up;
+ let _: *const bool = &x.is_everywhere;
+ let _: *const Vec<(u16, TakeoverLog)> = &x.logs;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x);
+}
+fn f3880(x: &Stand) {
+ let _: *const CoreStatus = x;
+}
+fn f3881(x: &Step_6) {
+ let _: *const handover_1::Step = x; { use handover_1::Step::{}; }
+ match *x { Step_6::Hold { hold: _ } => {} Step_6::Resume { why: _ } => {} Step_6::Transfer { to: _ } => {} Step_6::Stop => {} }
+}
+fn f3882(x: &Word_2) {
+ let _: *const period_1::Word = x; { use period_1::Word::{}; }
+ match *x { Word_2::Settle { number: _, cuts: _ } => {} Word_2::Begin { period: _, number: _ } => {} Word_2::Open { period: _ } => {} Word_2::Ended { period: _ } => {} Word_2::Leased { period: _, until_ns: _ } => {} Word_2::Lead(_) => {} Word_2::Around(_) => {} Word_2::Plan(_) => {} Word_2::Linked(_) => {} Word_2::Removed => {} Word_2::Out(_) => {} Word_2::HandOver(_) => {} Word_2::AllQuiet => {} Word_2::HeardShards(_) => {} Word_2::StopForSplit => {} Word_2::Full(_) => {} }
+ if let Word_2::Around(a0) = x { let _: *const Box<ClusterView> = a0; }
+ if let Word_2::Plan(a0) = x { let _: *const Box<MembershipPlan> = a0; }
+}
+fn f3883(x: &Around) {
+ let _: *const ClusterView = x;
+}
+fn f3884(x: &ClientEndpoint) {
+ let _: *const ClientEndpoint = x;
+ let _: *const members_3::ClientEndpoint = x;
+ let _: for<'this> fn(&'this ClientEndpoint) -> Option<&'this str> = ClientEndpoint::name;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3885(x: &ClusterView) {
+ let _: *const ClusterView = x;
+ let _: *const members_3::ClusterView = x;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3886(x: &CoreMembers) {
+ let _: *const CoreMembers = x;
+ let _: *const members_3::CoreMembers = x;
+ let _: *const u16 = &x.from;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3887(x: &DiscoveryView) {
+ let _: *const DiscoveryView = x;
+ let _: *const members_3::DiscoveryView = x;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3888(x: &Entrance) {
+ let _: *const ClientEndpoint = x;
+}
+fn f3889(x: &Entrances) {
+ let _: *const BTreeMap<NodeId, ClientEndpoint> = x;
+}
+fn f3890(x: &Followed) {
+ let _: *const PlanProgress = x;
+}
+fn f3891(x: &GroupsHave) {
+ let _: *const CoreMembers = x;
+}
+fn f3892(x: &MembershipPlan) {
+ let _: *const MembershipPlan = x;
+ let _: *const members_3::MembershipPlan = x;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3893(x: &Out) {
+ match *x { Out::Outdated => {} Out::Twin => {} Out::LeftBehind => {} Out::Wiped => {} }
+}
+fn f3894(x: &Outlook) {
+ let _: *const DiscoveryView = x;
+}
+fn f3895(x: &Plan_2) {
+ let _: *const MembershipPlan = x;
+}
+fn f3896(x: &PlanProgress) {
+ let _: *const PlanProgress = x;
+ let _: *const members_3::PlanProgress = x;
+ let _: *const u16 = &x.from;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3897(x: &SyncState_2) {
+ match *x { SyncState_2::Behind => {} SyncState_2::CaughtUp => {} SyncState_2::Synced => {} }
+}
+fn f3898(x: &ForwardedCommands_2) {
+ let ForwardedCommands_2 { from: _, sent_ns: _, heads: _, words: _ } = x;
+}
+fn f3899(x: &ForwardedHead_2) {
+ let ForwardedHead_2 { spec: _, conn: _, ticket: _, shard: _, key_place: _, db: _, protocol: _, no_touch: _, is_tracked: _, reads_replica: _, period: _, words: _ } = x;
+}
+fn f3900(x: &Gather_2) {
+ let _: *const claims_2::Gather = x;
+ let _: *const claims_1::Gather = x;
+ let Gather_2 { origin: _, id: _, wanted: _, collected: _, period: _, is_turned_back: _, has_skipped: _, accepts_copies: _, copies: _, leased_until_ns: _, alignment: _ } = x;
+}
+fn f3901(x: &Loan) {
+ let _: *const claims_2::Wakeup = x;
+ let _: *const claims_1::Wakeup = x;
+}
+fn f3902(x: &MemoryReport_2) {
+ let MemoryReport_2 { bytes: _, garbage_bytes: _, can_evict: _, led: _, rank: _, uncounted_bytes: _, is_offload_exhausted: _, is_offload_blocked: _ } = x;
+ let _: *const u64 = &x.uncounted_bytes;
+ let _: *const bool = &x.is_offload_exhausted;
+ let _: *const bool = &x.is_offload_blocked;
+}
+fn f3903(x: &Message_2) {
+ let _: *const message_2::Message = x; { use message_2::Message::{}; }
+ match *x { Message_2::Cold(_) => {} Message_2::Parcel(_) => {} Message_2::ClientMove(_) => {} Message_2::Run(_) => {} Message_2::Answers(_) => {} Message_2::Delegations(_) => {} Message_2::Scatter(_) => {} Message_2::ForRound(_) => {} Message_2::Round(_) => {} Message_2::ScatterRejected { id: _ } => {} Message_2::PartReplies(_) => {} Message_2::Claim { claim: _, shards: _ } => {} Message_2::Grant { id: _, grant: _ } => {} Message_2::Gather(_) => {} Message_2::Home { shards: _, origin: _, gathering: _, transaction: _ } => {} Message_2::Started => {} Message_2::ShardLoaded { loaded_ns: _ } => {} Message_2::GroupMessages(_) => {} Message_2::Stand(_) => {} Message_2::Word(_) => {} Message_2::Growth(_) => {} Message_2::GroupsHave(_) => {} Message_2::Followed(_) => {} Message_2::Drained(_) => {} Message_2::Journaled(_) => {} Message_2::HasReaders => {} Message_2::HasBlockingClients => {} Message_2::LogLatency { ns: _ } => {} Message_2::Disk { from: _, report: _ } => {} Message_2::Full { from: _, full: _ } => {} Message_2::DiskUsage(_) => {} Message_2::Silent { node: _ } => {} Message_2::Quiet { from: _, quiet: _ } => {} Message_2::Reports(_) => {} Message_2::Released { gathering: _ } => {} Message_2::Lend(_) => {} Message_2::Forget { db: _, keys: _, waiter: _ } => {} Message_2::Unwatch(_) => {} Message_2::Slow { conn: _, slow: _ } => {} Message_2::Memory { from: _, report: _ } => {} Message_2::CheckHeap => {} Message_2::Ask { from: _, ticket: _, question: _ } => {} Message_2::Told { ticket: _, answer: _ } => {} Message_2::Published { from: _, publications: _ } => {} Message_2::Delivered { bytes: _ } => {} Message_2::News { from: _, news: _ } => {} Message_2::WaitEnded(_) => {} Message_2::Scripts(_) => {} Message_2::Jobs(_) => {} Message_2::Search(_) => {} Message_2::System(_) => {} Message_2::Event(_) => {} Message_2::Archive(_) => {} Message_2::Standby(_) => {} Message_2::Spread(_) => {} Message_2::ReadPoint(_) => {} Message_2::Split(_) => {} }
+ if let Message_2::Cold(a0) = x { let _: *const Box<_> = a0; }
+ if let Message_2::ClientMove(a0) = x { let _: *const _ = a0; }
+ if let Message_2::Stand(a0) = x { let _: *const Box<CoreStatus> = a0; }
+ if let Message_2::GroupsHave(a0) = x { let _: *const Box<CoreMembers> = a0; }
+ if let Message_2::Followed(a0) = x { let _: *const Box<PlanProgress> = a0; }
+ if let Message_2::Journaled(a0) = x { let _: *const RecordRange = a0; }
+ if let Message_2::HasReaders = x {}
+ if let Message_2::HasBlockingClients = x {}
+ if let Message_2::DiskUsage(a0) = x { let _: *const Box<(u16, DiskUsage)> = a0; }
+ if let Message_2::Reports(a0) = x { let _: *const Vec<CommitReport> = a0; }
+ if let Message_2::WaitEnded(a0) = x { let _: *const Requester = a0; }
+ if let Message_2::System(a0) = x { let _: *const Box<SystemMessage> = a0; }
+ if let Message_2::ReadPoint(a0) = x { let _: *const Box<_> = a0; }
+ if let Message_2::Split(a0) = x { let _: *const Box<_> = a0; }
+ let _: fn(&Message_2) -> Vec<u16> = Message_2::shards;
+}
+fn f3904(x: &UnwatchedKey_2) {
+ let _: *const message_2::UnwatchedKey = x;
+}
+fn f3905(x: &Body) {
+ match *x { Body::Invalidate { tracker: _, keys: _ } => {} Body::RedirectBroken(_) => {} Body::Commands(_) => {} }
+ if let Body::Invalidate { tracker, keys, .. } = x { let _: *const Client = tracker; let _: *const Option<Arc<[Name_2]>> = keys; }
+}
+fn f3906(x: &News) {
+ match *x { News::Listener(_, _) => {} News::Pushes(_) => {} News::Flushed => {} News::Congested(_) => {} }
+ if let News::Listener(a0, a1) = x { let _: *const Client = a0; let _: *const Option<Arc<ObserverOptions>> = a1; }
+}
+fn f3907(x: &Push) {
+ let Push { to: _, body: _, bytes: _ } = x;
+}
+fn f3908(x: &Outbox_2) {
+ let _: fn(&mut Outbox_2, u16, CommitReport) = Outbox_2::add_report;
+}
+fn f3909(x: &Answer_3) {
+ let _: *const everywhere_1::Answer = x; { use everywhere_1::Answer::{}; }
+ match *x { Answer_3::Done => {} Answer_3::Snapshot(_) => {} Answer_3::Clients(_) => {} Answer_3::Client(_) => {} Answer_3::Count(_) => {} Answer_3::Function(_) => {} Answer_3::AclLog(_) => {} Answer_3::Slowlog(_) => {} Answer_3::Hotkeys(_) => {} Answer_3::SlowStages(_) => {} Answer_3::Events(_) => {} Answer_3::Histograms(_) => {} Answer_3::Members(_) => {} Answer_3::Text(_) => {} Answer_3::Holders { nodes: _, first: _ } => {} Answer_3::Later => {} }
+ if let Answer_3::SlowStages(a0) = x { let _: *const Vec<SlowBatch> = a0; }
+}
+fn f3910(x: &Asker_2) {
+ let _: *const Requester = x;
+}
+fn f3911(x: &Change_3) {
+ let _: *const SubscriptionChange = x;
+}
+fn f3912(x: &Question_3) {
+ let _: *const everywhere_1::Question = x; { use everywhere_1::Question::{}; }
+ match *x { Question_3::Snapshot => {} Question_3::ResetStats => {} Question_3::Clients(_) => {} Question_3::KillClients(_) => {} Question_3::OfferedPassword(_) => {} Question_3::Unblock { client_id: _, error: _ } => {} Question_3::RedirectTarget(_) => {} Question_3::Settings(_) => {} Question_3::ClusterSettings(_) => {} Question_3::ConfigRewritten => {} Question_3::Shutdown { at_once: _ } => {} Question_3::Failover(_) => {} Question_3::Members(_) => {} Question_3::Shards { is_plan: _ } => {} Question_3::RestoreShard(_, _) => {} Question_3::Split => {} Question_3::Grow(_) => {} Question_3::Pause { until_ns: _, all: _ } => {} Question_3::Unpause => {} Question_3::Slowlog { count: _ } => {} Question_3::Refused(_) => {} Question_3::AclLog { count: _ } => {} Question_3::ResetAclLog => {} Question_3::SlowlogLen => {} Question_3::SlowStages { count: _ } => {} Question_3::ResetSlowlog => {} Question_3::SizeLog { log: _, count: _ } => {} Question_3::SizeLogLen(_) => {} Question_3::ResetSizeLog(_) => {} Question_3::TrackHotkeys(_) => {} Question_3::Hotkeys => {} Question_3::CancelSave => {} Question_3::Events => {} Question_3::ResetEvents(_) => {} Question_3::Histograms => {} Question_3::Debug(_) => {} Question_3::GiveMemoryBack => {} Question_3::AbandonExport(_) => {} Question_3::KillScripts => {} Question_3::RunningFunction => {} Question_3::Archive(_) => {} Question_3::Standby => {} Question_3::Encryption { rotates: _ } => {} Question_3::KeyStatus => {} Question_3::Token(_) => {} Question_3::Subscriptions(_) => {} Question_3::Holders(_) => {} Question_3::Checkpoint { wait: _ } => {} }
+ if let Question_3::OfferedPassword(a0) = x { let _: *const Vec<u8> = a0; }
+ if let Question_3::Members(a0) = x { let _: *const MembersOrder_2 = a0; }
+ if let Question_3::Debug(a0) = x { let _: *const DebugSetting = a0; }
+ if let Question_3::Subscriptions(a0) = x { let _: *const SubscriptionChange = a0; }
+ if let Question_3::Holders(a0) = x { let _: *const Watching = a0; }
+}
+fn f3913(x: &Requester) {
+ let _: *const Requester = x;
+ let _: *const core_request_1::Requester = x;
+ let _: *const question_2::Requester = x;
+ let _: *const core_request_2::Requester = x;
+ let Requester { core: _, ticket: _ } = x;
+ let _: *const u16 = &x.core;
+ let _: *const u64 = &x.ticket;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x); is_PartialOrd(x); is_Ord(x);
+}
+fn f3914(x: &SubscriptionChange) {
+ let _: *const SubscriptionChange = x;
+ let _: *const core_request_1::SubscriptionChange = x;
+ let _: *const question_2::SubscriptionChange = x;
+ let _: *const core_request_2::SubscriptionChange = x;
+ let SubscriptionChange { core: _, kind: _, comes: _, names: _ } = x;
+ let _: *const u16 = &x.core;
+ let _: *const Kind_7 = &x.kind;
+ let _: *const bool = &x.comes;
+ let _: *const Arc<[Name_2]> = &x.names;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x);
+}
+fn f3915(x: &Part_3) {
+ let Part_3 { spec: _, args_ref: _, key_index: _, share_arg_count: _, key_location: _, operation: _, db: _, protocol: _, no_touch: _ } = x;
+}
+fn f3916(x: &PartReplies) {
+ let PartReplies { id: _, from: _, bytes: _, refusal: _, timed_ns: _, elapsed_ns: _, lookups: _ } = x;
+}
+fn f3917(x: &Refusal_3) {
+ match *x { Refusal_3::Busy => {} Refusal_3::NeedsTrip => {} }
+}
+fn f3918(x: &Round_3) {
+ let Round_3 { epoch: _, unix_ms: _, scatters: _, transaction: _ } = x;
+}
+fn f3919(x: &Scatter) {
+ let Scatter { origin: _, id: _, epoch: _, unix_ms: _, acl_revision: _, has_writes: _, follows_commands: _, shards: _, args: _, parts: _, part_offsets: _ } = x;
+}
+fn f3920(x: &Flags_2) {
+ let Flags_2 { has_shebang: _, no_writes: _, allow_oom: _, no_cluster: _, rolls_back: _ } = x;
+ let _: *const bool = &x.rolls_back;
+}
+fn f3921(x: &JobUpdate) {
+ match *x { JobUpdate::Blocking { core: _, blocks: _ } => {} JobUpdate::Occupied(_) => {} JobUpdate::Recalled(_) => {} JobUpdate::Vacated { core: _, trip: _ } => {} }
+}
+fn f3922(x: &Occupation) {
+ let Occupation { core: _, trip: _, shards: _, since_ns: _, is_script: _ } = x;
+}
+fn f3923(x: &RunningFunction) {
+ let RunningFunction { name: _, command: _, duration_ms: _ } = x;
+}
+fn f3924(x: &Script) {
+ let Script { sha: _, source: _, flags: _, code: _ } = x;
+}
+fn f3925(x: &ScriptLoad) {
+ let ScriptLoad { stamp: _, is_pinned: _, origin: _ } = x;
+}
+fn f3926(x: &ScriptNews) {
+ match *x { ScriptNews::Cached { script: _, load: _ } => {} ScriptNews::Flushed { stamp: _ } => {} ScriptNews::Blocking { core: _, blocks: _ } => {} ScriptNews::Occupied(_) => {} ScriptNews::Recalled(_) => {} ScriptNews::Vacated { core: _, trip: _ } => {} }
+}
+fn f3927(x: &ScriptOrigin) {
+ match *x { ScriptOrigin::Client => {} ScriptOrigin::Node(_) => {} ScriptOrigin::Relay => {} }
+}
+fn f3928(x: &CursorRequest) {
+ let CursorRequest { cursor: _, index_id: _, protocol: _, count: _, is_deletion: _ } = x;
+}
+fn f3929(x: &Failure_2) {
+ match *x { Failure_2::Error(_) => {} Failure_2::Retry => {} }
+}
+fn f3930(x: &Query_3) {
+ let Query_3 { request: _, command: _, statistics: _, epoch: _, reads_replica: _, deadline_ns: _ } = x;
+}
+fn f3931(x: &SearchMessage) {
+ match *x { SearchMessage::Run { origin: _, id: _, query: _ } => {} SearchMessage::Result { id: _, result: _ } => {} SearchMessage::Cancel { origin: _, id: _ } => {} SearchMessage::Cursor { origin: _, id: _, request: _ } => {} SearchMessage::Reply { id: _, result: _ } => {} SearchMessage::IndexUsed(_) => {} }
+ if let SearchMessage::IndexUsed(a0) = x { let _: *const Vec<u8> = a0; }
+}
+fn f3932(x: &Claim_2) {
+ let _: *const LeaderClaim = x;
+}
+fn f3933(x: &Goal) {
+ let Goal { shard: _, revision: _, voters: _, leader: _ } = x;
+}
+fn f3934(x: &Here) {
+ match *x { Here::No => {} Here::Holds => {} Here::Serves => {} }
+}
+fn f3935(x: &LeaderClaim) {
+ let _: *const LeaderClaim = x;
+ let _: *const spread_3::LeaderClaim = x;
+ let LeaderClaim { node: _, term: _, is_over: _ } = x;
+ let _: *const NodeId = &x.node;
+ let _: *const u64 = &x.term;
+ let _: *const bool = &x.is_over;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3936(x: &NodeStatus) {
+ let _: *const NodeStatus = x;
+ let _: *const spread_3::NodeStatus = x;
+ let NodeStatus { is_stopping: _, zone: _ } = x;
+ let _: *const bool = &x.is_stopping;
+ let _: *const String = &x.zone;
+ { fn f<'r>(a0: &NodeStatus, a1: impl Iterator<Item = &'r ShardReport>) -> Vec<u8> { NodeStatus::encode(a0, a1) } }
+ let _: fn(NodeId, &[u8]) -> Option<(NodeStatus, Vec<ShardReport>)> = NodeStatus::decode;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3937(x: &Report_3) {
+ let _: *const ShardReport = x;
+}
+fn f3938(x: &ShardReport) {
+ let _: *const ShardReport = x;
+ let _: *const spread_3::ShardReport = x;
+ let ShardReport { shard: _, claim: _, index: _, revision: _, keys: _, bytes: _, load: _, voters: _, learners: _ } = x;
+ let _: *const u16 = &x.shard;
+ let _: *const LeaderClaim = &x.claim;
+ let _: *const u64 = &x.index;
+ let _: *const u64 = &x.revision;
+ let _: *const u64 = &x.keys;
+ let _: *const u64 = &x.bytes;
+ let _: *const u64 = &x.load;
+ let _: *const Vec<NodeId> = &x.voters;
+ let _: *const Vec<NodeId> = &x.learners;
+ { fn f(a0: &ShardReport) -> impl Iterator<Item = NodeId> { ShardReport::members(a0) } }
+ let _: fn(&ShardReport, NodeId) -> bool = ShardReport::has;
+ let _: fn(&ShardReport) -> (u64, u64, bool) = ShardReport::order;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3939(x: &SpreadNews) {
+ match *x { SpreadNews::Here(_, _) => {} SpreadNews::ReplicaReadable(_, _) => {} SpreadNews::Reports(_) => {} SpreadNews::Claims(_) => {} SpreadNews::Voters(_) => {} SpreadNews::Outside(_) => {} SpreadNews::Goal(_) => {} SpreadNews::Cut(_, _) => {} SpreadNews::Moved { conn: _, ticket: _, slot: _, to: _ } => {} SpreadNews::Allowances(_) => {} SpreadNews::MessagesLost => {} SpreadNews::InDoubt { gathering: _ } => {} }
+ if let SpreadNews::Reports(a0) = x { let _: *const Vec<ShardReport> = a0; }
+ if let SpreadNews::Claims(a0) = x { let _: *const Vec<(u16, LeaderClaim)> = a0; }
+ if let SpreadNews::Outside(a0) = x { let _: *const Vec<ShardReport> = a0; }
+}
+fn f3940(x: &Status_2) {
+ let _: *const NodeStatus = x;
+}
+fn f3941(x: &Report_4) {
+ let Report_4 { leader_shards: _, follower_shards: _, mismatches: _, cluster_version: _ } = x;
+ let _: *const Option<u16> = &x.cluster_version;
+}
+fn f3942(x: &StandbyMessage) {
+ match *x { StandbyMessage::Batches(_) => {} StandbyMessage::Report(_) => {} StandbyMessage::Sealed(_) => {} }
+}
+fn f3943(x: &Currency) {
+ let _: *const Freshness = x;
+}
+fn f3944(x: &Freshness) {
+ let _: *const Freshness = x;
+ let _: *const system_6::Freshness = x;
+ let Freshness { confirmed: _, leased_until_ns: _, is_behind: _, has_unsent_scripts: _ } = x;
+ let _: *const u64 = &x.confirmed;
+ let _: *const u64 = &x.leased_until_ns;
+ let _: *const bool = &x.is_behind;
+ let _: *const bool = &x.has_unsent_scripts;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3945(x: &SettingsChange) {
+ let SettingsChange { cluster: _, local: _, previewed: _ } = x;
+}
+fn f3946(x: &SystemMessage) {
+ let _: *const SystemMessage = x;
+ let _: *const system_6::SystemMessage = x;
+ let SystemMessage { records: _, is_late: _, currency: _ } = x;
+ let _: *const Records = &x.records;
+ let _: *const bool = &x.is_late;
+ let _: *const Freshness = &x.currency;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x);
+}
+fn f3947(x: &SystemNews) {
+ let _: *const SystemMessage = x;
+}
+fn f3948(x: &ArchiveFigures) {
+ let _: *const ArchiveStats = x;
+}
+fn f3949(x: &ArchiveStats) {
+ let _: *const ArchiveStats = x;
+ let _: *const archive_8::ArchiveStats = x;
+ let ArchiveStats { catalogue: _, written: _, is_leader: _, is_sealed: _, makes_base: _, rehearses: _, rehearsed: _, error: _, errors: _, obstacle: _, obstacle_node: _, lag_ms_max: _ } = x;
+ let _: *const Catalogue = &x.catalogue;
+ let _: *const Written = &x.written;
+ let _: *const bool = &x.is_leader;
+ let _: *const bool = &x.is_sealed;
+ let _: *const bool = &x.makes_base;
+ let _: *const bool = &x.rehearses;
+ let _: *const Option<(i64, Result_2<(), String>)> = &x.rehearsed;
+ let _: *const Option<String> = &x.error;
+ let _: *const u64 = &x.errors;
+ let _: *const Option<&'static str> = &x.obstacle;
+ let _: *const Option<u64> = &x.obstacle_node;
+ let _: *const u64 = &x.lag_ms_max;
+ let _: fn(&ArchiveStats) -> usize = ArchiveStats::gaps;
+ let _: fn(&ArchiveStats, i64) -> String = ArchiveStats::info;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x);
+}
+fn f3950(x: &Calls_2) {
+ let _: *const calls_1::Calls = x;
+}
+fn f3951() {
+ let _: fn(&BTreeMap<String, CallCounts_2>) -> String = calls_1::info_commandstats;
+}
+fn f3952(x: &DefragStats) {
+ let DefragStats { counts: _, cpu_percent: _, current_ms: _, total_ms: _ } = x;
+}
+fn f3953(x: &Durations) {
+ let Durations { buckets: _, sum_ns: _ } = x;
+}
+fn f3954(x: &Event_2) {
+ let Event_2 { samples: _, ms_max: _ } = x;
+}
+fn f3955(x: &Sample_2) {
+ let Sample_2 { unix_s: _, ms: _ } = x;
+}
+fn f3956(x: &CatchUpStats) {
+ let _: *const CatchUpStats = x;
+ let _: *const groups_2::CatchUpStats = x;
+ let CatchUpStats { log_bytes: _, checkpoint_bytes: _, checkpoints: _ } = x;
+ let _: *const u64 = &x.log_bytes;
+ let _: *const u64 = &x.checkpoint_bytes;
+ let _: *const u64 = &x.checkpoints;
+ let _: fn(&mut CatchUpStats, &CatchUpStats) = CatchUpStats::add;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f3957(x: &Caught) {
+ let _: *const CatchUpStats = x;
+}
+fn f3958(x: &GroupsSeen_2) {
+ let _: *const RaftGroupStats = x;
+}
+fn f3959(x: &RaftGroupStats) {
+ let _: *const RaftGroupStats = x;
+ let _: *const groups_2::RaftGroupStats = x;
+ let _: fn(&mut RaftGroupStats, &RaftGroupStats) = RaftGroupStats::add;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x);
+}
+fn f3960(x: &Histograms_2) {
+ let _: *const histogram_1::Histograms = x;
+}
+fn f3961(x: &HotkeysRequest) {
+ match *x { HotkeysRequest::Start(_) => {} HotkeysRequest::Stop => {} HotkeysRequest::Reset => {} }
+}
+fn f3962(x: &Session) {
+ let Session { metrics: _, count: _, duration_s: _, sample_ratio: _, slots: _, began: _, cpu_seconds: _ } = x;
+}
+fn f3963(x: &CommandMetrics) {
+ let _: *const CommandMetrics = x;
+ let _: *const measure_2::CommandMetrics = x;
+ let _: *const Slowlog_2 = &x.slowlog;
+ let _: *const [Slowlog_2; 2] = &x.size_logs;
+ let _: *const Option<Box<Tracker>> = &x.hotkeys;
+ let _: *const Events = &x.events;
+ let _: *const Stages = &x.stages;
+ let _: *const Histograms_2 = &x.histograms;
+ let _: *const Calls_2 = &x.calls;
+ let _: *const Option<BTreeMap<&'static str, Durations>> = &x.durations;
+ let _: *const Rates = &x.rates;
+ let _: fn(&Config) -> CommandMetrics = CommandMetrics::new;
+ let _: fn(&mut CommandMetrics, &'static CommandSpec, bool, u64) = CommandMetrics::add_time;
+ let _: fn(&mut CommandMetrics) = CommandMetrics::reset_counts;
+ let _: fn(&mut CommandMetrics, &Config) = CommandMetrics::configure;
+ let _: fn(&CommandMetrics) -> bool = CommandMetrics::records_events;
+ let _: fn(&mut CommandMetrics, &'static str, u64, i64) = CommandMetrics::note_event;
+ let _: fn(&mut CommandMetrics, u64, i64) = CommandMetrics::begin_waited;
+ let _: fn(&mut CommandMetrics) = CommandMetrics::end_waited;
+ let _: fn(&mut CommandMetrics, TurnEnd, &[BatchNews], u16, i64) = CommandMetrics::end_stages;
+ let _: fn(&CommandMetrics, usize) -> Vec<SlowBatch> = CommandMetrics::newest_passages;
+ let _: fn(&mut CommandMetrics) = CommandMetrics::reset_slowlog;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f3964(x: &Measures_2) {
+ let _: *const CommandMetrics = x;
+}
+fn f3965(x: &Figures_2) {
+ let _: *const MemoryStats = x;
+}
+fn f3966(x: &MemoryStats) {
+ let _: *const MemoryStats = x;
+ let _: *const memory_stats_2::MemoryStats = x;
+ let _: *const memory_figures_2::MemoryStats = x;
+ let _: *const memory_figures_3::MemoryStats = x;
+ let _: *const u64 = &x.used;
+ let _: *const u64 = &x.used_peak;
+ let _: *const u64 = &x.at_start;
+ let _: *const u64 = &x.clients;
+ let _: *const u64 = &x.log;
+ let _: *const [u64; 16] = &x.tables;
+ let _: *const u64 = &x.keys_count;
+ let _: *const u64 = &x.clients_count;
+ let _: *const u64 = &x.unfreed_count;
+ let _: *const u64 = &x.resident;
+ let _: fn(&Snapshot_2, &Config, &dyn Host_3) -> MemoryStats = MemoryStats::of;
+ let _: fn(&MemoryStats) -> u64 = MemoryStats::overhead;
+ let _: fn(&MemoryStats) -> u64 = MemoryStats::dataset;
+ let _: fn(&MemoryStats) -> f64 = MemoryStats::dataset_percent;
+ let _: fn(&MemoryStats) -> f64 = MemoryStats::peak_percent;
+ let _: fn(&MemoryStats) -> String = MemoryStats::info;
+ is_Send(x); is_Sync(x);
+}
+fn f3967(x: &Asked) {
+ match *x { Asked::Readiness => {} Asked::Synced => {} Asked::Snapshot => {} Asked::Info(_) => {} }
+}
+fn f3968(x: &Probe_2) {
+ let Probe_2 { asked: _, reply: _ } = x;
+}
+fn f3969(x: &Told_2) {
+ match *x { Told_2::Readiness(_) => {} Told_2::Snapshot(_) => {} Told_2::Info(_, _) => {} }
+}
+fn f3970(x: &PerSecond) {
+ let PerSecond(_) = x;
+}
+fn f3971(x: &ScriptFigures) {
+ let _: *const ScriptStats = x;
+}
+fn f3972(x: &ScriptStats) {
+ let _: *const ScriptStats = x;
+ let _: *const scripts_4::ScriptStats = x;
+ let ScriptStats { cached: _, cached_bytes: _, libraries: _, evicted: _, sandbox_bytes: _, function_bytes: _, long: _, undone: _, busy_shards: _, large_commands: _ } = x;
+ let _: *const usize = &x.cached;
+ let _: *const usize = &x.cached_bytes;
+ let _: *const [usize; 3] = &x.libraries;
+ let _: *const u64 = &x.evicted;
+ let _: *const usize = &x.sandbox_bytes;
+ let _: *const usize = &x.function_bytes;
+ let _: *const usize = &x.long;
+ let _: *const u64 = &x.undone;
+ let _: *const usize = &x.busy_shards;
+ let _: *const u64 = &x.large_commands;
+ let _: fn(&mut ScriptStats, &ScriptStats) = ScriptStats::add;
+ let _: fn(&ScriptStats) -> String = ScriptStats::info_memory;
+ let _: fn(&ScriptStats) -> String = ScriptStats::info_stats;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f3973(x: &SlowCommand_2) {
+ let SlowCommand_2 { unix_s: _, ended_ns: _, duration_us: _, sizes: _, command: _ } = x;
+}
+fn f3974(x: &Snapshot_2) {
+ let Snapshot_2 { stats: _, per_second: _, shards: _, clients: _, blocked: _, blocked_with_timeout: _, blocking_keys: _, migrate_sockets: _, pubsub_clients: _, tracked: _, databases: _, log_records: _, log_durable: _, log_written_bytes: _, log_payload_bytes: _, used_bytes: _, used_peak_bytes: _, counted_bytes: _, room_bytes: _, empty_bytes: _, client_bytes: _, log_bytes: _, table_bytes: _, checkpoints: _, turns: _, stages: _, calls: _, histograms: _, durations: _, unfreed: _, index_bytes: _, is_backfilling: _, search_tasks: _, ttls: _, defrag: _, tiering: _, groups: _, scripts: _, standby: _, archive: _ } = x;
+ let _: *const StageStats = &x.stages;
+ let _: *const _ = &x.tiering;
+ let _: *const RaftGroupStats = &x.groups;
+ let _: *const ScriptStats = &x.scripts;
+ let _: *const Option<ArchiveStats> = &x.archive;
+}
+fn f3975(x: &StageFigures) {
+ let _: *const StageStats = x;
+}
+fn f3976(x: &StageStats) {
+ let _: *const StageStats = x;
+ let _: *const stage_times_2::StageStats = x;
+ let StageStats { times: _, log_wait_ns: _, quorum_wait_ns: _ } = x;
+ let _: *const [StageTimes; 5] = &x.times;
+ let _: *const u64 = &x.log_wait_ns;
+ let _: *const u64 = &x.quorum_wait_ns;
+ let _: fn(&mut StageStats, &StageStats) = StageStats::merge;
+ let _: fn(&StageStats) -> String = StageStats::info;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x);
+}
+fn f3977(x: &BatchNews) {
+ match *x { BatchNews::Closed(_) => {} BatchNews::Released { number: _, is_awaited: _ } => {} BatchNews::AllDropped => {} }
+}
+fn f3978(x: &BatchTiming) {
+ let _: *const BatchTiming = x;
+ let _: *const stages_2::BatchTiming = x;
+ let BatchTiming { stages_ns: _, outcome: _ } = x;
+ let _: *const [u64; 5] = &x.stages_ns;
+ let _: *const Outcome_4 = &x.outcome;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x);
+}
+fn f3979(x: &Outcome_4) {
+ match *x { Outcome_4::Released => {} Outcome_4::Dropped => {} Outcome_4::NoChange => {} }
+}
+fn f3980(x: &Passage) {
+ let _: *const BatchTiming = x;
+}
+fn f3981(x: &SlowBatch) {
+ let _: *const SlowBatch = x;
+ let _: *const stages_2::SlowBatch = x;
+ let SlowBatch { sample: _, passage: _, core: _, unix_s: _, ended_ns: _ } = x;
+ let _: *const Sample_3 = &x.sample;
+ let _: *const BatchTiming = &x.passage;
+ let _: *const u16 = &x.core;
+ let _: *const i64 = &x.unix_s;
+ let _: *const u64 = &x.ended_ns;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x);
+}
+fn f3982(x: &SlowPassage) {
+ let _: *const SlowBatch = x;
+}
+fn f3983(x: &Stages) {
+ { fn f(a0: &mut Stages, a1: TurnEnd, a2: &[BatchNews], a3: impl FnMut(&Sample_3, BatchTiming)) { Stages::end_turn(a0, a1, a2, a3) } }
+ let _: fn(&Stages, u64) -> StageStats = Stages::figures_at;
+}
+fn f3984(x: &TurnEnd) {
+ let TurnEnd { began_ns: _, ended_ns: _, appended: _, durable: _ } = x;
+}
+fn f3985(x: &StandbyStats) {
+ let StandbyStats { status: _, time_ms: _, is_loading: _, applied_bytes: _, shard_loads: _, mismatches: _, awaits_new_primary: _, is_source_replica: _ } = x;
+ let _: *const bool = &x.awaits_new_primary;
+ let _: *const bool = &x.is_source_replica;
+}
+fn f3986(x: &CheckpointStats_2) {
+ let CheckpointStats_2 { in_progress: _, keys_taken: _, keys_total: _, last_unix_s: _, done: _, received: _, failed: _, last_failed: _, bytes: _, log_bytes: _, refused_for: _, disk_hangs: _ } = x;
+}
+fn f3987(x: &CoreStats_2) {
+ let CoreStats_2 { turns: _, commands: _, errors: _, connections_received: _, connections_refused: _, clients_evicted: _, clients_moved: _, query_limits_hit: _, output_limits_hit: _, denied: _, logins_delayed: _, bytes_in: _, bytes_out: _, link_bytes_in: _, link_bytes_out: _, reads: _, writes: _, forwarded: _, gathered: _, scattered: _, delegated: _, repeated_hits: _, repeated_misses: _, mesh_messages: _, group_messages_unknown: _, tunnelled_commands: _, unordered_reads: _, freed: _ } = x;
+ let _: *const u64 = &x.clients_moved;
+ let _: *const u64 = &x.unordered_reads;
+}
+fn f3988(x: &CorePorts) {
+ let CorePorts { cores: _, step: _ } = x;
+}
+fn f3989(x: &ShardSet_2) {
+ let _: *const route_1::ShardSet = x;
+}
+fn f3990() {
+ let _: fn(&mut ShardSet_2, u16) = route_1::add_shard;
+}
+fn f3991() {
+ let _: fn(usize) -> Range<usize> = placement_1::client_cores;
+}
+fn f3992() {
+ let _: fn(usize) -> Range<usize> = placement_2::client_cores;
+}
+fn f3993(x: &Kind_7) {
+ let _: *const subscriptions_2::Kind = x; { use subscriptions_2::Kind::{}; }
+ let _: *const subscriptions_1::Kind = x; { use subscriptions_1::Kind::{}; }
+ match *x { Kind_7::Channel => {} Kind_7::Pattern => {} Kind_7::Shard => {} }
+}
+fn f3994(x: &Name_2) {
+ let _: *const subscriptions_2::Name = x;
+ let _: *const subscriptions_1::Name = x;
+}
+fn f3995(x: &Pubsub) {
+ let _: *const Observers = &x.listeners;
+ let _: *const TrackingTables = &x.tables;
+}
+fn f3996(x: &Directory) {
+ let _: fn(&Directory, Kind_7, &[u8]) -> Recipients = Directory::reach;
+}
+fn f3997(x: &Reach) {
+ let _: *const Recipients = x;
+}
+fn f3998(x: &Recipients) {
+ let _: *const Recipients = x;
+ let _: *const directory_3::Recipients = x;
+ let Recipients { count: _, cores: _, own: _ } = x;
+ let _: *const u64 = &x.count;
+ let _: *const SmallVec<[u16; 4]> = &x.cores;
+ let _: *const bool = &x.own;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f3999(x: &Who) {
+ match *x { Who::Own(_, _) => {} Who::Core(_) => {} }
+}
+fn f4000(x: &Listeners) {
+ let _: *const Observers = x;
+}
+fn f4001(x: &Observers) {
+ let _: *const Observers = x;
+ let _: *const listeners_2::Observers = x;
+ let _: fn(&Observers) -> usize = Observers::tracker_count;
+ let _: fn(&Observers) -> usize = Observers::prefix_count;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4002(x: &Origin) {
+ match *x { Origin::Client(_) => {} Origin::Lua => {} }
+}
+fn f4003(x: &Publication_2) {
+ let _: *const Publication = x;
+}
+fn f4004(x: &Change_4) {
+ let _: *const SubscriptionChange = x;
+}
+fn f4005(x: &Subscriptions_2) {
+ let _: *const Subscriptions = x;
+}
+fn f4006(x: &Tables) {
+ let _: *const TrackingTables = x;
+}
+fn f4007(x: &TrackingTables) {
+ let _: *const TrackingTables = x;
+ let _: *const tracked_2::TrackingTables = x;
+ let _: fn(&TrackingTables) -> (usize, usize) = TrackingTables::counts;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4008(x: &Replica) {
+ let _: *const Replica_2 = x;
+}
+fn f4009(x: &Replicas) {
+ let _: *const Replicas_2 = x;
+}
+fn f4010(x: &Replication) {
+ let _: *const DurabilityWatches = &x.holders;
+ let _: fn(&mut Replication, &Context, &mut Store, MembersOrder_2) -> Result_2<NodeId, String> = Replication::obey_members;
+}
+fn f4011(x: &CatchUp) {
+ { fn f(a0: &CatchUp) -> impl Iterator<Item = (NodeId, CatchUpStats)> { CatchUp::caught(a0) } }
+}
+fn f4012(x: &Caught_2) {
+ let _: *const CatchUpStats = x;
+}
+fn f4013(x: &IncomingTransfer) {
+ let _: *const IncomingTransfer = x;
+ let _: *const catchup_2::IncomingTransfer = x;
+ is_Send(x); is_Sync(x);
+}
+fn f4014(x: &LogPieceOrder) {
+ let _: *const LogPieceOrder_2 = x;
+}
+fn f4015(x: &OutgoingTransfer) {
+ let _: *const OutgoingTransfer = x;
+ let _: *const catchup_2::OutgoingTransfer = x;
+ is_Send(x); is_Sync(x);
+}
+fn f4016(x: &Receiving) {
+ let _: *const IncomingTransfer = x;
+}
+fn f4017(x: &Sending) {
+ let _: *const OutgoingTransfer = x;
+}
+fn f4018(x: &Backoff_3) {
+ let _: *const Backoff_3 = x;
+ let _: *const backoff_2::Backoff = x;
+ let _: *const patience_2::Backoff = x;
+ let _: *const patience_4::Backoff = x;
+ let _: fn(&mut Backoff_3, u64) -> u64 = Backoff_3::on_failed;
+ let _: fn(&mut Backoff_3) = Backoff_3::on_received;
+ let _: fn(&Backoff_3, u64) -> bool = Backoff_3::waits;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f4019(x: &Pace_2) {
+ let _: *const RateLimiter = x;
+}
+fn f4020(x: &RateLimiter) {
+ let _: *const RateLimiter = x;
+ let _: *const pace_2::RateLimiter = x;
+ let _: fn(&RateLimiter) -> u64 = RateLimiter::free_ns;
+ let _: fn(&mut RateLimiter, u64, u64, u64) = RateLimiter::spend;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f4021(x: &Patience_2) {
+ let _: *const Backoff_3 = x;
+}
+fn f4022(x: &Coordinator) {
+ let _: *const Coordinator_2 = x;
+}
+fn f4023(x: &DurabilityWatches) {
+ let _: *const DurabilityWatches = x;
+ let _: *const durability_2::DurabilityWatches = x;
+ let _: *const holders_1::DurabilityWatches = x;
+ let _: *const holders_2::DurabilityWatches = x;
+ let _: fn(&mut DurabilityWatches, Requester) = DurabilityWatches::forget;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4024(x: &Drained_2) {
+ let _: *const Drained = x;
+}
+fn f4025(x: &Handover) {
+ let _: *const Handover_2 = x;
+}
+fn f4026(x: &Holders_2) {
+ let _: *const DurabilityWatches = x;
+}
+fn f4027(x: &LastReport) {
+ let _: *const LastReport = x;
+ let _: *const lead_6::LastReport = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4028(x: &Serving) {
+ let _: *const serving_2::Serving = x; { use serving_2::Serving::{}; }
+ match *x { Serving::Everything => {} Serving::Waits => {} Serving::AsReplica(_) => {} }
+}
+fn f4029(x: &ShutdownProgress) {
+ let _: *const ShutdownProgress = x;
+ let _: *const lead_6::ShutdownProgress = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4030(x: &Stopping) {
+ let _: *const ShutdownProgress = x;
+}
+fn f4031(x: &Told_3) {
+ let _: *const LastReport = x;
+}
+fn f4032(x: &AddressOverride) {
+ let _: *const AddressOverride = x;
+ let _: *const members_4::AddressOverride = x;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x);
+}
+fn f4033(x: &DiskWatchdog) {
+ let _: *const DiskWatchdog = x;
+ let _: *const members_4::DiskWatchdog = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4034(x: &DnsState) {
+ let _: *const DnsState = x;
+ let _: *const members_4::DnsState = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4035(x: &Fitness) {
+ let _: *const Fitness = x;
+ let _: *const members_4::Fitness = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4036(x: &Followed_2) {
+ let _: *const PlanProgress = x;
+}
+fn f4037(x: &Found_3) {
+ let _: *const AddressOverride = x;
+}
+fn f4038(x: &Fullness) {
+ let _: *const Fitness = x;
+}
+fn f4039(x: &Hanging) {
+ let _: *const DiskWatchdog = x;
+}
+fn f4040(x: &MembersOrder_2) {
+ let _: *const members_1::MembershipChange = x; { use members_1::MembershipChange::{}; }
+ let _: *const members_3::MembershipChange = x; { use members_3::MembershipChange::{}; }
+ let _: *const members_1::MembersOrder = x; { use members_1::MembersOrder::{}; }
+ let _: *const members_3::MembersOrder = x; { use members_3::MembersOrder::{}; }
+ match *x { MembersOrder_2::Add { address: _, directory: _ } => {} MembersOrder_2::Remove(_) => {} MembersOrder_2::Forget(_) => {} MembersOrder_2::Drain(_) => {} MembersOrder_2::Undrain(_) => {} MembersOrder_2::Raise(_) => {} MembersOrder_2::Move(_, _) => {} MembersOrder_2::Spread(_) => {} MembersOrder_2::Together => {} MembersOrder_2::Balance(_) => {} MembersOrder_2::Split(_) => {} MembersOrder_2::MoveShard { shard: _, from: _, to: _ } => {} }
+ if let MembersOrder_2::Forget(a0) = x { let _: *const NodeId = a0; }
+ if let MembersOrder_2::Move(a0, a1) = x { let _: *const NodeId = a0; let _: *const SocketAddr = a1; }
+ if let MembersOrder_2::Spread(a0) = x { let _: *const u8 = a0; }
+ if let MembersOrder_2::Together = x {}
+ if let MembersOrder_2::Balance(a0) = x { let _: *const bool = a0; }
+ if let MembersOrder_2::Split(a0) = x { let _: *const u16 = a0; }
+ if let MembersOrder_2::MoveShard { shard, from, to, .. } = x { let _: *const u16 = shard; let _: *const Option<NodeId> = from; let _: *const NodeId = to; }
+ let _: fn(MembersOrder_2) -> &'static str = MembersOrder_2::name;
+}
+fn f4041(x: &Names) {
+ let _: *const DnsState = x;
+}
+fn f4042(x: &Plan_3) {
+ let _: *const MembershipPlan = x;
+}
+fn f4043(x: &SplitState) {
+ let _: *const SplitState = x;
+ let _: *const members_4::SplitState = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4044(x: &Splitting) {
+ let _: *const SplitState = x;
+}
+fn f4045(x: &Endpoint_2) {
+ let Endpoint_2 { node: _, host: _, port: _, plain_port: _, tls_port: _, peer_port: _, sentinel_port: _, cluster_enabled: _, is_up: _, core_ports: _, replica_offset: _, core: _ } = x;
+}
+fn f4046(x: &Pace_3) {
+ let _: *const RateLimiter = x;
+}
+fn f4047(x: &Patience_3) {
+ let _: *const Backoff_3 = x;
+}
+fn f4048(x: &Around_2) {
+ let _: *const ClusterView = x;
+}
+fn f4049(x: &GroupsHave_2) {
+ let _: *const CoreMembers = x;
+}
+fn f4050(x: &Membership_2) {
+ let _: *const Membership = x;
+}
+fn f4051(x: &Lead_2) {
+ let _: *const Lead = x;
+}
+fn f4052(x: &Ready_2) {
+ let _: *const ReadyReport = x;
+}
+fn f4053(x: &Stand_2) {
+ let _: *const CoreStatus = x;
+}
+fn f4054(x: &Told_4) {
+ let _: *const LastReport = x;
+}
+fn f4055(x: &RebuildOrder) {
+ let _: *const RebuildOrder_2 = x;
+}
+fn f4056(x: &Rebuilt) {
+ let _: *const Rebuilt_2 = x;
+}
+fn f4057(x: &Receiving_2) {
+ let _: *const IncomingTransfer = x;
+}
+fn f4058(x: &VerifyOrder) {
+ let _: *const VerifyOrder_2 = x;
+}
+fn f4059(x: &HandoverSeen_2) {
+ let _: *const HandoverView = x;
+}
+fn f4060(x: &Seen_2) {
+ let _: *const ReplicaView = x;
+}
+fn f4061(x: &Request_4) {
+ let _: *const Requester = &x.requester;
+}
+fn f4062(x: &Standing) {
+ let _: *const standing_1::Standing = x; { use standing_1::Standing::{}; }
+ match *x { Standing::Following => {} Standing::Elected { term: _ } => {} Standing::Serving { term: _ } => {} Standing::Away => {} Standing::Aside => {} Standing::Rebuilding { after: _, ordered: _ } => {} }
+}
+fn f4063(x: &ShardLead) {
+ let _: *const ShardLeadership = x;
+}
+fn f4064(x: &ShardLeadership) {
+ let _: *const ShardLeadership = x;
+ let _: *const spread_4::ShardLeadership = x;
+ let _: *const Here = &x.here;
+ let _: *const Option<LeaderClaim> = &x.claim;
+ let _: *const u64 = &x.leased_until_ns;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f4065(x: &Balancer) {
+ let _: fn(Vec<Node>, &[&ShardReport], usize) -> Balancer = Balancer::new;
+}
+fn f4066(x: &Node) {
+ let Node { id: _, zone: _, is_up: _, is_leaving: _, takes_replicas: _, may_lead: _ } = x;
+}
+fn f4067(x: &Verdict_2) {
+ match *x { Verdict_2::Run => {} Verdict_2::Wait => {} Verdict_2::Moved(_) => {} Verdict_2::Down => {} }
+}
+fn f4068(x: &Stopping_2) {
+ let _: *const ShutdownProgress = x;
+}
+fn f4069(x: &Piece_2) {
+ let _: *const Piece_3 = x;
+}
+fn f4070(x: &PieceOrder) {
+ let _: *const PieceOrder_2 = x;
+}
+fn f4071(x: &Sending_2) {
+ let _: *const OutgoingTransfer = x;
+}
+fn f4072(x: &ParseLimits) {
+ let ParseLimits { authenticated: _, bulk_bytes_max: _ } = x;
+}
+fn f4073(x: &Parsed) {
+ match *x { Parsed::Command { consumed: _, inline: _ } => {} Parsed::Empty { consumed: _ } => {} Parsed::Incomplete => {} }
+}
+fn f4074(x: &ProtocolError) {
+ let ProtocolError(_) = x;
+}
+fn f4075(x: &Config_2) {
+ let Config_2 { listen: _, listening: _, core_listen: _, peer_listen: _, cores: _, io: _, poll_us: _, keepalive_s: _, clients_max: _, log: _, signals: _, sizes: _ } = x;
+}
+fn f4076(x: &CoreId_2) {
+ let CoreId_2(_) = x;
+}
+fn f4077(x: &Io_2) {
+ match *x { Io_2::Uring => {} Io_2::Epoll => {} }
+}
+fn f4078(x: &LogConfig) {
+ let LogConfig { directory: _, side_directory: _, sync: _, direct: _ } = x;
+}
+fn f4079(x: &RuntimeError) {
+ match *x { RuntimeError::Forbidden { error: _, sysctl: _ } => {} RuntimeError::Missing { feature: _, since: _ } => {} RuntimeError::Ring { what: _, error: _ } => {} RuntimeError::Epoll { what: _, error: _ } => {} RuntimeError::Listen { address: _, error: _ } => {} RuntimeError::Accept { error: _ } => {} RuntimeError::Cores { asked: _, max: _ } => {} RuntimeError::Affinity { error: _ } => {} RuntimeError::Thread { core: _, error: _ } => {} RuntimeError::Descriptors { limit: _, needed: _ } => {} RuntimeError::File { what: _, path: _, error: _ } => {} RuntimeError::Locked { path: _, holder: _ } => {} RuntimeError::Machine { core: _, error: _ } => {} RuntimeError::Panicked { core: _ } => {} RuntimeError::Signals { error: _ } => {} }
+}
+fn f4080(x: &LogSync) {
+ match *x { LogSync::EachWrite => {} LogSync::OnRequest => {} }
+}
+fn f4081(x: &Sizes) {
+ let Sizes { submission_entries: _, completion_entries: _, receive_buffers: _, receive_buffer_bytes: _, mesh_ring_messages: _ } = x;
+ let _: fn(usize) -> Sizes = Sizes::for_cores;
+}
+fn f4082(x: &SegmentFile) {
+ let SegmentFile { number: _, path: _, size_bytes: _ } = x;
+}
+fn f4083(x: &Volume) {
+ let Volume { available_bytes: _ } = x;
+}
+fn f4084<B>(x: &Done<B>) {
+ match *x { Done::Write(_) => {} Done::SegmentReady { number: _, result: _ } => {} Done::Synced { id: _, result: _ } => {} Done::SegmentRemoved { number: _, result: _ } => {} Done::Side { result: _ } => {} Done::Job(_) => {} }
+}
+fn f4085() {
+ { fn f<B: LogBuffer>(a0: &LogConfig, a1: CoreId_2) -> Result_2<LogFiles<B>, RuntimeError> { <LogFiles<B>>::open(a0, a1) } }
+}
+fn f4086<B>(x: &Operation_2<B>) {
+ match *x { Operation_2::Write(_) => {} Operation_2::PrepareSegment(_) => {} Operation_2::Fdatasync { id: _, segment: _ } => {} Operation_2::RemoveSegment { number: _ } => {} Operation_2::Side(_) => {} Operation_2::Job(_) => {} Operation_2::Read(_) => {} }
+ if let Operation_2::Read(a0) = x { let _: *const FileRead = a0; }
+}
+fn f4087(x: &PrepareSegment) {
+ let _: *const PrepareSegment_2 = x;
+}
+fn f4088<B>(x: &SideOperation<B>) {
+ match *x { SideOperation::Create { name: _ } => {} SideOperation::Write { offset: _, buffer: _, len: _ } => {} SideOperation::Sync => {} SideOperation::Rename { from: _, to: _ } => {} SideOperation::SyncDirectory => {} SideOperation::Remove { name: _ } => {} }
+}
+fn f4089<B>(x: &Write_2<B>) {
+ let Write_2 { id: _, segment: _, offset: _, buffer: _, len: _ } = x;
+}
+fn f4090<B>(x: &WriteDone<B>) {
+ let WriteDone { id: _, buffer: _, result: _ } = x;
+}
+fn f4091(x: &FileCall) {
+ match *x { FileCall::Open { directory: _, path: _, flags: _ } => {} FileCall::Write { file: _, bytes: _, len: _, offset: _, registered: _ } => {} FileCall::Read { file: _, bytes: _, len: _, offset: _ } => {} FileCall::Allocate { file: _, size_bytes: _ } => {} FileCall::Sync { file: _ } => {} FileCall::SyncData { file: _ } => {} FileCall::Rename { directory: _, from: _, to: _ } => {} FileCall::Unlink { directory: _, path: _ } => {} }
+ if let FileCall::Read { file, bytes, len, offset, .. } = x { let _: *const RawFd = file; let _: *const *mut u8 = bytes; let _: *const u32 = len; let _: *const u64 = offset; }
+ { fn f<B: LogBuffer>(a0: RawFd, a1: u64, a2: &B, a3: (u32, u32)) -> FileCall { FileCall::write::<B>(a0, a1, a2, a3) } }
+}
+fn f4092(x: &PrepareSegment_2) {
+ let PrepareSegment_2 { number: _, header: _, size_bytes: _, recycle: _, within_bytes: _ } = x;
+}
+fn f4093(x: &Step_8) {
+ match *x { Step_8::TakeOld => {} Step_8::OpenTemporary => {} Step_8::Allocate => {} Step_8::Fill { offset: _ } => {} Step_8::Sync => {} Step_8::Rename => {} Step_8::SyncDirectory => {} Step_8::Tell => {} Step_8::OpenFinal => {} Step_8::Done => {} }
+}
+fn f4094(x: &Machine_3) {
+ let _: fn(Arc<dyn Acquaintances>, Arc<ExitState>) -> Machine_3 = Machine_3::new;
+ let _: fn(Machine_3, Arc<Device>) -> Machine_3 = Machine_3::with_log_device;
+ let _: fn(Machine_3, Arc<ClientCounts>) -> Machine_3 = Machine_3::with_client_counts;
+}
+fn f4095(x: &Notes) {
+ let _: *const ExitState = x;
+}
+fn f4096() {
+ use ::server::runtime::run as _;
+ use ::server::runtime::start as _;
+ use ::server::runtime::placement as _;
+ use ::server::runtime::topology as _;
+}
+fn f4097() {
+ use ::server::runtime::threads::run as _;
+ use ::server::runtime::threads::start as _;
+}
+fn f4098(x: &Shared) {
+ let Shared { bells: _, shutdown: _, abort: _, stopped_count: _ } = x;
+}
+fn f4099(x: &AcceptFailure) {
+ match *x { AcceptFailure::Again => {} AcceptFailure::Later => {} AcceptFailure::Fatal => {} }
+}
+fn f4100(x: &Addresses) {
+ let Addresses { clients: _, peers: _ } = x;
+}
+fn f4101(x: &Acceptor) {
+ let _: fn(&Acceptor) -> TlsStats = Acceptor::figures;
+}
+fn f4102(x: &TlsError) {
+ let TlsError(_) = x;
+}
+fn f4103(x: &Scripts) {
+ let _: fn(&mut Scripts, &mut Context, &mut FanOuts, &mut Connection, &str, Args_2<'_>) = Scripts::command;
+ let _: fn(&mut Scripts, &Context, &mut FanOuts, (&str, bool), Args_2<'_>, &mut Reply<'_>) -> Result_2<Vec<Edit>, CommandError> = Scripts::function_command;
+ let _: fn(&mut Scripts, &Context, (NodeId, StartId), bool) -> Option<Vec<u8>> = Scripts::next_sharing_message;
+ let _: fn(&Scripts, &CommandSpec, Args_2<'_>) -> Option<(Flags_2, RunHints)> = Scripts::find;
+ let _: for<'this> fn(&'this mut Scripts, &CommandSpec, Args_2<'_>) -> Option<&'this mut RunHints> = Scripts::mark_used;
+ { fn f(a0: &mut Scripts, a1: &Job_2, a2: impl FnOnce(&mut RunHints)) { Scripts::learn(a0, a1, a2) } }
+ let _: fn(&Scripts, &Context, &LongJobs) -> ScriptStats = Scripts::figures;
+}
+fn f4104(x: &Cache) {
+ let _: for<'this> fn(&'this Cache, &Sha) -> Option<&'this CachedScript> = Cache::get;
+ let _: for<'this> fn(&'this mut Cache, &Sha) -> Option<&'this mut CachedScript> = Cache::get_mut;
+}
+fn f4105(x: &Cached) {
+ let _: *const CachedScript = x;
+}
+fn f4106(x: &CachedScript) {
+ let _: *const CachedScript = x;
+ let _: *const cache_2::CachedScript = x;
+ let _: *const Arc<Script> = &x.script;
+ let _: *const RunHints = &x.habits;
+ is_Send(x); is_Sync(x);
+}
+fn f4107(x: &Habits) {
+ let _: *const RunHints = x;
+}
+fn f4108(x: &RunHints) {
+ let _: *const RunHints = x;
+ let _: *const cache_2::RunHints = x;
+ let _: *const bool = &x.roams;
+ let _: *const bool = &x.is_long;
+ let _: fn(&mut RunHints, bool) = RunHints::record_run;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Default(x);
+}
+fn f4109(x: &Hand) {
+ match *x { Hand::Empty => {} Hand::Wants(_) => {} Hand::Fetches { trip: _, wanted: _ } => {} Hand::Holds { trip: _, held: _, since_ns: _, is_announced: _ } => {} }
+}
+fn f4110(x: &Job_2) {
+ let Job_2 { touched: _, unix_ms: _, lacks_memory: _, accepts_copies: _, has_written: _, written_bytes: _, publications: _, published_bytes: _, replies: _, ends: _, watches: _, db: _, script: _, callee: _, run: _, last_error: _, large_reply: _, is_long: _, unmeasured_commands: _, memory_bytes: _, stats_request: _, rollback: _ } = x;
+ let _: *const Option<RunningScript> = &x.script;
+ let _: *const Option<Box<Rollback>> = &x.rollback;
+}
+fn f4111(x: &LongJob) {
+ let LongJob { work: _, conn: _, spec: _, command: _, job: _, hand: _, shards: _, period: _, was_leader: _, began_ns: _, ran_ns: _, is_killed: _, is_recalled: _, is_reported: _, is_on_thread: _ } = x;
+}
+fn f4112(x: &Rollback) {
+ let _: *const Rollback = x;
+ let _: *const job_3::Rollback = x;
+ let _: *const job_4::Rollback = x;
+ let _: *const job_2::Rollback = x;
+ let _: *const job_5::Rollback = x;
+ is_Send(x); is_Sync(x); is_Clone(x);
+}
+fn f4113(x: &Running_2) {
+ let _: *const RunningScript = x;
+}
+fn f4114(x: &RunningScript) {
+ let _: *const RunningScript = x;
+ let _: *const job_3::RunningScript = x;
+ let _: *const job_4::RunningScript = x;
+ let _: *const job_2::RunningScript = x;
+ let _: *const job_5::RunningScript = x;
+ let RunningScript { flags: _, db: _ } = x;
+ let _: *const Flags_2 = &x.flags;
+ let _: *const u16 = &x.db;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x);
+}
+fn f4115(x: &Watches) {
+ match *x { Watches::Unchecked => {} Watches::Hold => {} Watches::Changed => {} }
+}
+fn f4116(x: &Work_2) {
+ match *x { Work_2::Script => {} Work_2::Transaction => {} Work_2::Command => {} Work_2::Undo => {} Work_2::Forwarded { from: _, head: _ } => {} }
+}
+fn f4117(x: &LongJobs) {
+ let _: *const Vec<Requester> = &x.pause_requesters;
+}
+fn f4118(x: &Noted) {
+ let _: *const PersistedPeers = x;
+}
+fn f4119(x: &AskError) {
+ match *x { AskError::Unreached(_) => {} AskError::Refused(_) => {} }
+}
+fn f4120(x: &Asked_2) {
+ match *x { Asked_2::More => {} Asked_2::Question(_) => {} Asked_2::Stranger(_) => {} Asked_2::Nothing => {} }
+ if let Asked_2::Question(a0) = x { let _: *const JoinRequest = a0; }
+ if let Asked_2::Stranger(a0) = x { let _: *const Option<JoinRequest> = a0; }
+}
+fn f4121(x: &Found_4) {
+ let _: *const PeerCluster = x;
+}
+fn f4122(x: &Reply_2) {
+ match *x { Reply_2::Wait(_) => {} Reply_2::WaitForCluster(_) => {} Reply_2::Welcome(_, _) => {} Reply_2::TryArchive(_) => {} }
+ if let Reply_2::Welcome(a0, a1) = x { let _: *const PeerCluster = a0; let _: *const Welcome = a1; }
+}
+fn f4123<'a>(x: &LoadPlan<'a>) {
+ let _: *const LoadPlan_2<'a> = x;
+}
+fn f4124(x: &LoadedShard) {
+ let _: *const LoadedShard_2 = x;
+}
+fn f4125(x: &PeerCluster) {
+ let _: *const PeerCluster = x;
+ let _: *const asking_1::PeerCluster = x;
+ let PeerCluster { cluster: _, key: _ } = x;
+ let _: *const u128 = &x.cluster;
+ let _: *const Option<Key> = &x.key;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f4126() {
+ let _: fn(&str, &Token_2, Option<&NodeTls>, &JoinRequest) -> Result_2<Reply_2, AskError> = join_requests_1::ask;
+ let _: fn(&str, &Token_2, Option<&NodeTls>, u64) -> Result_2<Option<PeerCluster>, AskError> = join_requests_1::ask_cluster;
+ let _: fn(&mut PeerSession, &Token_2) -> Result<Asked_2> = join_requests_1::hear;
+ { fn f(a0: &mut PeerSession, a1: &Token_2, a2: impl Fn(&Greeting) -> bool) -> Result<Asked_2> { join_requests_1::read_request_as(a0, a1, a2) } }
+}
+fn f4127() {
+ let _: fn(&str, &Token_2, Option<&NodeTls>, &JoinRequest) -> Result_2<Reply_2, AskError> = asking_1::ask;
+ let _: fn(&str, &Token_2, Option<&NodeTls>, u64) -> Result_2<Option<PeerCluster>, AskError> = asking_1::ask_cluster;
+ let _: fn(&mut PeerSession, &Token_2) -> Result<Asked_2> = asking_1::hear;
+ { fn f(a0: &mut PeerSession, a1: &Token_2, a2: impl Fn(&Greeting) -> bool) -> Result<Asked_2> { asking_1::read_request_as(a0, a1, a2) } }
+}
+fn f4128() {
+ let _: fn(&[Tail]) -> bool = recovery_7::may_be_torn;
+ let _: fn(&[Tail], &Bases) -> Result_2<(), StartError> = recovery_7::check_released;
+ let _: fn(&Path, &Identity, &Bases) -> Result_2<Replayed, StartError> = recovery_7::check_transactions;
+ let _: fn(&[PathBuf], &Identity, &Bases) -> Result_2<(Replayed, Vec<Tail>), StartError> = recovery_7::check_what_is_there;
+ let _: fn(&Path, &Identity, &Settings, Hasher64) -> Result_2<Recovered, StartError> = recovery_7::recover_directory;
+}
+fn f4129() {
+ use ::server::startup::next_start as _;
+ use ::server::startup::checkpoint_files as _;
+ use ::server::startup::identity as _;
+ use ::server::startup::recovery as _;
+ use ::server::startup::replay as _;
+}
+fn f4130() {
+ let _: fn(&Config) -> Result_2<(), StartError> = next_start_1::check;
+ let _: fn(&Config) -> Vec<PathBuf> = next_start_1::files;
+}
+fn f4131(x: &OwnAddress) {
+ let OwnAddress { name: _, port: _ } = x;
+}
+fn f4132(x: &PeerSession) {
+ let _: *const PeerSession = x;
+ let _: *const talks_1::PeerSession = x;
+ let _: *const Vec<u8> = &x.received;
+ let _: *const Option<Box<Exchange>> = &x.exchange;
+ let _: fn(&PeerSession) -> bool = PeerSession::encrypts;
+ let _: fn(&PeerSession) -> Result<Option<Binding>> = PeerSession::binding;
+ let _: fn(&mut PeerSession, &[u8]) -> Result<()> = PeerSession::say;
+ PeerSession::obey(any(), any(), |_| any());
+ let _: fn(&mut PeerSession) -> Result<Option<Vec<Vec<u8>>>> = PeerSession::next_command;
+ is_Send(x); is_Sync(x); is_Drop(x);
+}
+fn f4133(x: &PeerSessions) {
+ let _: *const PeerSessions = x;
+ let _: *const talks_1::PeerSessions = x;
+ let _: fn(&Config, Option<&Arc<NodeTls>>) -> Result_2<PeerSessions, String> = PeerSessions::listen_to_nodes;
+ let _: fn(Vec<TcpListener>) -> PeerSessions = PeerSessions::over;
+ let _: fn(PeerSessions, u16, Option<Arc<Acceptor>>) -> PeerSessions = PeerSessions::with_tls;
+ let _: fn(&PeerSessions) -> Result<Listening_2> = PeerSessions::copy_listeners;
+ let _: fn(&PeerSessions) -> Result<SocketAddr> = PeerSessions::address;
+ { fn f(a0: &mut PeerSessions, a1: impl FnMut(&mut PeerSession) -> Result<bool>) -> Result<()> { PeerSessions::hear(a0, a1) } }
+ is_Send(x); is_Sync(x);
+}
+fn f4134(x: &Progress_3) {
+ let _: *const Progress_4 = x;
+}
+fn f4135(x: &Log_4) {
+ let _: *const Log_5 = x;
+}
+fn f4136(x: &Payload) {
+ let _: *const Payload_2 = x;
+}
+fn f4137(x: &Hearing) {
+ let _: *const ReceptionThread = x;
+}
+fn f4138(x: &Reception) {
+ let _: fn(Reception) -> ReceptionThread = Reception::hear_meanwhile;
+}
+fn f4139(x: &ReceptionThread) {
+ let _: *const ReceptionThread = x;
+ let _: fn(ReceptionThread) -> Result<Listening_2> = ReceptionThread::end;
+ is_Send(x); is_Sync(x); is_Drop(x);
+}
+fn f4140(x: &SegmentFiles) {
+ let _: *const SegmentFiles_2 = x;
+}
+fn f4141(x: &Talk) {
+ let _: *const PeerSession = x;
+}
+fn f4142(x: &Talks) {
+ let _: *const PeerSessions = x;
+}
+fn f4143(x: &Noted_2) {
+ let _: *const PersistedPeers = x;
+}
+fn f4144() {
+ { type Alias<T> = ::server_storage::http::Attempt<T>; }
+}
+fn f4145() {
+ { type Alias<T> = ::server::storage::http::Attempt<T>; }
+}
+fn f4146() {
+ { type Alias<T> = ::server_storage::archive::s3::http::Attempt<T>; }
+}
+fn f4147() {
+ { type Alias<T> = ::server::storage::archive::s3::http::Attempt<T>; }
+}
+fn f4148(x: &Failure_3) {
+ match *x { Failure_3::Transient(_) => {} Failure_3::Lasting(_) => {} }
+}
+fn f4149(x: &Reply_3) {
+ let Reply_3 { status: _, region: _, body: _ } = x;
+}
+fn f4150<'a>(x: &Request_5<'a>) {
+ let Request_5 { method: _, url: _, headers: _, body: _, is_local: _ } = x;
+}
+fn f4151(x: &Url) {
+ let Url { is_secure: _, host: _, address: _, path: _, query: _ } = x;
+}
+fn f4152(x: &Files_3) {
+ let _: fn(&mut Files_3, ShardId, Index) -> Option<String> = Files_3::take_before;
+}
+fn f4153<'p>(x: &Directory_3<'p>) {
+ let _: *const checkpoint_files_3::Directory<'p> = x;
+}
+fn f4154<'p>(x: &File<'p>) {
+ let _: *const checkpoint_files_3::File<'p> = x;
+}
+fn f4155(x: &FileSource) {
+ let _: *const checkpoint_files_3::FileSource = x;
+}
+fn f4156(x: &Loaded) {
+ let _: *const checkpoint_files_3::Loaded = x;
+ let Loaded { shards: _, files: _, bases: _, outdated: _ } = x;
+}
+fn f4157<'a>(x: &LoadPlan_2<'a>) {
+ let LoadPlan_2 { identity: _, settings: _, hasher: _, names: _, applied: _ } = x;
+}
+fn f4158(x: &LoadedShard_2) {
+ let LoadedShard_2 { shard: _, base: _, files: _, decision: _ } = x;
+ let _: *const SnapshotMeta = &x.base;
+}
+fn f4159(x: &StartError) {
+ let _: *const startup_1::StartError = x;
+}
+fn f4160(x: &Identity) {
+ let _: *const identity_5::Identity = x;
+ let Identity { cluster: _, keys: _, encrypted_keys: _, node: _, shards: _, founded: _, voters: _, grown: _, directory: _, met: _, addresses: _, epoch: _, lost: _, election_timeout_ms: _, split: _, online_splits: _, origin: _, keyring: _ } = x;
+ let _: *const SplitHistory = &x.online_splits;
+}
+fn f4161(x: &Opened) {
+ let Opened { keys: _, is_whole: _, is_current: _ } = x;
+}
+fn f4162(x: &Wrapped) {
+ let Wrapped { id: _, by: _, wrapped: _ } = x;
+}
+fn f4163(x: &NewDirectory) {
+ let _: fn(&NewDirectory) -> Result_2<Arc<ValueStore>, String> = NewDirectory::open_values;
+ let _: fn(&NewDirectory) -> bool = NewDirectory::has_values;
+ let _: fn(&NewDirectory) -> Result<()> = NewDirectory::remove_values;
+}
+fn f4164(x: &Newest) {
+ let Newest { incarnation: _, segments: _, ends: _, reached: _, mixed: _ } = x;
+}
+fn f4165(x: &ArchiveStep) {
+ let ArchiveStep { archiver: _, store: _, settings: _, encryption: _, directory: _, situation: _, result: _, has_access: _ } = x;
+ let _: *const StepInput = &x.situation;
+}
+fn f4166(x: &KeysOrder) {
+ let KeysOrder { rotates: _, directory: _, encryption: _, archive: _, owner: _, asker: _ } = x;
+}
+fn f4167(x: &LogDone_2) {
+ let _: *const log_done_1::LogDone = x; { use log_done_1::LogDone::{}; }
+ match *x { LogDone_2::Written { id: _, buffer: _, result: _ } => {} LogDone_2::SegmentReady { number: _, result: _ } => {} LogDone_2::SegmentRemoved { number: _, result: _ } => {} LogDone_2::Rebuilt { shard: _, through: _, result: _ } => {} LogDone_2::Piece { order: _, piece: _ } => {} LogDone_2::Verified { order: _, result: _ } => {} LogDone_2::LogPiece { order: _, bytes: _ } => {} LogDone_2::Probed(_) => {} LogDone_2::Exchanged(_) => {} LogDone_2::RanLarge(_) => {} LogDone_2::Values(_) => {} LogDone_2::Archived(_) => {} LogDone_2::StandbyStepDone(_) => {} LogDone_2::Rehearsed(_) => {} LogDone_2::GrowthPrepared(_) => {} LogDone_2::KeysInspected { asker: _, result: _ } => {} LogDone_2::Keys { asker: _, result: _ } => {} LogDone_2::LookedUp { found: _, unknown: _ } => {} LogDone_2::Checkpoint { result: _ } => {} }
+ if let LogDone_2::Values(a0) = x { let _: *const Box<ValueWork> = a0; }
+}
+fn f4168(x: &LogPieceOrder_2) {
+ let LogPieceOrder_2 { core: _, segment: _, offset: _, len: _, end: _, directory: _ } = x;
+}
+fn f4169(x: &LookUpOrder) {
+ let LookUpOrder { names: _, own: _ } = x;
+}
+fn f4170(x: &Piece_3) {
+ let Piece_3 { size: _, stamp: _, bytes: _ } = x;
+}
+fn f4171(x: &PieceOrder_2) {
+ let PieceOrder_2 { shard: _, index: _, to: _, offset: _, name: _, directory: _, keyring: _, values: _, stream: _ } = x;
+ let _: *const Option<Arc<ValueStore>> = &x.values;
+ let _: *const Arc<Mutex<Option<Stream_3>>> = &x.stream;
+ { fn f(a0: &PieceOrder_2, a1: impl Fn() -> Result_2<OpenCheckpoint, String>, a2: usize) -> Result_2<Piece_3, String> { PieceOrder_2::read_resolved(a0, a1, a2) } }
+}
+fn f4172(x: &RebuildOrder_2) {
+ let RebuildOrder_2 { shard: _, through: _, directory: _, identity: _, settings: _, hasher: _, applied: _ } = x;
+}
+fn f4173(x: &Rebuilt_2) {
+ let Rebuilt_2 { shard: _, ended: _ } = x;
+}
+fn f4174(x: &VerifyOrder_2) {
+ let VerifyOrder_2 { shard: _, index: _, is_received: _, cluster: _, keyring: _, directory: _ } = x;
+}
+fn f4175(x: &Origin_2) {
+ let Origin_2 { start: _, starts: _, met: _, born_ns: _, outdated: _, detached: _ } = x;
+ let _: *const StartId = &x.start;
+ let _: *const BTreeMap<u64, StartId> = &x.met;
+}
+fn f4176(x: &Reading_4) {
+ let _: *const readers_3::Reading = x; { use readers_3::Reading::{}; }
+ match *x { Reading_4::ToRecover => {} Reading_4::WhileWritten => {} }
+}
+fn f4177(x: &Recovered) {
+ let _: *const recovery_7::Recovered = x;
+ let Recovered { shards: _, tails: _, replayed: _, files: _ } = x;
+}
+fn f4178(x: &RepairError) {
+ match *x { RepairError::Refused(_) => {} RepairError::Stopped(_) => {} }
+}
+fn f4179(x: &Repaired) {
+ let Repaired { lengthened: _, unneeded: _, costs: _ } = x;
+}
+fn f4180<'s>(x: &Applier<'s>) {
+ let _: *const replay_3::Applier<'s> = x;
+}
+fn f4181(x: &Bases) {
+ let _: *const replay_3::Bases = x; { use replay_3::Bases::{}; }
+ match *x { Bases::Alone(_) => {} Bases::Grouped(_, _) => {} Bases::Final(_, _) => {} }
+ if let Bases::Grouped(a0, a1) = x { let _: *const Vec<SnapshotMeta> = a0; let _: *const Versions = a1; }
+ if let Bases::Final(a0, a1) = x { let _: *const Vec<SnapshotMeta> = a0; let _: *const Versions = a1; }
+ { fn f(a0: &Identity, a1: Versions, a2: impl Iterator<Item = SnapshotMeta>) -> Bases { Bases::new(a0, a1, a2) } }
+}
+fn f4182<P>(x: &Decided<P>) {
+ let _: *const replay_3::Decided<P> = x;
+ let Decided { order: _, shard: _, index: _, payload: _ } = x;
+}
+fn f4183() {
+ use ::server::startup::replay::EntryStream as _;
+ { fn f<L: EntryStream>(a0: &mut [L], a1: &Bases, a2: Shards, a3: &Settings) -> Result_2<(Shards, Replayed), StartError> { replay_3::apply_in_order::<L>(a0, a1, a2, a3) } }
+ let _: fn(&Shards) -> Bases = replay_3::bases_of;
+ let _: fn(usize, Hasher64) -> Shards = replay_3::empty_shards;
+ { fn f<P>(a0: Entry_6<'_>, a1: impl FnOnce(&[u8]) -> P) -> Placed<P> { replay_3::place::<P>(a0, a1) } }
+ let _: fn(&ShardLogEnd) -> Index = replay_3::resumes_after;
+ { fn f<L: EntryStream>(a0: &mut [L], a1: &Bases, a2: impl FnMut(ShardId, Index, L::Payload) -> Result_2<(), StartError>) -> Result_2<Replayed, StartError> { replay_3::take_in_order::<L>(a0, a1, a2) } }
+}
+fn f4184(x: &Failed) {
+ let _: *const replay_3::Failed = x;
+ let Failed { order: _, message: _ } = x;
+}
+fn f4185(x: &Replayed) {
+ let _: *const replay_3::Replayed = x;
+ let Replayed { entries: _, endings: _, bytes: _, groups: _ } = x;
+ let _: *const Vec<ShardLogEnd> = &x.endings;
+}
+fn f4186<'a>(x: &Split_2<'a>) {
+ let Split_2 { directory: _, identity: _, settings: _, shard_count: _ } = x;
+}
+fn f4187() {
+ { fn f<'l0>(a0: &Split_2<'l0>, a1: &mut dyn Disk, a2: Recovered, a3: fn(), a4: Option<&str>) -> Result_2<(Identity, Recovered), StartError> { <Split_2<'l0>>::run_archived(a0, a1, a2, a3, a4) } }
+}
+fn f4188(x: &Step_9) {
+ match *x { Step_9::MakeFolder(_) => {} Step_9::Create(_) => {} Step_9::Append(_, _) => {} Step_9::Sync(_) => {} Step_9::Rename(_, _) => {} Step_9::RemoveFolder(_) => {} Step_9::WriteIdentity(_, _) => {} }
+}
+fn f4189(x: &Store) {
+ let _: *const LentShards = &x.away;
+ let _: *const ReleaseTracker = &x.release;
+ let _: fn(Shards, Option<LogWriter>, Transactions_2, ReleaseTracker) -> Store = Store::new;
+}
+fn f4190(x: &Away) {
+ let _: *const LentShards = x;
+}
+fn f4191(x: &Figures_3) {
+ let _: *const ShardSummary = x;
+}
+fn f4192(x: &Waiter_3) {
+ let _: *const gate_2::Waiter = x; { use gate_2::Waiter::{}; }
+ match *x { Waiter_3::Connection(_) => {} Waiter_3::Answers { core: _, answers: _ } => {} Waiter_3::Gathering { core: _, id: _ } => {} Waiter_3::Parts { core: _, replies: _ } => {} }
+}
+fn f4193(x: &LentShards) {
+ let _: *const LentShards = x;
+ let _: *const lent_2::LentShards = x;
+ let _: *const away_1::LentShards = x;
+ let _: *const away_2::LentShards = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4194(x: &ShardSummary) {
+ let _: *const ShardSummary = x;
+ let _: *const lent_2::ShardSummary = x;
+ let _: *const away_1::ShardSummary = x;
+ let _: *const away_2::ShardSummary = x;
+ let ShardSummary { stats: _, effect_bytes: _, unfreed: _, index_bytes: _, is_backfilling: _, blocking_keys: _, databases: _ } = x;
+ let _: *const ShardStats = &x.stats;
+ let _: *const u64 = &x.effect_bytes;
+ let _: *const usize = &x.unfreed;
+ let _: *const usize = &x.index_bytes;
+ let _: *const bool = &x.is_backfilling;
+ let _: *const [usize; 2] = &x.blocking_keys;
+ let _: *const [(usize, usize, u64); 16] = &x.databases;
+ let _: fn(&Shard) -> ShardSummary = ShardSummary::of;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Default(x);
+}
+fn f4195(x: &Reserved) {
+ is_Sync(x);
+}
+fn f4196(x: &Tunnel_2) {
+ let _: *const Tunnel = x;
+}
+fn f4197(x: &Until_2) {
+ let _: *const tunnel_1::TunnelWait = x; { use tunnel_1::TunnelWait::{}; }
+ let _: *const tunnel_3::TunnelWait = x; { use tunnel_3::TunnelWait::{}; }
+ let _: *const tunnel_1::Until = x; { use tunnel_1::Until::{}; }
+ let _: *const tunnel_3::Until = x; { use tunnel_3::Until::{}; }
+ match *x { Until_2::Empty => {} Until_2::Room => {} Until_2::Local => {} }
+}
+fn f4198(x: &Passed_2) {
+ let _: *const ProxiedCommand = x;
+}
+fn f4199(x: &Queue_2) {
+ let _: *const Queue = x;
+}
+fn f4200(x: &Scanner_3) {
+ let _: *const Scanner_2 = x;
+}
+fn f4201(x: &What_2) {
+ let _: *const scanner_1::ScanResult = x; { use scanner_1::ScanResult::{}; }
+ let _: *const scanner_2::ScanResult = x; { use scanner_2::ScanResult::{}; }
+ let _: *const scanner_1::What = x; { use scanner_1::What::{}; }
+ let _: *const scanner_2::What = x; { use scanner_2::What::{}; }
+ match *x { What_2::Part => {} What_2::Reply { array: _ } => {} What_2::Push => {} What_2::Inner(_) => {} What_2::Broken => {} }
+}
+fn f4202() {
+ let _: fn(&Context, &mut Connection, Args_2<'_>) = words_3::obey;
+ let _: fn(&mut Vec<u8>, &Connection, Now_2) = words_3::write_client;
+}
+fn f4203(x: &FollowerLiveness) {
+ let _: *const FollowerLiveness = x;
+ let _: *const silence_2::FollowerLiveness = x;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4204(x: &Silences) {
+ let _: *const FollowerLiveness = x;
+}
+fn f4205() {
+ use ::server_base::directory::values as _;
+}
+fn f4206(x: &ArchiveSearch) {
+ let _: *const ArchiveSearch = x;
+ let _: *const Vec<Box<[u8]>> = &x.keys;
+ let _: *const Archive = &x.settings;
+ let _: *const Encryption = &x.encryption;
+ let _: *const PathBuf = &x.directory;
+ let _: *const Result_2<Copies, String> = &x.result;
+ let _: fn(Vec<Box<[u8]>>, &Config) -> ArchiveSearch = ArchiveSearch::new;
+ is_Send(x); is_Sync(x);
+}
+fn f4207(x: &Collection_2) {
+ let _: *const Collection_2 = x;
+ let _: *const Collector = &x.collector;
+ let _: *const Arc<ValueStore> = &x.store;
+ let _: *const PathBuf = &x.directory;
+ let _: *const Keyring = &x.keyring;
+ let _: *const Result_2<(), String> = &x.result;
+ let _: fn(Collector, Arc<ValueStore>, &Config) -> Collection_2 = Collection_2::new;
+ is_Send(x); is_Sync(x);
+}
+fn f4208(x: &ValueRead) {
+ let _: *const ValueRead = x;
+ let _: *const Read_2 = &x.read;
+ let _: *const EncodingLimits = &x.limits;
+ let _: *const Hasher64 = &x.hasher;
+ let _: *const u64 = &x.started_ns;
+ let _: *const bool = &x.is_retry;
+ let _: fn(Read_2, EncodingLimits, Hasher64, u64) -> ValueRead = ValueRead::new;
+ is_Send(x);
+}
+fn f4209(x: &ValueWork) {
+ let _: *const ValueWork = x; { use ValueWork::{}; }
+ match *x { ValueWork::Read(_) => {} ValueWork::Task(_) => {} ValueWork::Collect(_) => {} ValueWork::Search(_) => {} }
+ if let ValueWork::Read(a0) = x { let _: *const ValueRead = a0; }
+ if let ValueWork::Task(a0) = x { let _: *const Task = a0; }
+ if let ValueWork::Collect(a0) = x { let _: *const Collection_2 = a0; }
+ if let ValueWork::Search(a0) = x { let _: *const Box<ArchiveSearch> = a0; }
+ is_Send(x); is_Debug(x);
+}
+fn f4210(x: &CoreStatsRequest) {
+ let CoreStatsRequest { ticket: _, pending_cores: _, responses: _ } = x;
+}
+fn f4211() {
+ let _: fn(&Path) -> bool = disk_2::is_in_use;
+}
+fn f4212() {
+ let _: fn(&Path) -> bool = disk_1::is_in_use;
+}
+fn f4213(x: &FileRead) {
+ let _: *const FileRead = x;
+ let _: *const file_7::FileRead = x;
+ { fn f(a0: RawFd, a1: Range<u64>, a2: impl FnOnce(Result<&[u8]>) -> JobDone + Send + 'static) -> FileRead { FileRead::new(a0, a1, a2) } }
+ is_Send(x);
+}
+fn f4214(x: &ExitState) {
+ let _: *const ExitState = x;
+ let _: *const host_2::ExitState = x;
+ let ExitState { removed: _, is_stop_asked: _, must_rejoin: _, restart: _ } = x;
+ let _: *const AtomicUsize = &x.removed;
+ let _: *const AtomicBool = &x.is_stop_asked;
+ let _: *const AtomicBool = &x.must_rejoin;
+ let _: *const Restart_2 = &x.restart;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4215() {
+ use ::server_runtime::placement as _;
+ use ::server_runtime::topology as _;
+}
+fn f4216(x: &Placement_2) {
+ let _: *const Placement_2 = x;
+ let _: *const placement_3::Placement = x;
+ let _: fn(&Topology_2, usize, &[usize]) -> Result_2<Placement_2, String> = Placement_2::plan;
+ let _: fn(Placement_2) = Placement_2::install;
+ is_Send(x); is_Sync(x); is_Debug(x);
+}
+fn f4217() {
+ let _: fn() -> Option<usize> = placement_4::cores_on_numa_host;
+ let _: fn(usize) = placement_4::move_near;
+ let _: fn() = placement_4::move_to_background;
+}
+fn f4218() {
+ let _: fn() -> Option<usize> = placement_3::cores_on_numa_host;
+ let _: fn(usize) = placement_3::move_near;
+ let _: fn() = placement_3::move_to_background;
+}
+fn f4219() {
+ use ::server_runtime::restart::watch as _;
+}
+fn f4220() {
+ use ::server::runtime::restart::watch as _;
+}
+fn f4221() {
+ let _: *const &str = &watch_2::KEY_FAILS;
+ let _: fn() -> bool = watch_2::is_probe;
+ let _: fn(Vec<PathBuf>) -> Result<()> = watch_2::start;
+}
+fn f4222() {
+ let _: *const &str = &watch_1::KEY_FAILS;
+ let _: fn() -> bool = watch_1::is_probe;
+ let _: fn(Vec<PathBuf>) -> Result<()> = watch_1::start;
+}
+fn f4223(x: &Topology_2) {
+ let _: *const Topology_2 = x;
+ let _: *const topology_2::Topology = x;
+ let _: fn() -> Result_2<Topology_2, RuntimeError> = Topology_2::of_this_process;
+ let _: fn(&Topology_2) -> Option<f64> = Topology_2::quota;
+ let _: fn(&Topology_2, usize) -> usize = Topology_2::default_cores;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x); is_Display(x);
+}
+fn f4224() {
+ { fn f<P: Deref<Target = [u8]> + Send>(a0: &mut Shards, a1: &Settings, a2: usize, a3: impl FnOnce(&mut dyn FnMut(ShardId, Index, P) -> Result_2<(), StartError>) -> Result_2<Replayed, StartError>) -> Result_2<Replayed, StartError> { appliers_3::apply_by_threads::<P>(a0, a1, a2, a3) } }
+}
+fn f4225() {
+ let _: *const &str = &archive_9::NEEDS_KEY;
+ let _: fn(&Archive, &Encryption) -> Result_4<Catalogue> = archive_9::newest_catalogue;
+ let _: fn(&mut ArchiveSearch) = archive_9::search;
+}
+fn f4226() {
+ let _: *const &str = &archive_5::NEEDS_KEY;
+ let _: fn(&Archive, &Encryption) -> Result_4<Catalogue> = archive_5::newest_catalogue;
+ let _: fn(&mut ArchiveSearch) = archive_5::search;
+}
+fn f4227() {
+ let _: *const &str = &checkpoint_files_3::DIRECTORY;
+ let _: fn(&Path, &Identity) -> Result_2<Vec<LoadedShard_2>, StartError> = checkpoint_files_3::inspect_checkpoints;
+ let _: fn(&Path, &Identity, &[String]) -> Result_2<Vec<LoadedShard_2>, StartError> = checkpoint_files_3::inspect_checkpoints_but;
+ let _: fn(&Path, &Identity, &Settings, Hasher64) -> Result_2<Loaded, StartError> = checkpoint_files_3::load_checkpoints;
+ let _: fn(&PieceOrder_2) -> Result_2<Piece_3, StartError> = checkpoint_files_3::read_piece;
+ let _: fn(&VerifyOrder_2) -> Result_2<(), StartError> = checkpoint_files_3::verify_checkpoint;
+ { fn f<T>(a0: &Path, a1: impl FnOnce(&Directory_3<'_>, &[(String, u64)]) -> Result_2<T, StartError>) -> Result_2<T, StartError> { checkpoint_files_3::with_checkpoints::<T>(a0, a1) } }
+}
+fn f4228() {
+ let _: *const &str = &identity_5::FILE;
+ let _: *const &str = &identity_5::SPLIT_MARK;
+ let _: fn() -> Result_2<DirectoryId, String> = identity_5::new_directory_id;
+ let _: fn(u64, u64) -> u64 = identity_5::owed_ms;
+ let _: fn() -> Result_2<u128, String> = identity_5::random;
+ let _: fn() -> Result_2<[u64; 4], StartError> = identity_5::random_seeds;
+}
+fn f4229() {
+ use ::server_storage::journal as _;
+ use ::server_storage::parents as _;
+ use ::server_storage::values as _;
+}
+fn f4230() {
+ use ::server::storage::journal as _;
+ use ::server::storage::parents as _;
+ use ::server::storage::values as _;
+}
+fn f4231() {
+ let _: fn(&Path) -> Result_2<(), StartError> = journal_3::check;
+ let _: fn(&Path, &[PathBuf]) -> Result_2<(), StartError> = journal_3::close;
+ let _: fn(&Path, LogIdentity, u64) -> Option<JournalHeader> = journal_3::create;
+ let _: fn(&Path) -> PathBuf = journal_3::path_of;
+ let _: fn(&Path) -> Result_2<(), StartError> = journal_3::remove;
+ let _: fn(&Path, &[PathBuf]) -> Result_2<(), StartError> = journal_3::replay;
+}
+fn f4232() {
+ let _: fn(&Path) -> Result_2<(), StartError> = journal_2::check;
+ let _: fn(&Path, &[PathBuf]) -> Result_2<(), StartError> = journal_2::close;
+ let _: fn(&Path, LogIdentity, u64) -> Option<JournalHeader> = journal_2::create;
+ let _: fn(&Path) -> PathBuf = journal_2::path_of;
+ let _: fn(&Path) -> Result_2<(), StartError> = journal_2::remove;
+ let _: fn(&Path, &[PathBuf]) -> Result_2<(), StartError> = journal_2::replay;
+}
+fn f4233(x: &PersistedPeers) {
+ let _: *const PersistedPeers = x;
+ let _: *const known_peers_2::PersistedPeers = x;
+ let _: *const acquaintances_4::PersistedPeers = x;
+ let _: *const acquaintances_2::PersistedPeers = x;
+ let _: *const fn() -> u64 = &x.memory_bytes;
+ let _: *const Option<Marker> = &x.marker;
+ let _: fn(PathBuf, Identity) -> PersistedPeers = PersistedPeers::new;
+ is_Send(x); is_Sync(x); is_Acquaintances(x);
+}
+fn f4234() {
+ let _: fn(&Path) -> Result_2<Identity, StartError> = alone_3::force_quorum;
+}
+fn f4235(x: &StandbyStep) {
+ let StandbyStep { follower: _, store: _, settings: _, encryption: _, input: _, output: _ } = x;
+}
+fn f4236() {
+ let _: fn(&Identity) -> Option<Identity> = parents_2::identity_before_split;
+ let _: fn(&LoadPlan_2<'_>, u16, Option<Box<Shard>>) -> Result_2<Box<Shard>, StartError> = parents_2::initial_shard;
+ { fn f<D: CheckpointDirectory_2, L: EntryStream>(a0: &LoadPlan_2<'_>, a1: &D, a2: &mut [L], a3: Range<usize>) -> Result_2<Shards, StartError> { parents_2::recover_children::<D, L>(a0, a1, a2, a3) } }
+}
+fn f4237() {
+ let _: fn(&Identity) -> Option<Identity> = parents_1::identity_before_split;
+ let _: fn(&LoadPlan_2<'_>, u16, Option<Box<Shard>>) -> Result_2<Box<Shard>, StartError> = parents_1::initial_shard;
+ { fn f<D: CheckpointDirectory_2, L: EntryStream>(a0: &LoadPlan_2<'_>, a1: &D, a2: &mut [L], a3: Range<usize>) -> Result_2<Shards, StartError> { parents_1::recover_children::<D, L>(a0, a1, a2, a3) } }
+}
+fn f4238() {
+ { fn f(a0: &[PathBuf], a1: &Identity, a2: &Bases, a3: Reading_4, a4: impl FnOnce(&mut [Log_5]) -> Result_2<Replayed, StartError>) -> Result_2<(Replayed, Vec<Tail>), StartError> { readers_3::read_logs(a0, a1, a2, a3, a4) } }
+}
+fn f4239() {
+ { fn f<L: EntryStream>(a0: &RebuildOrder_2, a1: (Box<Shard>, SnapshotMeta), a2: &mut [L]) -> Result_2<(Rebuilt_2, u64), StartError> { rebuild_2::apply_logs::<L>(a0, a1, a2) } }
+ { fn f<D: CheckpointDirectory_2>(a0: &RebuildOrder_2, a1: &D, a2: &[(String, u64)]) -> Result_2<(Box<Shard>, SnapshotMeta), StartError> { rebuild_2::load_checkpoint::<D>(a0, a1, a2) } }
+ { fn f<D: CheckpointDirectory_2>(a0: &RebuildOrder_2, a1: &D, a2: &[(String, u64)], a3: impl FnOnce(&LoadPlan_2<'_>, usize) -> Result_2<Option<Shards>, StartError>) -> Result_2<(Box<Shard>, SnapshotMeta), StartError> { rebuild_2::load_or_inherit::<D>(a0, a1, a2, a3) } }
+}
+fn f4240() {
+ { fn f<L: EntryStream>(a0: &RebuildOrder_2, a1: (Box<Shard>, SnapshotMeta), a2: &mut [L]) -> Result_2<(Rebuilt_2, u64), StartError> { rebuild_1::apply_logs::<L>(a0, a1, a2) } }
+ { fn f<D: CheckpointDirectory_2>(a0: &RebuildOrder_2, a1: &D, a2: &[(String, u64)]) -> Result_2<(Box<Shard>, SnapshotMeta), StartError> { rebuild_1::load_checkpoint::<D>(a0, a1, a2) } }
+ { fn f<D: CheckpointDirectory_2>(a0: &RebuildOrder_2, a1: &D, a2: &[(String, u64)], a3: impl FnOnce(&LoadPlan_2<'_>, usize) -> Result_2<Option<Shards>, StartError>) -> Result_2<(Box<Shard>, SnapshotMeta), StartError> { rebuild_1::load_or_inherit::<D>(a0, a1, a2, a3) } }
+}
+fn f4241() {
+ { fn f<L: EntryStream>(a0: &RebuildOrder_2, a1: (Box<Shard>, SnapshotMeta), a2: &mut [L]) -> Result_2<(Rebuilt_2, u64), StartError> { rebuild_3::apply_logs::<L>(a0, a1, a2) } }
+ { fn f<D: CheckpointDirectory_2>(a0: &RebuildOrder_2, a1: &D, a2: &[(String, u64)]) -> Result_2<(Box<Shard>, SnapshotMeta), StartError> { rebuild_3::load_checkpoint::<D>(a0, a1, a2) } }
+}
+fn f4242() {
+ let _: fn(&RebuildOrder_2) -> Result_2<Rebuilt_2, StartError> = rebuild_files_3::rebuild_shard;
+}
+fn f4243() {
+ let _: fn(&ShardLogEnd) -> Index = replay_2::resumes_after;
+}
+fn f4244() {
+ let _: fn(&ShardLogEnd) -> Index = replay_1::resumes_after;
+}
+fn f4245() {
+ let _: fn(&Path) -> Result_2<Vec<PathBuf>, StartError> = segments_3::core_directories;
+ let _: fn(&LogPieceOrder_2) -> Result_2<Vec<u8>, StartError> = segments_3::read_log_piece;
+}
+fn f4246() {
+ let _: fn(&Identity, &Shards, Option<&str>) -> String = draft_2::parent;
+}
+fn f4247() {
+ let _: fn(&Identity, &Shards, Option<&str>) -> String = draft_1::parent;
+}
+fn f4248() {
+ let _: *const &str = &values_3::DIRECTORY;
+ let _: fn(&Settings, &Path, &Keyring) -> Result_2<Settings, String> = values_3::attach;
+ use ::server_storage::values::check as _;
+ let _: fn(&Path, &Keyring) -> Result_2<Arc<ValueStore>, String> = values_3::open;
+ use ::server_storage::values::scratch as _;
+ let _: fn(Arc<ValueStore>, u64) -> Settings = values_3::spilling_to;
+}
+fn f4249() {
+ let _: *const &str = &values_2::DIRECTORY;
+ let _: fn(&Settings, &Path, &Keyring) -> Result_2<Settings, String> = values_2::attach;
+ use ::server::storage::values::check as _;
+ let _: fn(&Path, &Keyring) -> Result_2<Arc<ValueStore>, String> = values_2::open;
+ use ::server::storage::values::scratch as _;
+ let _: fn(Arc<ValueStore>, u64) -> Settings = values_2::spilling_to;
+}
+fn f4250() {
+ let _: fn(&Path, &Identity, &str) -> Result_2<Vec<String>, Box<dyn Error>> = check_3::find_damage;
+ let _: fn(&Path, &Keyring) -> Result_2<(), StartError> = check_3::require_files;
+}
+fn f4251() {
+ let _: fn(&Path, &Identity, &str) -> Result_2<Vec<String>, Box<dyn Error>> = check_2::find_damage;
+ let _: fn(&Path, &Keyring) -> Result_2<(), StartError> = check_2::require_files;
+}
+fn f4252(x: &ScratchFile) {
+ let _: *const ScratchFile = x;
+ let _: *const scratch_1::ScratchFile = x;
+ let _: fn(&Path) -> Result_2<ScratchFile, String> = ScratchFile::create;
+ let _: fn(&ScratchFile) -> u64 = ScratchFile::size_bytes;
+ let _: fn(&ScratchFile, &mut [u8], u64) -> Result<()> = ScratchFile::read_exact_at;
+ is_Send(x); is_Sync(x); is_Write(x);
+}
+fn f4253() {
+ let _: fn(&Path) -> Result_2<Arc<ValueStore>, String> = scratch_2::open;
+}
+fn f4254() {
+ let _: fn(&Path) -> Result_2<Arc<ValueStore>, String> = scratch_1::open;
+}
+fn f4255(x: &Asked_3) {
+ let _: *const PendingOperation = x;
+}
+fn f4256(x: &Client_3) {
+ let _: *const VecDeque<PendingOperation> = &x.asked;
+ let _: fn(&mut Client_3, &[u8]) -> Result_2<Vec<PendingOperation>, String> = Client_3::on_bytes;
+ let _: fn(&mut Client_3) -> VecDeque<PendingOperation> = Client_3::forget;
+}
+fn f4257(x: &PendingOperation) {
+ let _: *const PendingOperation = x;
+ let _: *const client_3::PendingOperation = x;
+ let PendingOperation { record: _, operation: _, replies: _, second: _, since: _ } = x;
+ let _: *const Option<usize> = &x.record;
+ let _: *const Option<Operation_3> = &x.operation;
+ let _: *const Vec<Reply_4> = &x.replies;
+ let _: *const bool = &x.second;
+ let _: *const Option<WaitBaseline> = &x.since;
+ is_Send(x); is_Sync(x);
+}
+fn f4258(x: &FaultMix) {
+ let _: *const FaultMix = x;
+ let _: *const faults_1::FaultMix = x;
+ let _: *const Vec<Trouble> = &x.kinds;
+ let _: fn(&[Trouble], &Plan_4, &mut Rng) -> FaultMix = FaultMix::random;
+ is_Send(x); is_Sync(x);
+}
+fn f4259(x: &Mood) {
+ let _: *const FaultMix = x;
+}
+fn f4260(x: &ClientOp) {
+ let _: *const ClientOp = x;
+ let _: *const graph_3::ClientOp = x;
+ let ClientOp { name: _, asked_ns: _, fate: _, puts: _, sights: _ } = x;
+ let _: *const String = &x.name;
+ let _: *const u64 = &x.asked_ns;
+ let _: *const Fate = &x.fate;
+ let _: *const Vec<(Object_3, u64)> = &x.puts;
+ let _: *const Vec<(Object_3, Sight)> = &x.sights;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Debug(x);
+}
+fn f4261(x: &Deed) {
+ let _: *const ClientOp = x;
+}
+fn f4262(x: &Fate) {
+ match *x { Fate::Done { at_ns: _ } => {} Fate::Unknown => {} Fate::Refused => {} }
+}
+fn f4263(x: &Object_3) {
+ match *x { Object_3::List(_) => {} Object_3::Account { bank: _, number: _ } => {} Object_3::Sets(_) => {} Object_3::Copy(_) => {} }
+}
+fn f4264(x: &Sight) {
+ match *x { Sight::All(_) => {} Sight::Length(_) => {} Sight::Has(_) => {} Sight::Lacks(_) => {} Sight::Copied { number: _, of: _, all: _ } => {} }
+}
+fn f4265() {
+ let _: fn(Vec<ClientOp>) -> Result_2<(), String> = graph_4::check;
+}
+fn f4266() {
+ let _: fn(Vec<ClientOp>) -> Result_2<(), String> = graph_3::check;
+}
+fn f4267(x: &Step_10) {
+ let Step_10 { grows: _, element: _, asked_ns: _, answered_ns: _, length: _, elements: _, stale: _ } = x;
+}
+fn f4268(x: &Ending_2) {
+ match *x { Ending_2::Unknown => {} Ending_2::Refused => {} Ending_2::Done { at_ns: _, seen: _ } => {} }
+}
+fn f4269(x: &Record_6) {
+ let Record_6 { operation: _, asked_ns: _, node: _, connection: _, stale: _, cut: _, ending: _ } = x;
+}
+fn f4270(x: &Seen_3) {
+ match *x { Seen_3::Written => {} Seen_3::Value(_) => {} Seen_3::Length(_) => {} Seen_3::Elements(_) => {} Seen_3::Sights(_) => {} }
+}
+fn f4271(x: &Since) {
+ let _: *const WaitBaseline = x;
+}
+fn f4272(x: &WaitBaseline) {
+ let _: *const WaitBaseline = x;
+ let _: *const holders_3::WaitBaseline = x;
+ is_Send(x); is_Sync(x);
+}
+fn f4273(x: &Machine_4) {
+ let _: *const Option<CheckpointFaults> = &x.spoiling;
+}
+fn f4274(x: &State) {
+ match *x { State::Up(_) => {} State::Down(_) => {} }
+}
+fn f4275(x: &Operation_3) {
+ match *x { Operation_3::Set { key: _, value: _ } => {} Operation_3::Get { key: _ } => {} Operation_3::Increment { key: _ } => {} Operation_3::WatchIncrement { key: _ } => {} Operation_3::Count { key: _ } => {} Operation_3::Push { key: _, value: _ } => {} Operation_3::Tell { key: _, value: _, transaction: _ } => {} Operation_3::Range { key: _ } => {} Operation_3::SetPair { key: _, value: _, transaction: _ } => {} Operation_3::GetPair { key: _, transaction: _ } => {} Operation_3::Wait { nodes: _, timeout_ms: _ } => {} Operation_3::SetFor { key: _, value: _, ms: _ } => {} Operation_3::GetWhile { key: _ } => {} Operation_3::Documents { value: _ } => {} Operation_3::Tally { value: _ } => {} Operation_3::Transaction(_) => {} }
+}
+fn f4276(x: &Outcome_5) {
+ let Outcome_5 { done: _, transactions: _, refused: _, unknown: _, redirected: _, in_doubt: _, cut_off: _, ended: _, follower_reads: _, held: _, holders: _, heard: _, compared: _, revoked_tried: _, probed: _, restored: _, gaps: _, kills: _, power_cuts: _, stops: _, hand_overs: _, pauses: _, partitions: _, wires_broken: _, disk_failures: _, disks_full: _, rotten_logs: _, rotten_checkpoints: _, fallbacks: _, rot_refused: _, replaced: _, spoilt: _, wall_leaps: _, leaps: _, doubtful_reads: _, wipes: _, old_directories: _, moves: _, joined: _, removed: _, drained: _, healed: _, splits: _, spread: _, vacant: _, retimes: _, waits: _, upgrades: _, raises: _, version_refusals: _, terms: _, checkpoints: _, expired: _, rebuilds: _, voids: _, received: _, log_bytes: _, rare_ways: _, troubles: _, virtual_ns: _, digest: _ } = x;
+}
+fn f4277(x: &Plan_4) {
+ let Plan_4 { seed: _, nodes: _, shards: _, cores: _, clients: _, operations: _, kinds: _, only: _, election_timeout_ms: _, retimed: _, buggify: _, upgrades: _, waits: _, ending_keys: _, tells: _, caches: _, rights: _, probes: _, searches: _, events: _, archives: _, archive_mistakes: _, encrypts: _, tallies: _, documents: _, ends: _, transactions_percent: _, forgetful: _, proves: _, redirects: _, named: _, hesitates: _, grows: _, spreads: _, splits: _, heals: _, loses_node: _, wipes_many: _, all_huge: _ } = x;
+}
+fn f4278(x: &Trouble) {
+ match *x { Trouble::Kill => {} Trouble::PowerCut => {} Trouble::PowerCutOfAll => {} Trouble::Pause => {} Trouble::PauseInTurn => {} Trouble::Partition => {} Trouble::PartitionsEnd => {} Trouble::Disk => {} Trouble::Connections => {} Trouble::Isolation => {} Trouble::Stop => {} Trouble::Failover => {} Trouble::FailoverDeaf => {} Trouble::Wipe => {} Trouble::Join => {} Trouble::Remove => {} Trouble::Drain => {} Trouble::Rot => {} Trouble::WallClock => {} Trouble::Clock => {} Trouble::CheckpointDisk => {} Trouble::OldDirectory => {} Trouble::Move => {} Trouble::OtherKey => {} }
+}
+fn f4279(x: &Probe_3) {
+ match *x { Probe_3::Transfers => {} Probe_3::Sums => {} Probe_3::Script => {} Probe_3::SetsConfig => {} Probe_3::ReadsConfig => {} Probe_3::Search(_) => {} Probe_3::WritesChain => {} Probe_3::ReadsChain => {} }
+ if let Probe_3::WritesChain = x {}
+ if let Probe_3::ReadsChain = x {}
+}
+fn f4280(x: &Access_2) {
+ let Access_2 { value: _, writes: _, asked_ns: _, answered_ns: _ } = x;
+}
+fn f4281(x: &CheckpointFaults) {
+ let _: *const CheckpointFaults = x;
+ let _: *const spoiling_1::CheckpointFaults = x;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x);
+}
+fn f4282(x: &Spoiling) {
+ let _: *const CheckpointFaults = x;
+}
+fn f4283(x: &Transaction_3) {
+ match *x { Transaction_3::Append { tag: _, to: _, of: _ } => {} Transaction_3::Move { number: _, from: _, to: _ } => {} Transaction_3::Audit { bank: _ } => {} Transaction_3::Add { sets: _, member: _ } => {} Transaction_3::Shift { sets: _, member: _ } => {} Transaction_3::Members { sets: _ } => {} Transaction_3::Copy { number: _ } => {} Transaction_3::Copies { first: _, count: _ } => {} }
+}
+fn f4284(x: &Direction) {
+ let _: *const Direction = x;
+ let _: *const wires_1::Direction = x;
+ let Direction { until_ns: _, held: _ } = x;
+ let _: *const u64 = &x.until_ns;
+ let _: *const VecDeque<Parcel> = &x.held;
+ is_Send(x); is_Sync(x); is_Default(x); is_Debug(x);
+}
+fn f4285(x: &End_3) {
+ match *x { End_3::Client(_) => {} End_3::Node { machine: _, start: _, conn: _ } => {} }
+}
+fn f4286(x: &Parcel) {
+ match *x { Parcel::Bytes(_) => {} Parcel::Ended => {} Parcel::Gone => {} }
+}
+fn f4287(x: &Way_2) {
+ let _: *const Direction = x;
+}
+fn f4288(x: &Wire) {
+ let Wire { ends: _, alive: _, sending: _, ways: _, stalled: _, broken: _ } = x;
+ let _: *const [Direction; 2] = &x.ways;
+}
+fn f4289(x: &Event_3) {
+ match *x { Event_3::Turn { machine: _, core: _, start: _ } => {} Event_3::Rest { machine: _, core: _, start: _, began_ns: _ } => {} Event_3::Disk { machine: _, core: _, start: _, operation: _ } => {} Event_3::Boot { machine: _, start: _ } => {} Event_3::Dial { machine: _, core: _, start: _, attempt: _, address: _ } => {} Event_3::DialFailed { machine: _, core: _, start: _, attempt: _ } => {} Event_3::Arrive { wire: _, to: _, parcel: _ } => {} Event_3::Taken { wire: _, end: _, bytes: _ } => {} Event_3::Broken { wire: _, end: _ } => {} Event_3::TimeOut { wire: _ } => {} Event_3::Mend => {} Event_3::PutBack { machine: _ } => {} Event_3::Unstall { wire: _ } => {} Event_3::Step { client: _ } => {} Event_3::Patience { client: _, connection: _, answers: _ } => {} Event_3::Restore { machine: _ } => {} Event_3::Grow => {} Event_3::Split => {} Event_3::Admit => {} Event_3::Replace { machine: _ } => {} Event_3::Trouble => {} Event_3::Incident => {} Event_3::Operate => {} Event_3::Retime => {} Event_3::RetimeOne { machine: _ } => {} Event_3::Upgrade => {} Event_3::UpgradeOne { machine: _, most: _ } => {} }
+}
+fn f4290(x: &World) {
+ let _: *const FaultMix = &x.mood;
+ let _: fn(&World, Operation_3) -> Option<WaitBaseline> = World::since;
+ let _: fn(&mut World, &PendingOperation) -> Result_2<(), String> = World::check_holders;
+}
+fn f4291(x: &Rule) {
+ match *x { Rule::Exact => {} Rule::Unordered(_) => {} Rule::Time(_) => {} Rule::Times(_) => {} Rule::StreamTimes => {} Rule::Chance => {} }
+}
+fn f4292(x: &Family) {
+ let Family { name: _, letter: _, templates: _ } = x;
+}
+fn f4293() {
+ let _: *const &[KnownDifference] = &known_1::KNOWN;
+}
+fn f4294(x: &Known_2) {
+ let _: *const KnownDifference = x;
+}
+fn f4295(x: &KnownDifference) {
+ let _: *const KnownDifference = x;
+ let KnownDifference { versions: _, why: _, applies: _ } = x;
+ let _: *const ((u32, u32), (u32, u32)) = &x.versions;
+ let _: *const &'static str = &x.why;
+ let _: *const fn(&Words_2, &Node_2, &Node_2) -> bool = &x.applies;
+ is_Send(x); is_Sync(x);
+}
+fn f4296(x: &Node_2) {
+ match *x { Node_2::Line(_) => {} Node_2::Blob(_, _) => {} Node_2::Many(_, _) => {} }
+}
+fn f4297(x: &Counts_2) {
+ let Counts_2 { commands: _, errors: _, events: _, known: _ } = x;
+}
+fn f4298(x: &Difference) {
+ let Difference { step: _, command: _, redis: _, quoring: _, happens_again: _ } = x;
+}
+fn f4299(x: &Look) {
+ match *x { Look::Whole => {} Look::AfterRestart => {} }
+}
+fn f4300(x: &Kind_9) {
+ match *x { Kind_9::Plain => {} Kind_9::Scan => {} Kind_9::Pop => {} Kind_9::Wait => {} }
+}
+fn f4301(x: &Step_11) {
+ let Step_11 { kind: _, commands: _ } = x;
+}
+fn f4302(x: &Amount) {
+ match *x { Amount::Time(_) => {} Amount::Cases(_) => {} }
+}
+fn f4303(x: &Fuzzer) {
+ let Fuzzer { name: _, case: _ } = x;
+}
+fn f4304() {
+ use ::tests::fuzz::sketches as _;
+}
+fn f4305() {
+ let _: fn(u64) = sketches_1::case;
+ let _: fn(u64) = sketches_1::series_case;
+}
+fn f4306(x: &Cluster_2) {
+ let _: fn(u16, &[&str]) -> Result_3<Cluster_2> = Cluster_2::start_at_version;
+}
+fn f4307(x: &Value_6) {
+ match *x { Value_6::Simple(_) => {} Value_6::Error(_) => {} Value_6::Integer(_) => {} Value_6::Bulk(_) => {} Value_6::Null => {} Value_6::Array(_) => {} }
+}
+fn f4308(x: &Served) {
+ let Served { key_set: _, fetches: _ } = x;
+}
+fn f4309(x: &Kind_10) {
+ match *x { Kind_10::Ext4 => {} Kind_10::Btrfs => {} Kind_10::Tmpfs => {} }
+}
+fn f4310(x: &Finding) {
+ let Finding { seed: _, what: _ } = x;
+}
+fn f4311(x: &Table_4) {
+ let Table_4 { file: _, kept: _, seeds_max: _, try_seed: _ } = x;
+}
+fn f4312(x: &Checker) {
+ let _: fn(&mut Checker, usize, &PendingOperation_2, u64) -> Result_2<(), String> = Checker::on_done;
+ let _: fn(&mut Checker, usize, &[PendingOperation_2], u64) = Checker::on_lost;
+}
+fn f4313(x: &Asked_4) {
+ let _: *const PendingOperation_2 = x;
+}
+fn f4314(x: &Client_5) {
+ let _: *const VecDeque<PendingOperation_2> = &x.asked;
+ let _: fn(&mut Client_5, &[u8]) -> Result_2<Vec<PendingOperation_2>, String> = Client_5::on_bytes;
+ let _: fn(&mut Client_5) -> Vec<PendingOperation_2> = Client_5::disconnect;
+}
+fn f4315(x: &PendingOperation_2) {
+ let _: *const PendingOperation_2 = x;
+ let _: *const client_4::PendingOperation = x;
+ let PendingOperation_2 { operation: _, started_ns: _, replies: _ } = x;
+ let _: *const Operation_4 = &x.operation;
+ let _: *const u64 = &x.started_ns;
+ let _: *const Vec<Reply_4> = &x.replies;
+ let _: fn(&PendingOperation_2) -> bool = PendingOperation_2::has_waited;
+ is_Send(x); is_Sync(x); is_Debug(x);
+}
+fn f4316(x: &Reply_4) {
+ match *x { Reply_4::Simple(_) => {} Reply_4::Error(_) => {} Reply_4::Integer(_) => {} Reply_4::Bulk(_) => {} Reply_4::Null => {} Reply_4::Many(_) => {} }
+}
+fn f4317(x: &Damage) {
+ match *x { Damage::Lost => {} Damage::Kept => {} Damage::Prefix => {} Damage::SomeSectors => {} }
+}
+fn f4318<'a>(x: &LogSource<'a>) {
+ let LogSource(_) = x;
+}
+fn f4319(x: &UnderWay) {
+ match *x { UnderWay::Write { id: _, segment: _, offset: _, buffer: _ } => {} UnderWay::Prepare { number: _, header: _, size_bytes: _, recycle: _, paced_until_bytes: _ } => {} UnderWay::Remove { number: _ } => {} UnderWay::Checkpoint(_) => {} UnderWay::Rebuild(_) => {} UnderWay::ReadPiece(_) => {} UnderWay::Verify(_) => {} UnderWay::ReadLog(_) => {} UnderWay::LookUp(_) => {} UnderWay::Large(_) => {} UnderWay::Values(_) => {} UnderWay::Archive(_) => {} UnderWay::Standby(_) => {} UnderWay::PrepareGrowth(_) => {} }
+ if let UnderWay::Values(a0) = x { let _: *const Mutex<Box<ValueWork>> = a0; }
+}
+fn f4320(x: &Keys_3) {
+ let _: fn(&mut Keys_3, u16, &StorageOperation, &mut HashSet<Label>) = Keys_3::watch;
+}
+fn f4321<B>(x: &Reading_5<B>) {
+ let Reading_5(_) = x;
+}
+fn f4322(x: &Effect_2) {
+ match *x { Effect_2::Send { conn: _, bytes: _ } => {} Effect_2::Close(_) => {} Effect_2::EndSend(_) => {} Effect_2::Connect { attempt: _, address: _ } => {} Effect_2::HandOver { conn: _, to: _, bytes: _ } => {} Effect_2::Pause(_) => {} Effect_2::Resume(_) => {} Effect_2::Mesh(_) => {} Effect_2::Disk(_) => {} Effect_2::Wake(_) => {} Effect_2::Fail(_) => {} }
+}
+fn f4323(x: &Known_3) {
+ let _: *const Arc<InMemoryPeers> = x;
+}
+fn f4324(x: &NoStart) {
+ let _: *const RefusedStart = x;
+}
+fn f4325(x: &Node_3) {
+ let _: fn(&Config, Disk_2, &mut Rng) -> Result_2<Node_3, Box<RefusedStart>> = Node_3::start;
+ let _: fn(&Config, Disk_2, &mut Rng, TurnClock, Known_3, Option<Credential>) -> Result_2<Node_3, Box<RefusedStart>> = Node_3::start_among_peers;
+}
+fn f4326(x: &RefusedStart) {
+ let _: *const RefusedStart = x;
+ let _: *const node_3::RefusedStart = x;
+ let RefusedStart { disk: _, message: _ } = x;
+ let _: *const Disk_2 = &x.disk;
+ let _: *const String = &x.message;
+ is_Send(x); is_Sync(x);
+}
+fn f4327(x: &Waiting_3) {
+ match *x { Waiting_3::Accepted(_) => {} Waiting_3::AcceptedAt(_, _) => {} Waiting_3::AcceptedPeer(_, _) => {} Waiting_3::Received(_, _) => {} Waiting_3::Ended(_) => {} Waiting_3::Sent(_, _) => {} Waiting_3::SentPart(_) => {} Waiting_3::SendFailed(_) => {} Waiting_3::Connected(_, _) => {} Waiting_3::Secured(_, _) => {} Waiting_3::ConnectedToOlder(_, _) => {} Waiting_3::Log(_) => {} Waiting_3::Shutdown => {} Waiting_3::Failover => {} Waiting_3::Role(_) => {} Waiting_3::Event(_) => {} Waiting_3::Members(_) => {} Waiting_3::Grow(_) => {} }
+}
+fn f4328(x: &FaultyStore) {
+ let _: *const AtomicBool = &x.is_seal_unreadable;
+}
+fn f4329(x: &InstantNode) {
+ let _: *const InstantNode = x;
+ let _: *const quiet_1::InstantNode = x;
+ let _: fn(&Config, Disk_2) -> Result_2<InstantNode, String> = InstantNode::start;
+ let _: fn(&mut InstantNode, &[&str]) -> Result_2<Vec<Reply_4>, String> = InstantNode::run;
+ let _: fn(&mut InstantNode) -> Result_2<(), String> = InstantNode::settle;
+ let _: for<'this> fn(&'this InstantNode) -> &'this Disk_2 = InstantNode::disk;
+ let _: fn(InstantNode) -> Result_2<Disk_2, String> = InstantNode::kill;
+ let _: fn(InstantNode) -> Result_2<Disk_2, String> = InstantNode::stop;
+}
+fn f4330(x: &Quiet) {
+ let _: *const InstantNode = x;
+}
+fn f4331() {
+ let _: fn(&Config) -> Identity = node_4::identity_of;
+ let _: fn(&Config, &mut Disk_2, Hasher64) -> Result_2<Recovered, String> = node_4::recover_disk;
+}
+fn f4332() {
+ let _: fn(&Config) -> Identity = node_3::identity_of;
+ let _: fn(&Config, &mut Disk_2, Hasher64) -> Result_2<Recovered, String> = node_3::recover_disk;
+}
+fn f4333(x: &StreamOperation) {
+ match *x { StreamOperation::Add { stream: _, item: _ } => {} StreamOperation::Range { stream: _ } => {} StreamOperation::Follow { stream: _ } => {} StreamOperation::Consume { stream: _ } => {} StreamOperation::Acknowledge { stream: _, seq: _ } => {} StreamOperation::Pending { stream: _ } => {} StreamOperation::SetField { field: _ } => {} StreamOperation::Fields => {} StreamOperation::Tally { value: _ } => {} }
+}
+fn f4334(x: &Operation_4) {
+ match *x { Operation_4::Stream(_) => {} Operation_4::Increment { counter: _ } => {} Operation_4::ReadCounter { counter: _ } => {} Operation_4::SetOwn { key: _, value: _ } => {} Operation_4::GetOwn { key: _ } => {} Operation_4::GetAllOwn => {} Operation_4::SetPair { value: _ } => {} Operation_4::GetPair => {} Operation_4::Transfer { from: _, to: _, amount: _ } => {} Operation_4::Audit => {} Operation_4::ReadOnly { key: _ } => {} Operation_4::Snapshot { counter: _ } => {} Operation_4::Compare { counter: _ } => {} Operation_4::AddToken { token: _ } => {} Operation_4::MoveToken { from: _, to: _ } => {} Operation_4::CountTokens => {} Operation_4::Push { queue: _, item: _ } => {} Operation_4::Pop { queues: _, timeout_ms: _ } => {} Operation_4::SetExpiring { value: _ } => {} Operation_4::GetExpiring => {} Operation_4::Watch => {} Operation_4::WatchedIncrement { counter: _ } => {} Operation_4::Limit { bytes: _ } => {} Operation_4::Noise(_) => {} Operation_4::Rest { queue: _ } => {} }
+}
+fn f4335(x: &Plan_5) {
+ let Plan_5 { seed: _, clients: _, operations: _, crashes: _, cut: _, buggify: _, streams: _, caches: _, encrypts: _ } = x;
+}
+fn f4336() {
+ use ::tests::tiering as _;
+}
+fn f4337() {
+ use ::simulator::tiering as _;
+}
+fn f4338() {
+ { fn f<T>(a0: bool, a1: impl FnOnce() -> T) -> T { tiering_2::enabled_if::<T>(a0, a1) } }
+}
+fn f4339() {
+ { fn f<T>(a0: bool, a1: impl FnOnce() -> T) -> T { tiering_1::enabled_if::<T>(a0, a1) } }
+}
+fn f4340(x: &Line_2) {
+ match *x { Line_2::Comment(_) => {} Line_2::Compared { command: _, reply: _ } => {} Line_2::NotCompared(_) => {} }
+}
+fn f4341(x: &Fetcher) {
+ let Fetcher { store: _, cache: _, megabytes_per_second: _ } = x;
+}
+fn f4342(x: &Location_2) {
+ is_Clone(x);
+}
+fn f4343() {
+ { fn f(a0: &Location_2, a1: &MemoryFlags, a2: &mut impl Write) -> Result_3<bool> { archive_12::verify_within(a0, a1, a2) } }
+}
+fn f4344(x: &Standing_3) {
+ let Standing_3 { lines: _, is_well: _ } = x;
+}
+fn f4345() {
+ use ::tools::ctl::delete as _;
+ use ::tools::ctl::doctor as _;
+ use ::tools::ctl::memory as _;
+}
+fn f4346(x: &Options_17) {
+ let _: *const Options_17 = x;
+ let _: *const bool = &x.dry_run;
+ is_Send(x); is_Sync(x); is_FromArgMatches(x); is_Args(x);
+}
+fn f4347() {
+ { fn f(a0: &Options_17, a1: &Server_2, a2: &mut impl Write) -> Result_3<bool> { delete_2::run(a0, a1, a2) } }
+}
+fn f4348(x: &Destination_2) {
+ let Destination_2 { dir: _, shards: _ } = x;
+}
+fn f4349() {
+ { fn f(a0: &Path, a1: &mut impl Write) -> Result_3<bool> { doctor_1::run(a0, a1) } }
+}
+fn f4350(x: &Refusal_4) {
+ let Refusal_4(_) = x;
+}
+fn f4351(x: &Value_8) {
+ match *x { Value_8::Text(_) => {} Value_8::Error(_) => {} Value_8::Null => {} Value_8::Array(_) => {} }
+}
+fn f4352(x: &MemoryFlags) {
+ let _: *const MemoryFlags = x;
+ is_Send(x); is_Sync(x); is_FromArgMatches(x); is_Args(x); is_Default(x);
+}
+fn f4353(x: &Options_10) {
+ let Options_10 { source: _, cut_over: _, cut_over_file: _, no_pause: _, flush_target: _, yes_delete_live_data: _, skip_unsupported: _, psync_command: _, scan: _, trust_events: _, snapshot: _, hold: _, rate: _, stores: _ } = x;
+ let _: *const bool = &x.skip_unsupported;
+}
+fn f4354() {
+ { fn f(a0: &Server_2, a1: u64, a2: WaitFlags, a3: &mut impl Write) -> Result_3<bool> { nodes_3::drain(a0, a1, a2, a3) } }
+ { fn f(a0: &Server_2, a1: u64, a2: WaitFlags, a3: &mut impl Write) -> Result_3<bool> { nodes_3::remove(a0, a1, a2, a3) } }
+}
+fn f4355() {
+ { fn f<'a, W: Write>(a0: &'a Server_2, a1: WaitFlags, a2: &'a mut W) -> Change_5<'a, W> { <Change_5<'a, W>>::new(a0, a1, a2) } }
+}
+fn f4356(x: &Patience_4) {
+ let _: *const WaitFlags = x;
+}
+fn f4357(x: &WaitFlags) {
+ let _: *const WaitFlags = x;
+ is_Send(x); is_Sync(x); is_FromArgMatches(x); is_Args(x); is_Clone(x); is_Copy(x);
+}
+fn f4358(x: &Server_2) {
+ let Server_2 { host: _, port: _, user: _, password: _, tls: _ } = x;
+}
+fn f4359<'a>(x: &RestoreMarker<'a>) {
+ let RestoreMarker { server: _, command: _ } = x;
+}

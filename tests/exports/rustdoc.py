@@ -9,7 +9,9 @@ from typing import Any
 
 Json = Any
 
-FORMAT_VERSION = 57  # Of Rust 1.95.
+# Of Rust 1.95. The generator needs exactly this format. The check reads little of it, and its
+# planted types show whether it understands another.
+FORMAT_VERSION = 57
 
 
 @dataclass(frozen=True)
@@ -46,6 +48,18 @@ def kind_of(item: Json) -> str:
     return str(next(iter(item["inner"])))
 
 
+def is_open(item: Json) -> bool:
+    """Whether a struct, an enum or a variant can gain members without breaking other crates."""
+    if "non_exhaustive" in item["attrs"]:
+        return True
+    shape = item["inner"][kind_of(item)].get("kind", "plain")
+    if isinstance(shape, str):
+        return False
+    ((kind, fields),) = shape.items()
+    # Rustdoc strips private fields.
+    return None in fields if kind == "tuple" else bool(fields["has_stripped_fields"])
+
+
 class Release:
     """The library crates of one release."""
 
@@ -53,14 +67,19 @@ class Release:
         self.crates = {file.stem: json.loads(file.read_text()) for file in folder.glob("*.json")}
         self.definitions: dict[tuple[str, ...], Item] = {}
         for name, crate in self.crates.items():
-            if crate["format_version"] != FORMAT_VERSION:
-                raise SystemExit(f"{name}: rustdoc format {crate['format_version']} is unknown")
             for number, summary in crate["paths"].items():
                 if summary["crate_id"] == 0:
                     self.definitions[(summary["kind"], *summary["path"])] = Item(name, int(number))
         self.exports: dict[Item | Foreign, Exported] = defaultdict(Exported)
         for name, crate in sorted(self.crates.items()):
             self.walk(Item(name, crate["root"]), name, False, ())
+
+    def exhaustive_types(self) -> Iterator[list[str]]:
+        """The paths of each such type that other crates can reach. Its definition's comes last."""
+        for (kind, *definition), item in sorted(self.definitions.items()):
+            described = self.crates[item.crate]["index"].get(str(item.id))
+            if kind in {"struct", "enum"} and described and not is_open(described):
+                yield [*self.exports.get(item, Exported()).paths(), "::".join(definition)]
 
     def json(self, item: Item) -> Json:
         return self.crates[item.crate]["index"][str(item.id)]

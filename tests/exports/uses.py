@@ -1,14 +1,11 @@
-"""Turns each export of a release into a line of Rust that compiles only while the export stays.
-
-No line builds a struct or matches an enum exhaustively, so new fields and variants break none.
-"""
+"""Turns each export of a release into a line of Rust that compiles only while it stays as it is."""
 
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 
-from rustdoc import Foreign, Item, Json, Release, kind_of
+from rustdoc import Foreign, Item, Json, Release, is_open, kind_of
 from syntax import UNNAMEABLE, Generics, Syntax, angled, qualifiers
 
 # The other automatic traits are unstable, or follow from private fields by accident.
@@ -107,6 +104,9 @@ def function(syntax: Syntax, outer: Generics, name: str, path: str, inner: Json)
     if UNNAMEABLE in output:
         call, output = f"{call};", ""
     parameters = ", ".join(f"{a}: {it}" for a, it in zip(arguments, inputs, strict=True))
+    if UNNAMEABLE in own.parameters() + own.where() or f"impl {UNNAMEABLE}" in parameters:
+        # No argument is known to meet this bound, so the function can only be imported.
+        return Use(name, "()", f"use ::{name} as _;")
     if UNNAMEABLE in parameters + generics.parameters() + generics.where():
         # No caller can name these parameters, so only the function's own name is used.
         anything = ("|_| any()" if it.startswith("impl") else "any()" for it in inputs)
@@ -139,12 +139,18 @@ class Owner:
             yield from (Use(path, "()", f"use ::{path} as _;") for path in paths)
             yield from self.trait()
             return
+        if self.kind == "type_alias" and self.generics.others:
+            # An alias need not state the bounds of its target, so only another alias can use it.
+            head = f"type Alias{self.arguments}"
+            yield from (Use(it, "()", f"{{ {head} = ::{it}{self.arguments}; }}") for it in paths)
+            return
         for path in paths:
             yield self.alias(path)
         if self.kind == "type_alias":
             target = self.syntax.pointee(self.inner["type"])
             yield Use(f"{self.path} =", self.scope, f"let _: *const {target} = x;")
             return
+        yield from self.shape()
         if self.kind == "enum":
             yield from map(self.variant, self.children(self.inner["variants"]))
         else:
@@ -160,13 +166,37 @@ class Owner:
         written = f"«{path}»" if path == self.path else f"«{module}»::{name}"
         shape = self.inner["kind"] if self.kind == "struct" else {}
         line = f"let _: *const {written}{self.arguments} = x;"
-        if shape == "unit":
+        is_exhaustive = self.kind == "struct" and not is_open(self.release.json(self.item))
+        if is_exhaustive and shape == "unit":
             line = f"let {written} = x;"
-        elif "tuple" in shape and None not in shape["tuple"]:
+        elif is_exhaustive and "tuple" in shape:
             line = f"let {written}(..) = x;"
         elif self.kind == "enum":
             line = f"{line} {{ use {written}::{{}}; }}"
         return Use(path, self.scope, line)
+
+    def shape(self) -> Iterator[Use]:
+        """Names every field and variant, with `..` or `_` only where the type is open."""
+        item, path = self.release.json(self.item), f"«{self.path}»"
+        if self.kind == "struct" and not is_open(item):
+            yield Use(self.path, self.scope, f"let {path}{self.pattern(item)} = x;")
+        elif self.kind == "enum":
+            variants = self.children(self.inner["variants"])
+            patterns = [f"{path}::{it['name']}{self.pattern(it)}" for it in variants]
+            arms = "".join(f"{it} => {{}} " for it in patterns + ["_"] * is_open(item))
+            yield Use(self.path, self.scope, f"match *x {{ {arms}}}")
+
+    def pattern(self, item: Json) -> str:
+        """The fields in the pattern of a struct or a variant."""
+        shape = item["inner"][kind_of(item)]["kind"]
+        if is_open(item):
+            return " { .. }"
+        if isinstance(shape, str):
+            return ""
+        fields = self.children(field_ids(shape))
+        if "tuple" in shape:
+            return f"({', '.join('_' for _ in fields)})"
+        return f" {{ {', '.join(raw(it['name']) + ': _' for it in fields)} }}"
 
     def field_type(self, field: Json) -> str:
         return self.syntax.pointee(field["inner"]["struct_field"])
@@ -176,12 +206,14 @@ class Owner:
         path = f"«{self.path}»::{variant['name']}"
         fields = self.children(field_ids(shape))
         if shape == "plain":
-            line = f"if let {path} = x {{}}"
+            line = f"if let {path}{self.pattern(variant)} = x {{}}"
         else:
             names = [raw(f["name"]) if "struct" in shape else f"a{f['name']}" for f in fields]
             pattern = f"({', '.join(names)})"
             if "struct" in shape:
                 pattern = f" {{ {', '.join([*names, '..'])} }}"
+            elif is_open(variant):
+                pattern = f" {{ {''.join(f'{it[1:]}: {it}, ' for it in names)}.. }}"
             pairs = zip(names, fields, strict=True)
             body = "".join(f"let _: *const {self.field_type(f)} = {name}; " for name, f in pairs)
             line = f"if let {path}{pattern} = x {{ {body}}}"
@@ -219,7 +251,7 @@ class Owner:
         bindings = [
             f"{it['name']} = {syntax.type(it['inner']['assoc_type']['type'])}"
             for it in members
-            if kind_of(it) == "assoc_type"
+            if kind_of(it) == "assoc_type" and not it["inner"]["assoc_type"]["generics"]["params"]
         ]
         bindings = [it for it in bindings if UNNAMEABLE not in it]
         if UNNAMEABLE in subject + bound + generics.parameters() + generics.where():
@@ -248,7 +280,9 @@ class Owner:
             name, inner = member["name"], member["inner"][kind_of(member)]
             path = f"<This as {self.type}>::{name}"
             if kind_of(member) == "assoc_type":
-                required.append(f"type {name} = {path};")
+                own = wrapped.generics(inner["generics"])
+                target = f"{path}{angled(own.names)}{own.where()}"
+                required.append(f"type {name}{own.parameters()} = {target};")
                 continue
             yield value(syntax, generics, f"{self.path}::{name}", path, member)
             if kind_of(member) == "assoc_const":
