@@ -14,7 +14,6 @@ import argparse
 import socket
 import subprocess
 import sys
-import tarfile
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -196,17 +195,31 @@ def fill(leader: Server, followers: Sequence[Server], replies: Sequence[bytes]) 
     leader.ask("SET expired v PX 3000")
 
 
-def make_cluster(stack: ExitStack, binary: Path, folder: Path, replies: Sequence[bytes]) -> None:
+def start_cluster(stack: ExitStack, command: Sequence[str | Path], folder: Path) -> list[Server]:
+    """Starts three nodes. The leader comes first."""
     ports = dict(enumerate(free_ports(3), 1))
-    flags = [*FLAGS, "--cluster-token", TOKEN, "--election-timeout-ms", "4000", "--nodes"]
-    flags.append(",".join(f"{node}=127.0.0.1:{port}" for node, port in ports.items()))
-    nodes = [Server(stack, [binary, *flags, "--node", str(n)], folder / f"node-{n}") for n in ports]
+    command = [*command, "--cluster-token", TOKEN, "--election-timeout-ms", "4000", "--nodes"]
+    command.append(",".join(f"{node}=127.0.0.1:{port}" for node, port in ports.items()))
+    nodes = [Server(stack, [*command, "--node", str(n)], folder / f"node-{n}") for n in ports]
     for node in nodes:
         node.await_service()
-    nodes.sort(key=lambda node: b"role:master" not in node.ask("INFO replication"))
+    return sorted(nodes, key=lambda node: b"role:master" not in node.ask("INFO replication"))
+
+
+def make_cluster(stack: ExitStack, binary: Path, folder: Path, replies: Sequence[bytes]) -> None:
+    nodes = start_cluster(stack, [binary, *FLAGS], folder)
     fill(nodes[0], nodes[1:], replies)
     for node in nodes:
         node.kill()
+
+
+def pack(folder: Path, archive: Path) -> None:
+    """Stores zeros as holes, so that tests need not unpack 16 MiB for each journal."""
+    for path in folder.rglob("*.log"):
+        subprocess.run(["fallocate", "--dig-holes", path], check=True)
+    names = sorted(path.name for path in folder.iterdir())
+    flags = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-Ixz -9 -T1"]
+    subprocess.run(["tar", *flags, "-cf", archive, "-C", folder, *names], check=True)
 
 
 def main() -> None:
@@ -226,9 +239,7 @@ def main() -> None:
             fill(server, [], replies)
             end(server)
         make_cluster(stack, binary, folder, replies)
-        with tarfile.open(options.archive, "w:xz", preset=9) as archive:
-            for path in sorted(folder.iterdir()):
-                archive.add(path, path.name)
+        pack(folder, options.archive)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
-//! Data directories written by earlier releases, with Redis's replies for the same data.
-//! `tests/directories/make.py` creates and describes the archives.
+//! Data directories written by earlier releases, with the expected replies for their data.
+//! `make.py` and `features.py` in `tests/directories` create and describe the archives.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
-/// The released commits that have an archive.
-pub const COMMITS: &[&str] = &["553194d", "312513c"];
+/// The released commits that have an archive of `make.py`.
+pub const COMMITS: &[&str] = &["553194d", "312513c", "ea21a0a", "bdab2cfc"];
 
 /// Reply timeout, reached only if something hangs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ impl Archive {
         self.0.path().join(name)
     }
 
-    /// Sends the named command file. The replies must equal Redis's, byte for byte.
+    /// Sends the named command file. The replies must equal the expected ones, byte for byte.
     pub fn replay(&self, name: &str, address: SocketAddr) -> Result<()> {
         let commands = std::fs::read(self.path(&format!("{name}.commands")))?;
         let expected = std::fs::read(self.path(&format!("{name}.replies")))?;
@@ -61,6 +61,6 @@ impl Archive {
                 ..bytes.len().min(common_len + CONTEXT_BYTES);
             bytes[range].escape_ascii().to_string()
         };
-        bail!("{name}, byte {common_len}:\n  got {}\nRedis {}", excerpt(&got), excerpt(&expected))
+        bail!("{name}, byte {common_len}:\n got {}\nwant {}", excerpt(&got), excerpt(&expected))
     }
 }

@@ -1,8 +1,16 @@
-//! Tests that data directories of earlier releases open with all data and accept writes.
+//! Tests that data directories and archives of earlier releases open with all data and accept
+//! writes.
 
+use std::fs;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use server::storage::identity::Identity;
 use tests::harness::archive::{Archive, COMMITS};
 use tests::harness::cases::check;
-use tests::harness::server::ctl;
+use tests::harness::encryption::{Exemption, exempt};
+use tests::harness::server::{binary, ctl};
+use tests::harness::site::Site;
 use tests::harness::{Server, Value};
 
 /// Two cores wrote the directory.
@@ -39,4 +47,167 @@ fn an_earlier_directory_after_kill_9_opens_whole_and_takes_writes() {
 #[test]
 fn an_earlier_directory_after_an_orderly_stop_opens_whole_and_takes_writes() {
     open_and_write("stopped");
+}
+
+const RELEASE_0_3: &str = "ea21a0a";
+/// The first release with a journal, value files and online splits.
+const RELEASE_0_4: &str = "bdab2cfc";
+
+/// The files of `tests/directories/features.py`, with one standalone server as `@data` and its
+/// archive as `@archive`.
+struct Features {
+    commit: &'static str,
+    name: &'static str,
+    files: Archive,
+    site: Site,
+    _exemption: Exemption,
+}
+
+impl Features {
+    fn unpack(commit: &'static str, name: &'static str) -> Features {
+        println!("{name} of {commit}");
+        let files = Archive::unpack(&format!("{commit}-features")).unwrap();
+        let site = Site::new().unwrap();
+        for (from, to) in [(name, "data"), (&format!("{name}-archive"), "archive"), ("key", "key")]
+        {
+            fs::rename(files.path(from), site.path(to)).unwrap();
+        }
+        assert_eq!(site.path("data/keys.toml").exists(), name == "encrypted");
+        Features { commit, name, files, site, _exemption: exempt("the files decide on encryption") }
+    }
+
+    fn all() -> impl Iterator<Item = Features> {
+        let of = |commit| ["plain", "encrypted"].map(|name| (commit, name));
+        let cases = [RELEASE_0_3, RELEASE_0_4].into_iter().flat_map(of);
+        cases.map(|(commit, name)| Features::unpack(commit, name))
+    }
+
+    fn key_flag(&self) -> &str {
+        if self.name == "encrypted" { " --encryption-key file:@key" } else { "" }
+    }
+
+    #[track_caller]
+    fn ctl(&self, command: &str) -> String {
+        self.site.ctl(&format!("{command}{}", self.key_flag()), true)
+    }
+
+    fn start(&self, directory: &str, flags: &str) -> Server {
+        let flags = format!("--event-stream-classes l {flags}{}", self.key_flag());
+        self.site.start(directory, &flags).unwrap()
+    }
+
+    #[track_caller]
+    fn replay(&self, name: &str, server: &Server) {
+        self.files.replay(name, server.address()).unwrap();
+    }
+
+    fn identity(&self, directory: &str) -> Identity {
+        Identity::load(&self.site.path(directory)).unwrap()
+    }
+
+    /// The name of the transcript that reads the last writes before the crash.
+    fn last_writes(&self) -> String {
+        format!("{}-journal", self.name)
+    }
+
+    /// Restores a mark into a new directory, and starts a server on it.
+    fn restore(&self, round: usize) -> Server {
+        self.ctl(&format!("restore @archive --to-mark round-{round} --dir @restored-{round}"));
+        self.start(&format!("restored-{round}"), "")
+    }
+}
+
+#[test]
+fn crashed_directory_with_features_opens_whole_and_takes_writes() {
+    for old in Features::all() {
+        let is_0_4 = old.commit == RELEASE_0_4;
+        let identity = old.identity("data");
+        assert_eq!(identity.shards, 4);
+        assert_eq!(identity.online_splits.last.map(|it| it.counts()), is_0_4.then_some((2, 4)));
+        old.ctl("verify @data");
+
+        let flags = if is_0_4 { "--tiering always" } else { "" };
+        let server = old.start("data", flags);
+        old.replay("reads-3", &server);
+        old.replay(&old.last_writes(), &server);
+        old.replay("writes-4", &server);
+        server.kill().unwrap();
+        // Recover from files of both releases.
+        let server = old.start("data", flags);
+        old.replay("reads-4", &server);
+        check(&mut server.client().unwrap(), "SAVE", Value::ok());
+        server.stop().unwrap();
+        // Recover from this release's checkpoints.
+        let server = old.start("data", "");
+        old.replay("reads-4", &server);
+        old.replay(&old.last_writes(), &server);
+    }
+}
+
+/// Otherwise the other tests could pass without reading these files.
+#[test]
+fn crashed_directory_of_0_4_needs_its_journal_and_its_value_files() {
+    for name in ["plain", "encrypted"] {
+        let old = Features::unpack(RELEASE_0_4, name);
+        old.site.copy("data", "without-values");
+        fs::remove_dir_all(old.site.path("without-values/values")).unwrap();
+        let said = old.site.refuses("without-values", old.key_flag()).unwrap();
+        assert!(said.contains("value file"), "{said}");
+
+        for file in ["0000000000000000.log", "journal.id"] {
+            fs::remove_file(old.site.path("data/core-0").join(file)).unwrap();
+        }
+        let server = old.start("data", "");
+        old.replay("reads-3", &server);
+        let lost = old.files.replay(&old.last_writes(), server.address());
+        assert!(lost.is_err(), "the logs have all writes; run features.py again");
+    }
+}
+
+#[test]
+fn earlier_archive_is_continued_and_restores_every_mark() {
+    for old in Features::all() {
+        old.ctl("archive verify @archive");
+        old.replay("reads-3", &old.restore(3));
+
+        old.site.ctl("moved @data --yes-the-original-is-stopped-for-good", true);
+        let server = old.start("data", "--archive @archive");
+        old.replay("writes-4", &server);
+        old.ctl(&format!("archive mark @archive round-4 --at {}", server.address()));
+        let info = server.client().unwrap().run("INFO archive").unwrap().flat();
+        assert!(info.contains("archive_gaps:0"), "{info}");
+        server.stop().unwrap();
+
+        old.ctl("archive verify @archive");
+        old.replay("reads-1", &old.restore(1));
+        old.replay("reads-2", &old.restore(2));
+        // The archive of 0.4.0 begins before the split.
+        let shards = ["restored-1", "restored-2"].map(|name| old.identity(name).shards);
+        assert_eq!(shards, [if old.commit == RELEASE_0_4 { 2 } else { 4 }, 4]);
+        let restored = old.restore(4);
+        old.replay("reads-4", &restored);
+        old.replay(&old.last_writes(), &restored);
+    }
+}
+
+#[test]
+fn earlier_standby_keeps_its_role_and_catches_up() {
+    for commit in [RELEASE_0_3, RELEASE_0_4] {
+        let _plain = exempt("its source is not encrypted");
+        let files = Archive::unpack(&format!("{commit}-features")).unwrap();
+        // The directory names its source by a relative path.
+        let mut command = Command::new(binary().unwrap());
+        command.current_dir(files.path(""));
+        let standby = Server::start_by(command, &files.path("standby"), &["--cores", "2"]).unwrap();
+        let mut client = standby.client().unwrap();
+        client.await_reply("INFO standby", "standby_status:following").unwrap();
+        let began = Instant::now();
+        while let Err(error) = files.replay("reads-3", standby.address()) {
+            assert!(began.elapsed() < Duration::from_secs(60), "{commit}: {error}");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        // It has continued from its stored position, without a base backup.
+        let info = client.run("INFO standby").unwrap().flat();
+        assert!(info.contains("standby_shard_loads:0"), "{info}");
+    }
 }
