@@ -66,12 +66,16 @@ const IMPURE: &[&str] = &["std::fs", "std::thread", "TcpStream", "Instant::", "S
 /// Calls that move a shard into or out of a core's store.
 const SHARD_MOVES: &[&str] = &[".shards.put(", ".shards.take("];
 
+const CHART: &str = "tools/package/helm/Chart.yaml";
+
 /// Runs every check below `root`, the repository.
 pub fn run(root: &Path) -> Result<Vec<String>> {
     let mut findings = Vec::new();
     for (krate, forbidden) in FORBIDDEN {
         check_dependencies(root, krate, forbidden, &mut findings)?;
     }
+    let chart = std::fs::read_to_string(root.join(CHART)).context(CHART)?;
+    check_chart_version(&chart, env!("CARGO_PKG_VERSION"), &mut findings);
     let mut crates = vec![BTreeMap::new(); imports::CRATES.len()];
     for path in rust_files(root)? {
         let text = std::fs::read_to_string(root.join(&path))
@@ -126,6 +130,14 @@ fn check_dependencies(
         }
     }
     Ok(())
+}
+
+fn check_chart_version(chart: &str, version: &str, out: &mut Vec<String>) {
+    for field in ["version", "appVersion"] {
+        if !chart.lines().any(|line| line == format!("{field}: {version}")) {
+            out.push(format!("{CHART}: {field} must be {version}, as in Cargo.toml"));
+        }
+    }
 }
 
 /// Marks of unfinished work, and a test that is ignored without a reason;

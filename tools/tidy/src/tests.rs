@@ -29,6 +29,13 @@ fn each_rule_finds_what_it_is_for() {
 }
 
 #[test]
+fn chart_with_another_version_is_reported() {
+    let mut out = Vec::new();
+    check_chart_version("version: 1.2.0\nappVersion: 1.2.0-dev\n", "1.2.0", &mut out);
+    assert_eq!(out, [format!("{CHART}: appVersion must be 1.2.0, as in Cargo.toml")]);
+}
+
+#[test]
 fn arrows_point_one_way() {
     let root = tempfile::tempdir().unwrap();
     std::fs::create_dir(root.path().join("engine")).unwrap();
