@@ -198,6 +198,10 @@ pub fn list_segments(directory: &Path) -> Result<Vec<SegmentFile>, RuntimeError>
 /// Waits for writes that a killed process left in flight, so that files do not change during
 /// recovery. Writers lock each segment ([`open_for_writing`]), and a write in flight keeps the lock
 /// held.
+///
+/// Then drops the files' clean pages from the page cache. After a failed writeback Linux marks the
+/// pages clean and reports the error once, so they may hold records that the device lacks. Dirty
+/// pages stay: the caller must sync a file before it relies on its contents.
 pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
     let started = Instant::now();
     let mut has_warned = false;
@@ -226,6 +230,7 @@ pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
                 }
                 std::thread::sleep(Duration::from_millis(5));
             }
+            let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         }
     }
     Ok(())

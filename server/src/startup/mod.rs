@@ -177,6 +177,7 @@ fn open_directory(
     tls: &TlsStart,
 ) -> Result<OpenedDirectory, StartError> {
     let lock = DataLock::acquire(&config.dir)?;
+    recovery::sync_directories(&config.dir)?;
     crate::storage::split::resume(&mut RealDisk::default(), &config.dir)?;
     config.archive.policy.parent = parent_of(&config.dir)?;
     // The directory's previous owner has exited by now.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::io::ErrorKind::{NotADirectory, NotFound};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use replication::log::LogIdentity;
@@ -18,8 +18,8 @@ use replication::log::journal::{
 use replication::log::limits::{BLOCK_BYTES, JOURNAL_BYTES};
 use replication::log::segment::SegmentHeader;
 use runtime::disk::{
-    await_writes, create_segment, flush, list_segments, remove_file, remove_leftovers,
-    segment_path, volume_of,
+    AlignedBytes, await_writes, create_segment, flush, list_segments, remove_file,
+    remove_leftovers, segment_path, volume_of,
 };
 use runtime::error::RuntimeError;
 
@@ -28,6 +28,9 @@ use super::error::StartError;
 /// The journal takes at most this part of the free space, in whole units.
 const FREE_SPACE_PARTS: u64 = 64;
 const UNIT_BYTES: u64 = 1 << 20;
+
+/// Pieces that begin in the same window of a segment are compared after one read.
+const WINDOW_BYTES: u64 = 1 << 20;
 
 /// A core's bytes in the journal, by segment and offset.
 pub(crate) type CorePieces = BTreeMap<(u64, u64), Vec<u8>>;
@@ -212,16 +215,24 @@ fn write_pieces(path: &Path, journal: &JournalHeader, pieces: &[Piece<'_>]) -> i
         (identity.cluster, identity.node) == (journal.cluster, journal.node)
             && (identity.core, number) == (pieces[0].core, pieces[0].segment)
     });
-    let fits = |it: &Piece<'_>| it.offset.saturating_add(it.bytes.len() as u64) <= size_bytes;
-    if !is_own || !pieces.iter().all(fits) {
+    let block = BLOCK_BYTES as u64;
+    let end_of = |it: &Piece<'_>| it.offset.saturating_add(it.bytes.len() as u64);
+    if !is_own || pieces.iter().any(|it| end_of(it) > size_bytes / block * block) {
         return Ok(false);
     }
-    for Piece { offset, bytes, .. } in pieces {
-        stored.resize(bytes.len(), 0);
-        file.read_exact_at(&mut stored, *offset)?;
-        // A block that the log has already is not put at risk again.
-        if stored != *bytes {
-            file.write_all_at(bytes, *offset)?;
+    // After a failed replay, the page cache has pieces that the device lacks.
+    let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
+    let device = direct.as_ref().unwrap_or(&file);
+    for window in pieces.chunk_by(|a, b| a.offset / WINDOW_BYTES == b.offset / WINDOW_BYTES) {
+        let start = window.iter().map(|it| it.offset).fold(u64::MAX, u64::min) / block * block;
+        let end = window.iter().map(end_of).fold(start + 1, u64::max).next_multiple_of(block);
+        let mut stored = AlignedBytes::zeroed((end - start) as usize);
+        device.read_exact_at(stored.as_mut(), start)?;
+        for Piece { offset, bytes, .. } in window {
+            // Rewriting a block would put it at risk again, and may need free space.
+            if !stored.as_ref()[(offset - start) as usize..].starts_with(bytes) {
+                file.write_all_at(bytes, *offset)?;
+            }
         }
     }
     file.sync_data().map(|()| true)

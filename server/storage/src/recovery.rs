@@ -4,6 +4,7 @@
 //!
 //! A shard's base is the log position of its checkpoint. An incarnation numbers a startup.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use engine::hash::Hasher64;
@@ -16,7 +17,7 @@ use runtime::disk::{
 
 use super::appliers::apply_by_threads;
 use super::catalogue::Files;
-use super::checkpoint_files::{Loaded, load_checkpoints};
+use super::checkpoint_files::{DIRECTORY, Loaded, load_checkpoints};
 use super::error::StartError;
 use super::identity::Identity;
 use super::newest::Newest;
@@ -31,6 +32,21 @@ pub struct Recovered {
     pub replayed: Replayed,
     /// Checkpoint files by shard.
     pub files: Vec<Files>,
+}
+
+/// Makes the names in a locked data directory durable. The previous process may have ended between
+/// a rename and the sync of its directory.
+pub fn sync_directories(directory: &Path) -> Result<(), StartError> {
+    let sync = |path: &Path| File::open(path)?.sync_all();
+    // The parent need not be readable.
+    let _ = sync(&directory.join(".."));
+    // Recovery reports a missing log. An interrupted split may leave such a gap.
+    let mut paths = core_directories(directory).unwrap_or_default();
+    paths.extend([DIRECTORY, crate::values::DIRECTORY, "."].map(|name| directory.join(name)));
+    for path in paths.iter().filter(|path| path.is_dir()) {
+        sync(path).map_err(|error| format!("cannot sync {}: {error}", path.display()))?;
+    }
+    Ok(())
 }
 
 pub fn recover_directory(

@@ -21,7 +21,7 @@ use replication::log::Tail;
 use replication::log::limits::{BLOCK_BYTES, WRITE_BUFFER_BYTES};
 use replication::log::segment::{SegmentHeader, file_name};
 use replication::version::Versions;
-use runtime::disk::{DataLock, FileReader, SegmentFile, list_segments, remove_file};
+use runtime::disk::{DataLock, FileReader, SegmentFile, await_writes, list_segments, remove_file};
 use runtime::newest::NewestFiles;
 use salvage::Salvage;
 
@@ -30,7 +30,7 @@ use super::error::StartError;
 use super::identity::Identity;
 use super::journal;
 use super::newest::Newest;
-use super::recovery::check_what_is_there;
+use super::recovery::{check_what_is_there, sync_directories};
 use super::replay::Bases;
 use super::segments::{core_directories, create_first_segment, lacks_logs};
 
@@ -83,6 +83,8 @@ pub fn repair(
     // Otherwise their checkpoints would count as damaged, and be removed.
     crate::values::check::require_files(directory, &identity.keyring)?;
     let cores = core_directories(directory)?;
+    sync_directories(directory)?;
+    await_writes(&cores).map_err(StartError::from)?;
     let truncated = find_truncated(&cores)?;
     let done = truncated.iter().try_for_each(|file| file.resize(file.expected_bytes));
     let done = done.and_then(|()| journal::copy_to_logs(directory));

@@ -63,6 +63,43 @@ impl Volume {
     }
 }
 
+/// An ext4 volume on a thinly provisioned device, whose writes to unused blocks can fail.
+pub struct ThinVolume {
+    pub volume: Volume,
+    pool: Volume,
+}
+
+impl ThinVolume {
+    /// Needs root.
+    pub fn mount(mebibytes: u64) -> Result<ThinVolume> {
+        let (pool, folder) = (Volume::mount(Kind::Tmpfs, mebibytes + 1)?, tempfile::tempdir()?);
+        let image = pool.mounted.join("image");
+        File::create(&image)?.set_len(mebibytes << 20)?;
+        // A failed write to the file system's own journal would make the volume read-only.
+        let options = ["-q", "-F", "-b", "4096", "-O", "^has_journal", "-E", "lazy_itable_init=0"];
+        run(Command::new("mkfs.ext4").args(options).arg(&image))?;
+        run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(folder.path()))?;
+        Ok(ThinVolume { volume: Volume { mounted: folder.path().into(), _image: folder }, pool })
+    }
+
+    /// Runs `action` while writes fail to all blocks that hold only zeros.
+    pub fn while_exhausted<T>(&self, action: impl FnOnce() -> T) -> Result<T> {
+        self.remount()?;
+        let ballast = self.pool.fill_up(0)?;
+        let result = action();
+        std::fs::remove_file(ballast)?;
+        Ok(result)
+    }
+
+    /// Empties the page cache, as a reboot does, and returns the blocks of zeros to the pool.
+    pub fn remount(&self) -> Result<()> {
+        let (image, mounted) = (self.pool.mounted.join("image"), &self.volume.mounted);
+        run(Command::new("umount").arg(mounted))?;
+        run(Command::new("fallocate").arg("--dig-holes").arg(&image))?;
+        run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(mounted))
+    }
+}
+
 fn mount_at(folder: TempDir, mounted: PathBuf, kind: Kind, mebibytes: u64) -> Result<Volume> {
     let image = folder.path().join("image");
     let mut mount = Command::new("mount");

@@ -1,14 +1,17 @@
 //! Tests the journal, in which cores share their log writes: crashes, damage and orderly stops.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use replication::log::journal::{JOURNAL_SEGMENT, read_journal};
 use replication::log::segment::file_name;
+use tests::harness::cases::converse;
 use tests::harness::encryption::exempt;
 use tests::harness::files::holders_of;
 use tests::harness::site::Site;
+use tests::harness::volume::ThinVolume;
 use tests::harness::{Client, Server, Value};
 
 const FLAGS: &str = "--cores 16 --log-segment-bytes 1048576";
@@ -204,4 +207,58 @@ fn neither_a_start_nor_a_repair_copies_an_earlier_journal_over_later_records() {
     assert!(fs::read(&path).unwrap() == earlier);
     fs::write(&marker, right_marker).unwrap();
     stored_numbers(&site.start(&name, FLAGS).unwrap());
+}
+
+/// Starts the server and writes to all shards. Returns the next server, after a reboot.
+fn write_and_reboot(site: &Site, thin: &ThinVolume, data: &str, flags: &str) -> Server {
+    let server = site.start(data, flags).unwrap();
+    let mut client = server.client().unwrap();
+    (0..200).for_each(|n| converse(&mut client, &format!("SET later{n} 1 => OK")));
+    server.kill().unwrap();
+    thin.remount().unwrap();
+    let server = site.start(data, flags).unwrap();
+    let mut client = server.client().unwrap();
+    (0..200).for_each(|n| converse(&mut client, &format!("GET later{n} => 1")));
+    server
+}
+
+#[test]
+#[ignore = "needs root"]
+fn replay_that_failed_to_write_is_repeated_by_a_start_and_by_a_repair() {
+    let site = Site::new().unwrap();
+    let (name, acknowledged) = crash_with_unflushed_records(&site, FLAGS);
+    for repairs in [false, true] {
+        let thin = ThinVolume::mount(200).unwrap();
+        let data = thin.volume.mounted.join("data").display().to_string();
+        site.copy(&name, &data);
+        let said = thin.while_exhausted(|| site.refuses(&data, FLAGS).unwrap()).unwrap();
+        assert!(said.contains("cannot write") && said.contains(".log"), "{said}");
+        if repairs {
+            site.ctl(&format!("repair {data}"), true);
+        }
+        assert_has_acknowledged(&write_and_reboot(&site, &thin, &data, FLAGS), &acknowledged);
+    }
+}
+
+/// Without O_DIRECT, a failed log write leaves its record in the page cache.
+#[test]
+#[ignore = "needs root"]
+fn log_does_not_continue_after_a_record_that_only_the_page_cache_has() {
+    let (site, thin) = (Site::new().unwrap(), ThinVolume::mount(64).unwrap());
+    let data = thin.volume.mounted.join("data").display().to_string();
+    let (flags, path) = ("--cores 1", format!("{data}/core-0/{}", file_name(1)));
+    let server = site.start(&data, flags).unwrap();
+    let [durable, cached] = ["SET durable 1 => OK", "SET cached 1 => OK"].map(|step| {
+        converse(&mut server.client().unwrap(), step);
+        fs::read(&path).unwrap()
+    });
+    server.kill().unwrap();
+    let overwrite = |bytes: &[u8]| {
+        let file = fs::File::options().write(true).open(&path)?;
+        file.write_all_at(bytes, 0).and_then(|()| file.sync_data())
+    };
+    overwrite(&durable).unwrap();
+    thin.while_exhausted(|| overwrite(&cached)).unwrap().unwrap_err();
+    let server = write_and_reboot(&site, &thin, &data, flags);
+    converse(&mut server.client().unwrap(), "GET durable => 1; EXISTS cached => 0");
 }

@@ -17,6 +17,9 @@ use archive::store::ObjectStore;
 /// Holds temporary files. Only `open` creates it, so writes fail if the volume is unmounted.
 const DRAFTS: &str = "drafts";
 
+/// The folders of the archive's objects.
+const FOLDERS: [&str; 4] = ["log", "base", "keys", "holds"];
+
 /// Older temporary files are considered abandoned.
 const TEMP_FILE_AGE_MAX: Duration = Duration::from_secs(3600);
 
@@ -26,11 +29,11 @@ impl Directory {
     pub fn open(root: &Path, may_create: bool) -> Result<Directory> {
         let temp_dir = root.join(DRAFTS);
         if may_create {
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&temp_dir)
-                .map_err(failure("create", root))?;
+            create_durably(&temp_dir).map_err(failure("create", root))?;
+            // The previous writer may have ended between a link and the sync of its folder.
+            for folder in FOLDERS.map(|name| root.join(name)).iter().filter(|it| it.is_dir()) {
+                sync(folder).map_err(failure("sync", folder))?;
+            }
             remove_world_access(root);
             for temp_file in fs::read_dir(&temp_dir).map_err(failure("list", &temp_dir))?.flatten()
             {
@@ -66,7 +69,7 @@ impl Directory {
         let is_new =
             ignore_error(ErrorKind::AlreadyExists, fs::hard_link(temp_file, &path))?.is_some();
         for folder in Path::new(name).ancestors().skip(1) {
-            File::open(self.0.join(folder))?.sync_all()?;
+            sync(&self.0.join(folder))?;
         }
         Ok(is_new)
     }
@@ -144,9 +147,21 @@ impl ObjectStore for Directory {
     }
 }
 
+/// Creates a folder and its missing parents, and syncs their names.
+fn create_durably(folder: &Path) -> io::Result<()> {
+    let folder = std::path::absolute(folder)?;
+    let missing_count = folder.ancestors().take_while(|path| !path.exists()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+    folder.ancestors().skip(1).take(missing_count.max(1)).try_for_each(sync)
+}
+
+fn sync(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
 /// Earlier releases left the modes of these folders to the umask.
 fn remove_world_access(root: &Path) {
-    for folder in ["log", "base", "keys", "holds"].map(|name| root.join(name)) {
+    for folder in FOLDERS.map(|name| root.join(name)) {
         let mode = fs::metadata(&folder).map_or(0, |metadata| metadata.mode());
         if mode & 0o007 != 0
             && let Err(error) = fs::set_permissions(&folder, Permissions::from_mode(mode & !0o007))
