@@ -318,6 +318,7 @@ impl Request {
         let (mut deferred, count) = (Deferred::new(), words.0.len());
         let mut options = Options {
             dialect: if self.command == Command::Hybrid { 2 } else { self.default_dialect },
+            is_dialect_explicit: false,
             parameters: Vec::new(),
             language: self.schema.language,
             expansions: Expansions::ALL,
@@ -351,8 +352,8 @@ impl Request {
 
     fn parse_query(&mut self, mut words: Words<'_>) -> Result<()> {
         let text = words.value("the query")?;
-        let (options, mut deferred) = self.parse_options(words)?;
-        self.query = Query::parse(&self.schema, text, &options)?;
+        let (mut options, mut deferred) = self.parse_options(words)?;
+        self.query = self.parse_query_text(text, &mut options)?;
         let vectors = self.query.further_ranges().chain(&self.query.vector);
         for alias in vectors.filter_map(|it| it.alias.clone()).collect::<Vec<_>>() {
             self.add_column(&alias, self.origin_of(&alias))?;
@@ -370,6 +371,30 @@ impl Request {
         Highlighting::check(self)
     }
 
+    /// Without DIALECT, a query with a vector clause has at least dialect 2. Redis has no such
+    /// clauses in dialect 1, and Valkey has only dialect 2, so its clients need not name one.
+    fn parse_query_text(&mut self, text: &[u8], options: &mut Options<'_>) -> Result<Query> {
+        let has_vector = |it: &Query| it.vector.is_some() || !it.nested_ranges.is_empty();
+        let first = Query::parse(&self.schema, text, options);
+        if options.dialect > 1
+            || options.is_dialect_explicit
+            || first.as_ref().is_ok_and(|it| !has_vector(it))
+        {
+            return first;
+        }
+        options.dialect = 2;
+        let second = Query::parse(&self.schema, text, options);
+        if first.is_err() && !second.as_ref().is_ok_and(has_vector) {
+            return first;
+        }
+        // Nodes of earlier releases use dialect 1. They must refuse a query whose meaning differs.
+        let plan = |it: &Query| format!("{:?}{:?}", it.root, it.terms);
+        if first.as_ref().map(plan) != second.as_ref().map(plan) {
+            self.default_dialect = 2;
+        }
+        second
+    }
+
     fn parse_common_option<'a>(
         &mut self,
         option: &str,
@@ -377,7 +402,10 @@ impl Request {
         options: &mut Options<'a>,
     ) -> Result<bool> {
         match option {
-            "DIALECT" => options.dialect = words.number_in(option, 1, 4)?,
+            "DIALECT" => {
+                options.dialect = words.number_in(option, 1, 4)?;
+                options.is_dialect_explicit = true;
+            }
             "PARAMS" => match words.list(option)?.0.as_chunks() {
                 (pairs, []) => {
                     options.parameters.extend(pairs.iter().map(|[name, value]| (*name, *value)))

@@ -33,6 +33,8 @@ pub(crate) type Parameters<'a> = [(&'a [u8], &'a [u8])];
 /// The command options that change the meaning of a query.
 pub(crate) struct Options<'a> {
     pub dialect: u8,
+    /// The command has a DIALECT option.
+    pub is_dialect_explicit: bool,
     pub parameters: Vec<(&'a [u8], &'a [u8])>,
     pub language: Language,
     pub expansions: Expansions,
