@@ -241,7 +241,7 @@ fn within_bound<T>(
     result.map_err(CommandError::from_text)
 }
 
-fn scan_all(
+pub(super) fn scan_all(
     space: &mut Space<'_>,
     request: &Request,
     statistics: &[f64],

@@ -27,7 +27,7 @@ pub struct Cursor {
 }
 
 /// Writes the reply from the shards' combined results. With WITHCURSOR, returns the records instead
-/// and writes nothing.
+/// and writes nothing. A failed call writes nothing either, so it can be repeated.
 pub fn write_result(
     reply: &mut Reply<'_>,
     request: &Request,
@@ -42,9 +42,10 @@ pub fn write_result(
     let Some(profile) = &request.profile else {
         return write_merged(reply, request, (partial, elapsed_ns), &mut stages, budget);
     };
-    let is_map = reply.is_resp3();
+    let (is_map, start) = (reply.is_resp3(), reply.position());
     reply.raw(if is_map { b"%2\r\n+Results\r\n" } else { b"*2\r\n" });
-    write_merged(reply, request, (partial, elapsed_ns), &mut stages, budget)?;
+    write_merged(reply, request, (partial, elapsed_ns), &mut stages, budget)
+        .inspect_err(|_| reply.truncate(start))?;
     reply.raw(if is_map { b"+Profile\r\n" } else { b"" });
     profile::write(reply, profile, partial, (&stages, elapsed_ns));
     Ok(None)

@@ -2,11 +2,15 @@ use search::Budget;
 use search::request::{Command, Request};
 use search::scan::Cutoff;
 
-use super::{IdleTimers, ShardQuery};
+use super::commands::scan_all;
+use super::{IdleTimers, ShardQuery, command_of, write_result};
+use crate::args::OwnedArgs;
+use crate::command::table::find_command;
 use crate::command::testing::Fixture;
 use crate::effect::EffectLog;
 use crate::effect::relay::required_version;
-use crate::reply::Protocol;
+use crate::keyspace::Space;
+use crate::reply::{Protocol, Reply};
 use crate::system::Section;
 
 fn sample() -> Fixture {
@@ -387,4 +391,117 @@ fn dictionaries_are_read_from_the_files_of_redis() {
     let read = record(&mut crate::rdb::input::Input::new(bytes, 1 << 20), 12);
     let words = vec![b"Rod".to_vec(), b"hut".to_vec()];
     assert_eq!(read, Ok(Record::Dictionaries(vec![(b"d".to_vec(), words)])));
+}
+
+/// Underscores stand for the blanks within a word.
+fn words_of(line: &str) -> OwnedArgs {
+    let words = line.split(' ').map(|word| word.replace('_', " ").replace("R RANGE", "R_RANGE"));
+    OwnedArgs::from_words(Vec::from_iter(words).iter().map(String::as_bytes))
+}
+
+fn tenants() -> Fixture {
+    let mut fixture = Fixture::new(3);
+    fixture.run(
+        "FT.CREATE i SCHEMA v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2 state TAG \
+         tenant TAG t TEXT",
+    );
+    fixture.run("HSET mine v A state live tenant a t hello");
+    fixture.run("HSET theirs v A state live tenant b t hello");
+    fixture
+}
+
+#[test]
+fn vector_queries_without_dialect_have_at_least_dialect_2() {
+    // In dialect 1, the negation covers the tenant too.
+    const FILTER: &str = "-@state:{gone}_@tenant:{a}";
+    let run = |fixture: &mut Fixture, line: &str| {
+        let words = words_of(line);
+        let reply = fixture.run_words(&Vec::from_iter(words.as_args().iter_from(0)));
+        String::from_utf8(reply).unwrap()
+    };
+    let (mut fixture, range) = (tenants(), "@v:[VECTOR_RANGE_9_$q]");
+    let commands = [
+        "FT.SEARCH i ?",
+        "FT.AGGREGATE i ? LOAD 1 tenant",
+        "FT.PROFILE i SEARCH QUERY ?",
+        "FT.PROFILE i AGGREGATE QUERY ? LOAD 1 tenant",
+        "FT.EXPLAIN i ?",
+        "FT.EXPLAINCLI i ?",
+    ];
+    let mut cases = vec![
+        (format!("FT.HYBRID i SEARCH {FILTER} VSIM @v $q FILTER @tenant:{{a}}"), 2),
+        (format!("FT.HYBRID i SEARCH @tenant:{{a}} VSIM @v $q FILTER {FILTER}"), 2),
+    ];
+    for (query, dialect_min) in [
+        (format!("({FILTER})=>[KNN_9_@v_$q]"), 2),
+        (format!("{range}_{FILTER}"), 2),
+        (format!("({range}|absent)_({FILTER})"), 2),
+        (FILTER.into(), 1),
+        (format!("{FILTER}_-\"[KNN]\""), 1),
+    ] {
+        cases.extend(commands.map(|it| (it.replace('?', &query), dialect_min)));
+    }
+    for (line, dialect_min) in cases {
+        let line = line + " PARAMS 2 q A";
+        for default in 1..=4 {
+            fixture.settings.search_dialect = default;
+            let explicit = [1, 2, default.max(dialect_min)]
+                .map(|dialect| run(&mut fixture, &format!("{line} DIALECT {dialect}")));
+            assert!(explicit[0] != explicit[1] && !explicit[1].contains("theirs"), "{line}");
+            assert_eq!(run(&mut fixture, &line), explicit[2], "{line}, default {default}");
+        }
+    }
+    fixture.settings.search_dialect = 1;
+    for (filter, expected) in [("@tenant:{a}|absent", "mine"), ("@typo:{a}", "Unknown field")] {
+        let line = format!("FT.SEARCH i ({filter})=>[KNN_9_@v_$q] PARAMS 2 q A");
+        assert!(run(&mut fixture, &line).contains(expected), "{filter}");
+    }
+    // Nodes of earlier releases may serve a query only if it means the same to them.
+    for (filter, is_shared) in [("@tenant:{a}", true), (FILTER, false)] {
+        let [implicit, earlier] = ["", " DIALECT 1"].map(|option| {
+            let words = words_of(&format!("_ i ({filter})=>[KNN_9_@v_$q] PARAMS 2 q A{option}"));
+            fixture.settings.search_request(Command::Search, 0, words.as_args()).unwrap()
+        });
+        assert_eq!(implicit.parser_id() == earlier.parser_id(), is_shared, "{filter}");
+    }
+}
+
+#[test]
+fn merge_that_exceeds_its_budget_writes_nothing_and_can_be_repeated() {
+    let mut fixture = tenants();
+    fixture.run("TS.ADD series 1 1 LABELS l x");
+    for (line, has_budget) in [
+        ("FT.SEARCH i hello", false),
+        ("FT.SEARCH i hello HIGHLIGHT SUMMARIZE", true),
+        ("FT.AGGREGATE i * GROUPBY 1 @state REDUCE COUNT 0", true),
+        ("FT.AGGREGATE i * LOAD 1 t SORTBY 1 @t WITHCURSOR", true),
+        ("FT.HYBRID i SEARCH hello VSIM @v $q PARAMS 2 q A", true),
+        ("FT.PROFILE i SEARCH QUERY hello HIGHLIGHT", true),
+        ("FT.PROFILE i AGGREGATE QUERY * GROUPBY 1 @state REDUCE COUNT 0", true),
+        ("FT.SPELLCHECK i hallo", true),
+        ("FT.TAGVALS i tenant", false),
+        ("FT.INFO i", false),
+        ("TS.MRANGE - + FILTER l=x GROUPBY l REDUCE sum", true),
+    ] {
+        let (words, settings) = (words_of(line), fixture.settings.clone());
+        let command = command_of(find_command(words.as_args()).unwrap()).unwrap();
+        let request = settings.search_request(command, 0, words.as_args()).unwrap();
+        let mut scan = |statistics: &[f64]| {
+            let space = &mut Space::new(fixture.shards_mut(), &settings, 0, 0);
+            scan_all(space, &request, statistics, &mut Budget(1 << 40)).unwrap()
+        };
+        let statistics = if request.needs_statistics() { scan(&[]).counts } else { Vec::new() };
+        let partial = scan(&statistics);
+        for protocol in [Protocol::Resp2, Protocol::Resp3] {
+            let merge = |out: &mut Vec<u8>, ns| {
+                let reply = &mut Reply::new(out, protocol);
+                write_result(reply, &request, &partial, 0, &mut Budget(ns)).is_ok()
+            };
+            let [mut expected, mut out] = [0; 2].map(|_| b"+earlier\r\n".to_vec());
+            assert!(merge(&mut expected, 1 << 40), "{line}");
+            let failures = (0..40).position(|bits| merge(&mut out, 1 << bits)).unwrap();
+            assert!(failures > 0 || !has_budget, "{line} never exceeds its budget");
+            assert_eq!(String::from_utf8(out), String::from_utf8(expected), "{line}");
+        }
+    }
 }

@@ -257,3 +257,28 @@ fn queries_of_departed_clients_end_on_other_nodes() {
     drop(clients);
     (0..3).for_each(|place| cluster.await_reply(place, "INFO search", "shard_queries:0").unwrap());
 }
+
+/// Among these sizes are merges that start on the core, and are repeated on a thread.
+#[test]
+fn profiles_of_all_sizes_keep_later_replies_in_place() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(directory.path(), &["--cores", "4"]).unwrap();
+    let mut client = server.client().unwrap();
+    converse(&mut client, "FT.CREATE i SCHEMA k TAG t TEXT => OK");
+    for step in 0..12 {
+        let write = format!("for n=1,1000 do redis.call('HSET','{step}:'..n,'k','x','t','y') end");
+        client.send(&["EVAL", &write, "0"]).unwrap();
+        client.read().unwrap();
+        for query in [
+            "AGGREGATE QUERY * GROUPBY 1 @k REDUCE COUNT 0",
+            "SEARCH QUERY y HIGHLIGHT LIMIT 0 10000",
+        ] {
+            client
+                .send_raw(format!("FT.PROFILE i {query}\r\nPING\r\nPING\r\n").as_bytes())
+                .unwrap();
+            let profile = client.read().unwrap().flat();
+            assert!(profile.contains("Coordinator") && !profile.contains("PONG"), "{query}");
+            (0..2).for_each(|_| assert_eq!(client.read().unwrap().flat(), "PONG"));
+        }
+    }
+}
