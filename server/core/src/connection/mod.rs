@@ -10,6 +10,7 @@ pub mod pieces;
 pub mod publication;
 pub mod query;
 pub mod replies;
+mod reply_check;
 pub mod subscriptions;
 pub mod timeout;
 mod transaction;
@@ -33,6 +34,7 @@ use pieces::SplitCommand;
 use query::QueryBuffer;
 use replication::group::NodeId;
 use replies::Replies;
+use reply_check::ReplyCheck;
 use subscriptions::{Kind, Subscriptions};
 pub use transaction::{CostClass, Transaction};
 use tunnel::{Tunnel, TunnelWait};
@@ -368,7 +370,8 @@ impl Connection {
             + self.waiting.memory_bytes()
             + self.watched.memory_bytes()
             + self.replies.memory_bytes()
-            + size_of::<Connection>()
+            // All builds report the same size.
+            + (size_of::<Connection>() - size_of::<ReplyCheck>())
     }
 
     /// Size of the buffered input and queued transactions, for limits and CLIENT LIST.
@@ -385,6 +388,21 @@ impl Connection {
             self.replied_error = Some(out[start + 1..].into());
         }
         self.silence(start);
+    }
+
+    /// With debug assertions, panics unless these bytes give each command one whole reply. A
+    /// proxied client is checked by its follower.
+    #[inline(always)]
+    pub(crate) fn check_replies<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>) {
+        if !cfg!(debug_assertions) || self.is_tunnelled() {
+            return;
+        }
+        let is_idle = self.may_run()
+            && !(self.replies.has_held() || self.is_tunnel_busy() || self.replays_own());
+        if let Err(problem) = self.replies.check.on_send(parts, is_idle) {
+            let command = self.last_command.map_or("none", |spec| spec.full_name);
+            panic!("client {} was sent {problem}; its last command is {command}", self.client_id);
+        }
     }
 
     pub fn reply_ok(&mut self) {

@@ -139,6 +139,7 @@ pub struct Replies {
     pub(crate) order: super::order::Order,
     /// Which core sends most of them.
     pub(crate) affinity: super::affinity::Affinity,
+    pub(crate) check: super::reply_check::ReplyCheck,
 }
 
 impl Replies {

@@ -48,6 +48,9 @@ impl Core {
             connection.reply_mode = ReplyMode::On;
         }
         connection.commands_total += 1;
+        if !connection.replays_own() {
+            connection.replies.check.on_command(args);
+        }
         connection.load_attempts = 0;
         if connection.is_sentinel && !is_of_a_browser(args.at(0)) {
             return self.run_as_sentinel(connection, args);

@@ -432,6 +432,7 @@ impl Core {
             return;
         }
         if let Some(bytes) = connection.replies.take_ready() {
+            connection.check_replies([&bytes[..]]);
             if connection.unheard {
                 return self.on_sent(conn, bytes);
             }
@@ -439,6 +440,7 @@ impl Core {
             self.clients.connections.note(conn);
             self.context.outputs.push(Output::Send { conn, bytes, await_sent });
         } else if let Some(bytes) = connection.replies.take_spliced().map(Box::new) {
+            connection.check_replies(bytes.parts());
             if connection.unheard {
                 return self.on_sent(conn, bytes.buffer);
             }

@@ -205,6 +205,8 @@ impl Tunnels {
             }
             if let Some(command) = next {
                 write_command(&mut replay, command.as_args().iter_from(0));
+                // After the end of the only replay, it arrives for a second time.
+                connection.replies.check.adjust(-i64::from(connection.replays.len() == 1));
             }
             if is_skipping {
                 write_end(&mut replay, ReplyMode::On);
