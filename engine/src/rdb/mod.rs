@@ -29,7 +29,7 @@ pub mod writer;
 
 pub use build::build;
 use crc::{CRC_64_REDIS, Crc, Table};
-pub use write::{Format, dump, dump_as, dump_portable};
+pub use write::{Format, dump, dump_as, dump_portable, has_disputed_length};
 
 /// The checksum of payloads and files.
 pub static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);

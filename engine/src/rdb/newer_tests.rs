@@ -38,7 +38,10 @@ fn damage(kind: u8, value: &[u8], rng: &mut Rng) {
 fn templates_of_every_form_become_hashes() {
     let plain = |all: &[String]| Vec::from_iter(all.iter().flat_map(|it| string(it.as_bytes())));
     let pack = |all: &[String]| {
-        string(&packed::listpack(&Vec::from_iter(all.iter().map(|it| Word::new(it.as_bytes())))))
+        string(&packed::listpack(
+            Format::Redis88,
+            &Vec::from_iter(all.iter().map(|it| Word::new(it.as_bytes()))),
+        ))
     };
     for seed in 0..30 {
         let (mut rng, mut fixture) = (Rng::new(seed), Fixture::new(1));

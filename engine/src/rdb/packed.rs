@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use super::input::Input;
-use super::{RdbError, Result, require};
+use super::{Format, RdbError, Result, require};
 use crate::keyspace::space::{StringBytes, StringRef};
 use crate::number::parse_i64;
 use crate::value::stream::Word;
@@ -151,7 +151,7 @@ fn listpack_element<'a>(input: &mut Input<'a>) -> Result<StringRef<'a>> {
 }
 
 /// A listpack with these elements.
-pub fn listpack(words: &[Word<'_>]) -> Vec<u8> {
+pub fn listpack(format: Format, words: &[Word<'_>]) -> Vec<u8> {
     let mut out = vec![0; LISTPACK_HEADER_BYTES];
     for word in words {
         let start = out.len();
@@ -175,7 +175,7 @@ pub fn listpack(words: &[Word<'_>]) -> Vec<u8> {
                 out.extend(bytes);
             }
         }
-        out.extend(back_length(out.len() - start));
+        out.extend(back_length(format, out.len() - start));
     }
     out.push(END);
     let (len, count) = (out.len() as u32, u16::try_from(words.len()).unwrap_or(u16::MAX));
@@ -189,10 +189,16 @@ pub fn fits(integer: i64, len: u64) -> bool {
     matches!(integer >> (8 * len - 1), 0 | -1)
 }
 
-/// A listpack element's back-length, in 7-bit groups. From two groups on, Redis 7.2 adds a group at
-/// a length one less than necessary.
-fn back_length(len: usize) -> SmallVec<[u8; 8]> {
-    let last = if len < 0x80 { 0 } else { (len + 1).ilog2() / 7 };
+/// Whether servers disagree on the back-length of such a string. Its header has five bytes.
+pub fn is_disputed_length(len: usize) -> bool {
+    [14, 21, 28].into_iter().any(|bits| 5 + len == (1 << bits) - 1)
+}
+
+/// A listpack element's back-length, in 7-bit groups. At 2^14-1, 2^21-1 and 2^28-1, servers before
+/// Redis 8.8 and Valkey 9.1 add a needless group. Each server aborts when it reads the other form.
+fn back_length(format: Format, len: usize) -> SmallVec<[u8; 8]> {
+    let excess = usize::from(format != Format::Redis88);
+    let last = if len < 0x80 { 0 } else { (len + excess).ilog2() / 7 };
     let group = |at| (len >> (7 * at)) as u8 | if at < last { 0x80 } else { 0 };
     (0..=last).rev().map(group).collect()
 }

@@ -126,3 +126,38 @@ fn newer_versions_are_read_as_far_as_their_types_are_known() {
         fixture.check(&[("HGET copy a", "$1\r\n1\r\n")]);
     }
 }
+
+/// The two forms are those of `lpEncodeBacklen` in Redis 7.0 and 8.8.
+#[test]
+fn back_lengths_at_the_boundaries_have_the_form_of_the_target() {
+    use crate::value::stream::Word;
+
+    for groups in [2, 3, 4] {
+        let text = vec![b'x'; (1 << (7 * groups)) - 1 - 5];
+        for (format, first) in [(Format::Redis70, &[0, 0xff][..]), (Format::Redis88, &[0x7f])] {
+            let bytes = packed::listpack(format, &[Word::Bytes(&text)]);
+            let back_length = &bytes[6 + 5 + text.len()..bytes.len() - 1];
+            assert_eq!(back_length, [first, &vec![0xff; groups - 1]].concat());
+            let mut read = packed::Packed::open(packed::Container::Listpack, &bytes).unwrap();
+            assert!(*read.text().unwrap() == *text && !read.has_more().unwrap());
+        }
+        let lengths = [text.len() - 1, text.len(), text.len() + 1];
+        assert_eq!(lengths.map(packed::is_disputed_length), [false, true, false]);
+    }
+}
+
+#[test]
+fn disputed_lengths_reach_an_unknown_server_only_in_the_encoding_of_redis_8_8() {
+    for (len, is_disputed) in [(16_377, false), (16_378, true), (16_379, false)] {
+        let (mut fixture, text) = (Fixture::new(1), "x".repeat(len));
+        fixture.run(&format!("XADD value 1 f {text}"));
+        fixture.run(&format!("XADD field 1 f v {text} v"));
+        for (_, entry) in fixture.shards().get(0).unwrap().entries() {
+            let value = entry.resident().unwrap();
+            assert_eq!(Format::oldest_for(value) == Format::Redis88, is_disputed);
+            for payload in [dump(value), dump_portable(value)] {
+                assert_eq!(payload == dump_as(Format::Redis88, value), is_disputed);
+            }
+        }
+    }
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::input::{INTEGER_8, LENGTH_32, LENGTH_64};
-use super::packed::{fits, listpack};
+use super::packed::{fits, is_disputed_length, listpack};
 use super::stream::SHARED_FIELDS;
 use super::{REDIS_7_0, REDIS_7_2, REDIS_7_4, REDIS_8_8, VALKEY_9, kind, module, seal};
 use crate::keyspace::{ValueRef, collections, strings};
@@ -32,6 +32,7 @@ impl Format {
             ValueRef::Stream(it) if it.idempotence().is_some() || it.groups().any(has_released) => {
                 Format::Redis88
             }
+            _ if has_disputed_length(value) => Format::Redis88,
             _ if needs_newer_than_7_0(value) => Format::Redis74,
             _ => Format::Redis70,
         }
@@ -50,12 +51,28 @@ impl Format {
 
 /// The payload of a value, as DUMP returns it.
 pub fn dump(value: ValueRef<'_>) -> Vec<u8> {
-    dump_as(Format::Redis74, value)
+    dump_for_unknown_server(Format::Redis74, value)
 }
 
 /// As [`dump`], and in the format of Redis 7.0 where that loses nothing more.
 pub fn dump_portable(value: ValueRef<'_>) -> Vec<u8> {
-    if needs_newer_than_7_0(value) { dump(value) } else { dump_as(Format::Redis70, value) }
+    let format = if needs_newer_than_7_0(value) { Format::Redis74 } else { Format::Redis70 };
+    dump_for_unknown_server(format, value)
+}
+
+/// Whether the value is a stream that no single encoding carries safely to all servers: it has a
+/// field or value of 16,378, 2,097,146 or 268,435,450 bytes. Redis 8.8 and Valkey 9.1 load such a
+/// stream in any format but [`Format::Redis88`], and abort when they read that entry.
+pub fn has_disputed_length(value: ValueRef<'_>) -> bool {
+    let ValueRef::Stream(stream) = value else { return false };
+    let mut words =
+        stream.entries_from(Id::ZERO).flat_map(|it| it.pairs().flat_map(<[_; 2]>::from));
+    words.any(|word| matches!(word, Word::Bytes(bytes) if is_disputed_length(bytes.len())))
+}
+
+/// Every server either reads the format of Redis 8.8 correctly, or refuses it.
+fn dump_for_unknown_server(format: Format, value: ValueRef<'_>) -> Vec<u8> {
+    dump_as(if has_disputed_length(value) { Format::Redis88 } else { format }, value)
 }
 
 fn needs_newer_than_7_0(value: ValueRef<'_>) -> bool {
@@ -193,7 +210,7 @@ impl Output {
         for (len, ..) in stream.nodes() {
             let node: Vec<_> = entries.by_ref().take(len).collect();
             self.string(&u128::from(node[0].id).to_be_bytes());
-            self.string(&listpack(&words_of(&node)));
+            self.string(&listpack(self.format, &words_of(&node)));
         }
         self.count(stream.len());
         self.id(stream.last_id());

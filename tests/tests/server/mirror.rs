@@ -270,3 +270,51 @@ fn mirror_does_not_cut_over_while_a_client_writes() {
         is_done.store(true, order);
     });
 }
+
+/// Redis 8.8 and Valkey 9.1 changed the encoding of these lengths, and abort on the other form.
+#[test]
+#[ignore = "needs redis-server"]
+fn streams_with_disputed_lengths_arrive_intact_or_are_refused_on_every_route() {
+    let (mut source, (redis, mut target)) = (Source::start(), start_redis());
+    let [short, long] = [16_378, 2_097_146].map(|len| "x".repeat(len));
+    source.run(&format!(
+        "XADD value 1 f {short}; XADD field 1 {short} v; XADD long 1 f {long}; \
+         XADD plain 1 f {short}x"
+    ));
+    let is_valkey = target.run("INFO server").unwrap().flat().contains("valkey_version");
+    let reads_redis_8_8 = !is_valkey && redis.version() >= (8, 8);
+    let mut connections =
+        [source.server.address(), redis.address()].map(|it| Connection::open(it).unwrap());
+    for key in ["value", "field", "long", "plain"] {
+        let range = format!("XRANGE {key} - +");
+        let expected = source.client.run(&range).unwrap();
+        let payload = connections[0].call(&vec![b"DUMP".into(), key.into()]).unwrap();
+        let restore = [b"RESTORE", key.as_bytes(), b"0", payload.text().unwrap()].map(Vec::from);
+        let restored = connections[1].call(&restore.into()).unwrap().show();
+        let is_accepted = reads_redis_8_8 || key == "plain";
+        let is_restored = is_accepted && redis.version() >= (7, 2);
+        assert_eq!(restored.contains("OK"), is_restored, "{key}: {restored}");
+        assert!((target.run(&range).unwrap() == expected) == is_restored, "DUMP of {key}");
+        converse(&mut target, "FLUSHALL => OK");
+        let migrate = format!("MIGRATE 127.0.0.1 {} {key} 0 60000 COPY", redis.address().port());
+        assert_eq!(source.client.run(&migrate).unwrap().flat() == "OK", is_accepted, "{key}");
+        assert!((target.run(&range).unwrap() == expected) == is_accepted, "MIGRATE of {key}");
+        converse(&mut target, "FLUSHALL => OK");
+    }
+    source.mark();
+    let _tool = mirror(&source, redis.address(), "");
+    await_equal(&mut source, &redis);
+    // Both forms of the back-length, followed by the next element.
+    let (old_form, new_form) = (b"xx\x00\xff\xff\x04", b"xx\x7f\xff\x04");
+    for format in ["redis-7.0", "redis-7.2", "redis-7.4", "valkey-9", "redis-8.8"] {
+        let command = format!("export @dump.rdb --format {format}");
+        let (said, is_old) =
+            (source.site.run(&source.server, &command, true), format != "redis-8.8");
+        let named =
+            ["value", "field", "long", "plain"].map(|key| said.contains(&format!("\"{key}\"")));
+        assert_eq!(named, [is_old, is_old, is_old, false], "{said}");
+        let file = std::fs::read(source.site.path("dump.rdb")).unwrap();
+        let has = |form: &[u8]| file.windows(form.len()).any(|part| part == form);
+        assert_eq!((has(old_form), has(new_form)), (is_old, !is_old), "{format}");
+    }
+}

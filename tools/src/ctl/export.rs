@@ -21,8 +21,8 @@ use draft::Draft;
 use engine::checkpoint::{Contents, values::Values};
 use engine::hash::Hasher64;
 use engine::number::parse_i64;
-use engine::rdb::Format;
 use engine::rdb::writer::{Counts, FileWriter};
+use engine::rdb::{Format, has_disputed_length};
 use indicatif::{ProgressBar, ProgressStyle};
 use session::{Refusal, Session};
 
@@ -67,6 +67,7 @@ struct Snapshot {
 struct Output<'a> {
     file: &'a mut File,
     writer: FileWriter,
+    format: Format,
     bar: ProgressBar,
     megabytes_per_second: Option<NonZeroU32>,
     /// By shard: all its keys are in the file, or none is wanted.
@@ -183,6 +184,7 @@ fn write_once(
     let mut output = Output {
         file,
         writer: FileWriter::new(options.format, snapshot.at_ms, sizes),
+        format: options.format,
         bar: ProgressBar::new(0).with_style(style),
         megabytes_per_second: options.rate,
         is_done: (0..count).map(|shard| !only.is_empty() && !only.contains(&shard)).collect(),
@@ -203,7 +205,7 @@ fn write_once(
 impl Output<'_> {
     /// Writes the shards of this snapshot that the file lacks.
     fn write_shards(&mut self, session: &mut Session, snapshot: &Snapshot) -> Result<()> {
-        let Output { file, writer, bar, is_done, .. } = self;
+        let Output { file, writer, format, bar, is_done, .. } = self;
         let led = (0..is_done.len()).filter(|shard| snapshot.shards[*shard].is_some());
         let (done, shards): (Vec<usize>, Vec<usize>) = led.partition(|shard| is_done[*shard]);
         if let ([shard, ..], []) = (&done[..], &shards[..]) {
@@ -217,7 +219,18 @@ impl Output<'_> {
         let expected = writer.counts.written + writer.counts.expired + key_count;
         bar.inc_length(key_count);
         fetch(session, &snapshot.id, &shards, self.megabytes_per_second, |values, block| {
-            let read = values.read(block, |head, value| writer.add(head, value));
+            let read = values.read(block, |head, value| {
+                if *format != Format::Redis88 && has_disputed_length(value) {
+                    eprintln!(
+                        "quoring-ctl: warning: Redis 8.8 and Valkey 9.1 crash when they read the \
+                         stream \"{}\" in db{} of this file. For them, use --format redis-8.8 \
+                         (only Redis) or quoring-ctl mirror",
+                        head.key.escape_ascii(),
+                        head.db
+                    );
+                }
+                writer.add(head, value)
+            });
             read.context("the server's data is unreadable; use the quoring-ctl of its version")?;
             if values.system.revision() > 0 {
                 if !values.system.table(engine::system::Section::Indexes).is_empty() {

@@ -144,7 +144,11 @@ impl Target {
                 let payload = rdb::dump_as(self.support.format, value_of(entry));
                 let (encoding, value) = rdb::unseal(&payload).expect("it was just sealed");
                 let key = Key { name, expires_at_ms: entry.expires_at_ms(), encoding, value };
-                key.send(0, &mut InDatabase(self, db))?;
+                // The format does not tell which form of such a stream the target reads. A value
+                // that counts as large is sent as commands.
+                let expanded_bytes =
+                    if rdb::has_disputed_length(value_of(entry)) { u32::MAX.into() } else { 0 };
+                key.send(expanded_bytes, &mut InDatabase(self, db))?;
             }
             _ if self.support.may_write(db, name) => self.queue(db, &[b"UNLINK", name]),
             _ => {}
