@@ -2,7 +2,10 @@
 
 use anyhow::Result;
 use engine::rng::Rng;
+use server::runtime::limits::FILL_BYTES_MAX;
 use tests::harness::{Client, Server, Value, encode};
+
+use crate::changes::await_that;
 
 /// Around the thresholds for shared strings, send chunks and long log entries.
 const LENGTHS: [usize; 8] = [10, 32_767, 32_768, 40_000, 100_000, 262_144, 700_000, 2_500_000];
@@ -85,6 +88,24 @@ fn pipelines_of_large_strings_agree_with_a_model_and_outlast_a_kill() -> Result<
     Ok(())
 }
 
+fn largest_query_buffer(client: &mut Client) -> usize {
+    let list = client.run("CLIENT LIST").unwrap().flat();
+    list.split(' ').filter_map(|field| field.strip_prefix("qbuf=")?.parse().ok()).max().unwrap()
+}
+
+#[test]
+fn every_byte_of_a_half_sent_string_counts_if_clients_can_time_out() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let server = Server::start(directory.path(), &["--cores", "1", "--timeout", "1000"])?;
+    let (mut slow, mut other) = (server.client()?, server.client()?);
+    let set = encode(&["SET", "k", &text(&mut Rng::new(3), 3_000_000)]);
+    for (part, count) in set.chunks_exact(700_000).zip(1..) {
+        slow.send_raw(part)?;
+        await_that(|| largest_query_buffer(&mut other) == count * 700_000);
+    }
+    server.stop()
+}
+
 #[test]
 fn an_unread_reply_keeps_the_old_string_and_a_half_sent_one_counts_for_its_client() -> Result<()> {
     let directory = tempfile::tempdir()?;
@@ -93,7 +114,9 @@ fn an_unread_reply_keeps_the_old_string_and_a_half_sent_one_counts_for_its_clien
     let value = text(&mut Rng::new(3), 30_000_000);
     let set = encode(&["SET", "k", &value]);
     slow.send_raw(&set[..20_000_000])?;
-    other.await_reply("CLIENT LIST", " qbuf=20000000 ")?;
+    // The kernel reports a receive into the client's own buffer only once it is complete.
+    let counted = 20_000_000 - FILL_BYTES_MAX + 1..=20_000_000;
+    await_that(|| counted.contains(&largest_query_buffer(&mut other)));
     slow.send_raw(&set[20_000_000..])?;
     assert_eq!(slow.read()?, Value::ok());
     slow.send(&["GET", "k"])?;
