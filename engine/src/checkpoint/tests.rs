@@ -381,15 +381,12 @@ fn checkpoint_once(world: &mut World, keys: u64, spread: u64, may_abandon: bool)
 }
 
 /// `QUORING_SCHEDULES=100000 cargo test --release -p engine checkpoint` runs more of them,
-/// `QUORING_SEED=5` one.
+/// and `QUORING_SEED` sets the first.
 #[test]
 fn any_schedule_gives_the_state_at_the_index() {
     let setting = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seeds = match setting("QUORING_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..setting("QUORING_SCHEDULES").unwrap_or(700),
-    };
-    for seed in seeds {
+    let first = setting("QUORING_SEED").unwrap_or(0);
+    for seed in (0..setting("QUORING_SCHEDULES").unwrap_or(700)).map(|n| first.wrapping_add(n)) {
         let run = std::panic::catch_unwind(|| schedule(seed));
         assert!(
             run.is_ok(),

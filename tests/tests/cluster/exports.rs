@@ -99,10 +99,12 @@ fn a_follower_redirects_an_import_and_ends_an_export_with_its_client() {
     let mut lost = Client::connect(follower).unwrap();
     let Value::Array(begun) = lost.run("EXPORTBEGIN").unwrap() else { panic!("it is refused") };
     run(&mut lost, &format!("EXPORTREAD 0 {} 0", begun[0].flat()));
+    assert!(run(client, "CLIENT LIST").contains("cmd=exportread"));
     drop(lost);
-    let began = std::time::Instant::now();
+    cluster.ask_until(place, "CLIENT LIST", |list| !list.contains("cmd=exportread")).unwrap();
+    let next = client.run(&format!("EXPORTREAD 0 {} 1", begun[0].flat())).unwrap();
+    assert!(matches!(next, Value::Error(_)), "the export has outlived its client");
     transfer("export", file, follower);
-    assert!(began.elapsed().as_millis() < u128::from(engine::limits::EXPORT_IDLE_MS_MAX / 2));
     run(client, "FLUSHALL");
     assert!(transfer("import --replace", file, follower).contains("imported 1 keys of 1"));
     assert_eq!(run(client, "GET a"), "1");

@@ -1,4 +1,4 @@
-//! Tests `quoring-ctl changes`. `QUORING_TEST_SEED` selects the random writes.
+//! Tests `quoring-ctl changes`. `QUORING_SEED` selects the random writes.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -44,9 +44,10 @@ pub struct Source {
 pub struct Tool(Child, Receiver<String>);
 
 pub fn seed() -> u64 {
-    let seed = std::env::var("QUORING_TEST_SEED").map_or(1, |text| text.parse().unwrap());
-    println!("QUORING_TEST_SEED={seed}");
-    seed
+    let seed: u64 = std::env::var("QUORING_SEED").map_or(1, |text| text.parse().unwrap());
+    println!("QUORING_SEED={seed}");
+    // Callers derive ranges of seeds from it.
+    seed % (1 << 48)
 }
 
 #[track_caller]

@@ -26,12 +26,9 @@ pub fn write_as_owner_of(directory: &Path) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// Needs root, to change the directory's owner.
     #[test]
+    #[ignore = "needs root"]
     fn root_writes_files_that_belong_to_the_directorys_owner() {
-        if !geteuid().is_root() {
-            return;
-        }
         let folder = tempfile::tempdir().unwrap();
         let (user, group) = (12345, 12346);
         std::os::unix::fs::chown(folder.path(), Some(user), Some(group)).unwrap();

@@ -287,8 +287,18 @@ fn who_does_not_answer_is_given_up() {
     stop(running);
 }
 
+/// Asserts that `run` can return a time below `timeout`, and so does not wait for that timeout. A
+/// slow run proves nothing on a busy host, and is repeated.
+fn assert_not_awaited(timeout: Duration, run: impl Fn() -> Duration) {
+    assert!((0..10).any(|_| run() < timeout), "every run has waited for the timeout");
+}
+
 #[test]
 fn a_connect_under_way_does_not_hold_up_the_end() {
+    assert_not_awaited(Duration::from_nanos(CONNECT_NS_MAX), stop_while_connecting);
+}
+
+fn stop_while_connecting() -> Duration {
     let (address, _listener, _queued) = full_listener();
     let (gone, _silent) = silent_address();
     // The connect's timeout runs from here at the earliest.
@@ -297,12 +307,18 @@ fn a_connect_under_way_does_not_hold_up_the_end() {
     // One connect has failed, so the other is in flight.
     assert!(matches!(next(&events), Event::Connected { attempt: 1, result: Err(_) }));
     stop(running);
-    assert!(began.elapsed() < Duration::from_nanos(CONNECT_NS_MAX), "it was waited for");
+    began.elapsed()
 }
 
 /// Connects that overflow the queue keep their timeouts.
 #[test]
 fn many_connects_through_tiny_queues() {
+    // Without our limit it would be TCP that gives up, at twice the time.
+    let tcp_timeout = Duration::from_millis(PEER_SILENCE_MS_MAX.into());
+    assert_not_awaited(tcp_timeout, connect_through_tiny_queues);
+}
+
+fn connect_through_tiny_queues() -> Duration {
     const DIALS: usize = 60;
     const SILENT: usize = 6;
     let (silent, _listener, _queued) = full_listener();
@@ -328,12 +344,12 @@ fn many_connects_through_tiny_queues() {
             other => panic!("{other:?}"),
         }
     }
-    // Without our limit it would be TCP that gives up, at twice the time.
-    assert!(began.elapsed() < Duration::from_millis(u64::from(PEER_SILENCE_MS_MAX)));
+    let elapsed = began.elapsed();
     attempts.sort_unstable();
     assert!(attempts.into_iter().eq(0..(DIALS + SILENT) as u64));
     stop(dialler);
     stop(acceptor);
+    elapsed
 }
 
 /// Bytes received around a handover arrive complete and in order.

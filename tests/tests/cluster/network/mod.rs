@@ -1,7 +1,7 @@
 //! Tests linearizability of three processes in separate network namespaces, under partitions (also
 //! one-way), delay, throttling, pauses, kills and full disks. Histories are checked as in the
 //! cluster simulator. Needs root. `QUORING_NETWORK_SECONDS` extends the run, and
-//! `QUORING_NETWORK_SEED` repeats the faults (not their effects).
+//! `QUORING_SEED` selects the faults (not their effects).
 
 mod check;
 mod clients;
@@ -81,10 +81,9 @@ fn histories_are_right_in_broken_networks_with_two_cores_a_node() {
 }
 
 fn break_networks(cores: usize) {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
-    let seed = number("QUORING_NETWORK_SEED").unwrap_or(now.as_millis() as u64);
+    let seed = number("QUORING_SEED").unwrap_or(1);
     let seconds = number("QUORING_NETWORK_SECONDS").unwrap_or(SECONDS);
-    println!("QUORING_NETWORK_SEED={seed} QUORING_NETWORK_SECONDS={seconds}, {cores} cores");
+    println!("QUORING_SEED={seed} QUORING_NETWORK_SECONDS={seconds}, {cores} cores");
     let percent = (TRANSACTIONS_PERCENT * SECONDS / seconds.max(SECONDS)).max(1);
     let mut nodes = Nodes::start(cores);
     let shared = Shared {

@@ -7,9 +7,11 @@ mod listeners;
 mod primaries;
 
 use std::collections::{BTreeSet, HashMap};
+use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use redis::{Commands, Connection, ConnectionInfo, ProtocolVersion, pipe};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use tests::harness::client::encode;
 use tests::harness::{Client, Cluster, Value};
 
@@ -395,13 +397,30 @@ fn select_undoes_the_select_of_a_transaction() {
     assert_eq!(client.run("GET a").unwrap().flat(), "1");
 }
 
+/// The `TCP_USER_TIMEOUT` of each TCP connection of a process, by local and remote address.
+fn user_timeouts_ms(pid: u32) -> HashMap<(SocketAddr, SocketAddr), u32> {
+    let process = pidfd_open(Pid::from_raw(pid as i32).unwrap(), PidfdFlags::empty()).unwrap();
+    let read = |entry: std::fs::DirEntry| {
+        let number = entry.file_name().to_str()?.parse().ok()?;
+        let socket = TcpStream::from(pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok()?);
+        let ends = (socket.local_addr().ok()?, socket.peer_addr().ok()?);
+        Some((ends, rustix::net::sockopt::tcp_user_timeout(&socket).ok()?))
+    };
+    std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten().filter_map(read).collect()
+}
+
+/// TCP ends a connection whose receive window stays closed for that timeout.
 #[test]
+#[ignore = "needs root"]
 fn client_may_stop_reading_for_longer_than_a_peer() {
-    let (cluster, _, follower) = start();
+    let (cluster, leader, follower) = start();
     let mut client = client(&cluster, follower);
     client.run("SETRANGE long 1999999 x").unwrap();
     (0..30).for_each(|_| client.send(&["GET", "long"]).unwrap());
-    // Links between nodes time out after 5 s.
-    std::thread::sleep(Duration::from_secs(8));
+    let [near, far] =
+        [follower, leader].map(|at| user_timeouts_ms(cluster.servers[at].as_ref().unwrap().id()));
+    let pairs = near.iter().filter_map(|(&(a, b), near_ms)| Some((*near_ms, *far.get(&(b, a))?)));
+    // The tunnel has none at either end. The link between the nodes has 5 s.
+    assert_eq!(BTreeSet::from_iter(pairs), [(0, 0), (5000, 5000)].into());
     (0..30).for_each(|_| assert_eq!(client.read().unwrap().flat().len(), 2_000_000));
 }
