@@ -2,15 +2,18 @@
 //!
 //! # Layout
 //! - [`sim`]: one node. [`cluster_sim`]: several nodes in one thread.
+//! - [`swarm`]: runs whose seed chooses their [`features`]. [`tiering`]: nodes with value files.
 //! - [`planted`]: deliberate bugs, which show that the simulators would find real ones.
 //! - `rot`: every byte of a data directory damaged, one at a time.
 //! - `compat`: deprecated exports of earlier releases.
 
 pub mod cluster_sim;
 mod compat;
+pub mod features;
 mod ordering;
 pub mod planted;
 #[cfg(test)]
 mod rot;
 pub mod sim;
+pub mod swarm;
 pub mod tiering;

@@ -1,7 +1,7 @@
 //! Whether simulated nodes order each connection's writes, and its reads at followers.
 //!
-//! Both link or delay entries, which hides many planted faults of the layers below them. Those
-//! layers must be right by themselves, for `ordered-writes no` and for a follower without a leader.
+//! Both link or delay entries, which can hide a fault of the layers below them. Those layers must
+//! be right by themselves, for `ordered-writes no` and for a follower without a leader.
 
 use std::cell::Cell;
 
@@ -14,6 +14,7 @@ pub(crate) fn is_enabled() -> bool {
 }
 
 /// Applies to the nodes that `run` starts.
+#[cfg(test)]
 pub(crate) fn disabled<T>(run: impl FnOnce() -> T) -> T {
     let before = IS_ENABLED.replace(false);
     let result = run();

@@ -1,16 +1,19 @@
 //! Runs the simulators with one deliberate bug enabled, to show that they detect it. Each bug has a
-//! test with the violation that it must cause, and a seed that does so. A test never searches: if a
-//! code change makes its seed miss the bug, it fails and names the command that renews the seed.
+//! row with the violation that it must cause, and the seed that last did so. That seed is a hint: a
+//! change of timing makes it miss, and the search then goes on from there.
 
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use engine::types::{TYPES, UNLOGGED_TYPE};
 use replication::fault::Fault;
+
+use crate::features::{Feature, Features};
 
 /// A seed that fails with a planted bug, and only then.
 #[derive(Debug)]
@@ -31,7 +34,15 @@ pub struct Table {
 impl Table {
     /// The first seed from `first` on that finds a fault.
     pub fn find(&self, fault: Fault, first: u64) -> Option<Finding> {
-        (first..first + self.seeds_max).find_map(|seed| (self.try_seed)(fault, seed))
+        self.find_within(fault, first, Duration::MAX)
+    }
+
+    /// Like [`Table::find`], but tries no further seed after `limit`.
+    pub fn find_within(&self, fault: Fault, first: u64, limit: Duration) -> Option<Finding> {
+        let start = Instant::now();
+        (first..first.saturating_add(self.seeds_max))
+            .take_while(|seed| *seed == first || start.elapsed() < limit)
+            .find_map(|seed| (self.try_seed)(fault, seed))
     }
 
     /// Replaces the kept seeds that no longer find their fault, on all processors. Each is written
@@ -73,10 +84,10 @@ impl Table {
     }
 }
 
-/// Makes a test of each line: name, fault, seed, and the expected violation as for [`is_expected`].
-/// The invoking module defines `try_seed`. A renewal tries up to `$seeds_max` seeds.
+/// Makes a table of the lines: fault, seed, and the expected violation as for [`is_expected`].
+/// The invoking module defines `try_seed`. A search tries up to `$seeds_max` seeds.
 macro_rules! planted {
-    ($seeds_max:literal; $($name:ident $fault:ident $seed:literal $expected:tt)*) => {
+    ($seeds_max:literal; $($fault:ident $seed:literal $expected:tt)*) => {
         /// Each fault with the seed that found it last.
         pub const KEPT: &[(Fault, u64)] = &[$((Fault::$fault, $seed)),*];
 
@@ -92,20 +103,18 @@ macro_rules! planted {
                 _ => "",
             }
         }
-
-        #[cfg(test)]
-        mod found {
-            use super::*;
-
-            $(#[test]
-            #[ignore = "a long simulation"]
-            fn $name() {
-                crate::planted::assert_kept_seed_finds(&TABLE, Fault::$fault, $seed, $expected);
-            })*
-        }
     };
 }
 pub(crate) use planted;
+
+/// Gives the nodes that `run` starts a default server's features, and what the fault needs.
+pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce() -> T) -> T {
+    let features = match fault {
+        Fault::ReferenceKept => Features::DEFAULT.with(Feature::Tiering),
+        _ => Features::DEFAULT,
+    };
+    features.select(run).0
+}
 
 /// Returns the run's failure with `fault` planted. The run must pass without it.
 pub fn try_plan<P: Copy + Debug, O>(
@@ -169,18 +178,6 @@ pub(crate) fn assert_detects<O>(
     let failure = failure_with(fault, run).unwrap_or_else(|| panic!("{fault:?} is not found"));
     println!("{fault:?}: {failure:.200}");
     assert!(is_expected(&failure, expected), "{fault:?} causes {failure:?}, not {expected:?}");
-}
-
-#[cfg(test)]
-pub(crate) fn assert_kept_seed_finds(table: &Table, fault: Fault, seed: u64, expected: &str) {
-    let Some(finding) = (table.try_seed)(fault, seed) else {
-        panic!(
-            "stale seed: {seed} no longer shows {fault:?} as {expected:?}. Renew it with\n  \
-             cargo run -p tests --bin simulate -- --renew {fault:?}\n\
-             or leave out the name to renew all stale seeds."
-        );
-    };
-    println!("{fault:?}: {:.200}", finding.what);
 }
 
 /// The engine does not depend on `replication`, so its faults have a switch of their own.

@@ -1,5 +1,5 @@
-//! Simulated nodes with value files. At most starts every value becomes cold after each use. At the
-//! others a node keeps its values in memory, and loads those that it finds on disk.
+//! Simulated nodes with value files. At most starts every value becomes cold after each use, or
+//! near `maxmemory`. At the others a node keeps its values in memory, and loads those on disk.
 //!
 //! Reads take as long as other disk operations, and one in eight fails up to three times.
 
@@ -14,6 +14,7 @@ use engine::tier::{Mode, ValueStore};
 use server::config::Config;
 use server::storage::checkpoints::CheckpointDirectory;
 
+use crate::features::Feature;
 use crate::sim::disk::Disk;
 use crate::sim::hosts::Hosts;
 
@@ -34,7 +35,11 @@ pub(crate) fn configure(config: &Config, disk: &Disk, rng: &mut Rng) -> Result<C
     let mut config = config.clone();
     let tiering = &mut config.tiering;
     if IS_ENABLED.get() {
-        tiering.mode = if rng.below(5) > 0 { Mode::Always } else { Mode::No };
+        tiering.mode = match rng.below(5) {
+            0 if Feature::MixedSettings.selection().unwrap_or(true) => Mode::No,
+            1 | 2 if Feature::Eviction.is_selected() => Mode::Yes,
+            _ => Mode::Always,
+        };
         (tiering.has_incremental_checkpoints, tiering.scrub_period_s) =
             (rng.below(2) == 0, rng.below(4));
         (tiering.value_bytes_min, tiering.file_bytes_min) = (0, 16 << (10 + rng.below(5)));
@@ -74,7 +79,10 @@ pub(crate) fn run(work: &mut ValueWork, disk: &Disk, hosts: &Hosts, has_failed: 
         ValueWork::Read(it) if fails && !it.is_retry => {
             it.read.complete(Err("injected".into()), &it.limits, &it.hasher)
         }
-        ValueWork::Read(it) => it.read.run(&it.limits, &it.hasher),
+        ValueWork::Read(it) => {
+            Feature::Tiering.mark_active();
+            it.read.run(&it.limits, &it.hasher)
+        }
         ValueWork::Task(task) => task.run(),
         ValueWork::Collect(it) => {
             it.result = it.collector.run(

@@ -1,14 +1,19 @@
 //! Runs simulator seeds, and prints the command that reproduces a violation. Simulates a cluster
-//! with --nodes, otherwise one node. `QUORING_LOG=debug` shows the nodes' logs.
+//! with --nodes, what the seed chooses with --swarm, and otherwise one node. `QUORING_LOG=debug`
+//! shows the nodes' logs.
 
 use std::fmt::{Debug, Display};
+use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Error, Result, ensure};
 use clap::Parser;
 use replication::fault::Fault;
 use server::config::log_filter::log_targets;
+use simulator::features::Features;
+use simulator::swarm::{Coverage, Swarm};
 use tests::cluster_sim::plan::{Plan, Trouble};
 use tests::planted::Table;
 use tests::{cluster_sim, sim, tiering};
@@ -27,6 +32,21 @@ struct Options {
     /// Goes on with further seeds for so many seconds.
     #[arg(long)]
     seconds: Option<u64>,
+    /// Each seed chooses its nodes and its features. The last lines count the active pairs.
+    #[arg(long, conflicts_with_all = DIRECTING_FLAGS)]
+    swarm: bool,
+    /// Features that every seed of the swarm has, or `all`. Fails if one of them is never active.
+    #[arg(long, requires = "swarm", value_name = "FEATURE,…")]
+    with: Option<Features>,
+    /// Features that no seed of the swarm has.
+    #[arg(long, requires = "swarm", value_name = "FEATURE,…")]
+    without: Option<Features>,
+    /// Appends the active features of each seed of the swarm to this file.
+    #[arg(long, requires = "swarm", value_name = "FILE")]
+    record: Option<PathBuf>,
+    /// Counts the active pairs in such a file. Fails if a pair was never active.
+    #[arg(long, exclusive = true, value_name = "FILE")]
+    pairs: Option<PathBuf>,
     /// Nodes of a cluster that is cut apart, paused and killed; one node alone if left out.
     #[arg(long)]
     nodes: Option<u64>,
@@ -80,7 +100,7 @@ struct Options {
     #[arg(long)]
     crashes: Option<usize>,
     /// Switches a rule off, by its name in the code, and looks for a seed that finds it, with plans
-    /// made for that: one to keep in `planted.rs` of the simulator.
+    /// made for that. Begins at --seed, or at the hint in `planted.rs`, and ends after --seconds.
     #[arg(long, value_parser = fault_named)]
     find: Option<Fault>,
     /// Replaces, in `planted.rs` of both simulators, each seed that no longer finds its fault. With
@@ -92,6 +112,29 @@ struct Options {
     #[arg(value_names = ["NODES", "JOINING", "SHARDS", "CORES"])]
     crowd: Vec<u16>,
 }
+
+/// The flags whose values a swarm's seed chooses.
+const DIRECTING_FLAGS: [&str; 19] = [
+    "nodes",
+    "shards",
+    "cores",
+    "election_timeout_ms",
+    "upgrades",
+    "grows",
+    "spreads",
+    "splits",
+    "loses_node",
+    "standby",
+    "only",
+    "buggify",
+    "forgetful",
+    "encrypts",
+    "tiers",
+    "clients",
+    "operations",
+    "crashes",
+    "find",
+];
 
 fn trouble_named(name: &str) -> Result<Trouble, String> {
     let has_name = |trouble: &Trouble| format!("{trouble:?}").eq_ignore_ascii_case(name);
@@ -114,109 +157,121 @@ fn main() -> Result<ExitCode> {
         let output = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
         tracing_subscriber::registry().with(output).with(filter).init();
     }
-    if let Some(faults) = &options.renew {
-        let all_found =
-            renew(sim::planted::TABLE, faults)? & renew(cluster_sim::planted::TABLE, faults)?;
-        return Ok(if all_found { ExitCode::SUCCESS } else { ExitCode::FAILURE });
-    }
-    if let Ok(size) = options.crowd[..].try_into() {
-        return cluster_sim::crowd::run(size)
-            .map(|()| ExitCode::SUCCESS)
-            .map_err(anyhow::Error::msg);
-    }
-    if let Some(fault) = options.find {
-        let table = options.nodes.map_or(sim::planted::TABLE, |_| cluster_sim::planted::TABLE);
-        let finding = table.find(fault, options.seed.unwrap_or(0));
-        println!("{fault:?}: {finding:?}");
-        return Ok(if finding.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
-    }
-    let (clients, operations) = (options.clients, options.operations);
-    Ok(match options.nodes {
-        Some(nodes) => run_seeds(
-            &options,
-            |seed| {
-                let wide = (seed % 29 == 28).then_some(16);
-                let shards = options.shards.or(wide).unwrap_or(1 + (seed % 3) as u16 * 2);
-                let cores = options.cores.or(wide).unwrap_or(1 + (seed / 3 % 3) as u16);
-                let (drawn_ms, retimed) = Plan::timeouts_of(seed);
-                let plan = Plan {
-                    seed,
-                    nodes,
-                    shards,
-                    cores,
-                    clients,
-                    operations,
-                    kinds: Trouble::ALL.len(),
-                    only: options.only,
-                    election_timeout_ms: options.election_timeout_ms.unwrap_or(drawn_ms),
-                    retimed: retimed && options.election_timeout_ms.is_none(),
-                    buggify: options.buggify.unwrap_or_else(|| Plan::buggifies(seed)),
-                    upgrades: options.upgrades || !options.grows && Plan::upgrades_of(seed),
-                    waits: Plan::waits_of(seed),
-                    ending_keys: Plan::ending_keys_of(seed),
-                    tells: Plan::tells_of(seed),
-                    caches: seed % 11 > 2,
-                    rights: seed % 13 < 4,
-                    probes: seed % 23 < 10,
-                    searches: (10..22).contains(&(seed % 37)),
-                    events: (14..26).contains(&(seed % 29)),
-                    archives: seed % 17 < 5,
-                    archive_mistakes: seed % 17 < 3,
-                    encrypts: options.encrypts || seed % 19 < 9,
-                    tallies: Plan::tallies_of(seed),
-                    documents: Plan::documents_of(seed),
-                    ends: Plan::ends_of(seed),
-                    proves: Plan::proves_of(seed),
-                    redirects: Plan::redirects_of(seed),
-                    named: Plan::named_of(seed),
-                    hesitates: false,
-                    grows: options.grows || nodes > 2 && !options.upgrades && Plan::grows_of(seed),
-                    transactions_percent: Plan::transactions_of(seed),
-                    forgetful: options.forgetful,
-                    spreads: false,
-                    splits: false,
-                    heals: seed % 39 > 13,
-                    loses_node: false,
-                    wipes_many: seed.is_multiple_of(3),
-                    all_huge: seed % 7 == 3,
-                };
-                let plan = if options.splits { plan.split() } else { plan };
-                let plan = if options.loses_node { plan.with_loss() } else { plan };
-                if options.spreads { plan.spread() } else { plan }
-            },
-            if options.standby { cluster_sim::standby::run } else { cluster_sim::world::run },
-            cluster_sim::outcome::Outcome::add,
-            cluster_flags,
-        )?,
-        None => run_seeds(
-            &options,
-            |seed| {
-                let crashes = options.crashes.unwrap_or((seed % 4) as usize);
-                let buggify = options.buggify.unwrap_or_else(|| Plan::buggifies(seed));
-                let streams = seed % 7 < 3;
-                sim::world::Plan {
-                    seed,
-                    clients,
-                    operations,
-                    crashes,
-                    cut: None,
-                    buggify,
-                    caches: seed % 11 > 2,
-                    streams,
-                    encrypts: options.encrypts || seed % 19 < 9,
-                }
-            },
-            sim::world::run,
-            sim::outcome::Outcome::add,
-            |plan| format!("--crashes {} --buggify {}", plan.crashes, plan.buggify),
-        )?,
-    })
+    let has_passed = if let Some(faults) = &options.renew {
+        renew(sim::planted::TABLE, faults)? & renew(cluster_sim::planted::TABLE, faults)?
+    } else if let Ok(size) = options.crowd[..].try_into() {
+        cluster_sim::crowd::run(size).map(|()| true).map_err(Error::msg)?
+    } else if let Some(fault) = options.find {
+        find(&options, fault)
+    } else if let Some(file) = &options.pairs {
+        report_pairs(file)?
+    } else if options.swarm {
+        run_swarm(&options)?
+    } else if let Some(nodes) = options.nodes {
+        run_clusters(&options, nodes)?
+    } else {
+        run_nodes(&options)?
+    };
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Renews the stale seeds of these faults, or of all if none is named.
 fn renew(table: Table, faults: &[Fault]) -> Result<bool> {
     let named = table.kept.iter().filter(|(fault, _)| faults.is_empty() || faults.contains(fault));
     Table { kept: named.copied().collect::<Vec<_>>().leak(), ..table }.renew()
+}
+
+fn find(options: &Options, fault: Fault) -> bool {
+    let table = options.nodes.map_or(sim::planted::TABLE, |_| cluster_sim::planted::TABLE);
+    let hint = table.kept.iter().find(|(kept, _)| *kept == fault).map(|(_, seed)| *seed);
+    let limit = options.seconds.map_or(Duration::MAX, Duration::from_secs);
+    let finding = table.find_within(fault, options.seed.or(hint).unwrap_or(0), limit);
+    println!("{fault:?}: {:.300}", format!("{finding:?}"));
+    if finding.as_ref().is_some_and(|it| options.seed.is_none() && Some(it.seed) != hint) {
+        println!("stale hint; renew it: cargo run -p tests --bin simulate -- --renew {fault:?}");
+    }
+    finding.is_some()
+}
+
+fn report_pairs(file: &Path) -> Result<bool> {
+    let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+    let coverage: Coverage = text.parse().map_err(Error::msg)?;
+    println!("{coverage}");
+    let missing = coverage.missing_pairs();
+    missing.iter().for_each(|pair| println!("never active together: {pair}"));
+    Ok(missing.is_empty())
+}
+
+fn run_swarm(options: &Options) -> Result<bool> {
+    let excluded = options.without.unwrap_or_default();
+    let required = options.with.unwrap_or_default().without(excluded);
+    let open = |file| std::fs::File::options().create(true).append(true).open(file);
+    let mut record = options.record.as_ref().map(open).transpose()?;
+    let mut coverage = Coverage::default();
+    let flag = |name, features: Features| match features.is_empty() {
+        true => String::new(),
+        false => format!(" --{name} {features}"),
+    };
+    let flags = format!("--swarm{}{}", flag("with", required), flag("without", excluded));
+    for seed in seeds(options)? {
+        let swarm = Swarm::new(seed, required, excluded);
+        let description = format!("{}: {swarm:?}", swarm.features());
+        let Some(active) = run_reported(seed, &flags, description, || swarm.run()) else {
+            return Ok(false);
+        };
+        coverage.add(active);
+        if let Some(file) = &mut record {
+            // One write, since several processes may append.
+            file.write_all(format!("{active}\n").as_bytes())?;
+        }
+    }
+    println!("{coverage}\nnothing violated");
+    let idle = required.without(coverage.active());
+    ensure!(idle.is_empty(), "required but never active: {idle}");
+    Ok(true)
+}
+
+fn run_clusters(options: &Options, nodes: u64) -> Result<bool> {
+    let run = if options.standby { cluster_sim::standby::run } else { cluster_sim::world::run };
+    let plan_of = |seed| {
+        let drawn = Plan::of_seed(seed, nodes);
+        let plan = Plan {
+            shards: options.shards.unwrap_or(drawn.shards),
+            cores: options.cores.unwrap_or(drawn.cores),
+            clients: options.clients,
+            operations: options.operations,
+            only: options.only,
+            election_timeout_ms: options.election_timeout_ms.unwrap_or(drawn.election_timeout_ms),
+            retimed: drawn.retimed && options.election_timeout_ms.is_none(),
+            buggify: options.buggify.unwrap_or(drawn.buggify),
+            upgrades: options.upgrades || !options.grows && drawn.upgrades,
+            encrypts: options.encrypts || drawn.encrypts,
+            grows: options.grows || !options.upgrades && drawn.grows,
+            forgetful: options.forgetful,
+            ..drawn
+        };
+        let plan = if options.splits { plan.split() } else { plan };
+        let plan = if options.loses_node { plan.with_loss() } else { plan };
+        if options.spreads { plan.spread() } else { plan }
+    };
+    run_plans(options, plan_of, run, cluster_sim::outcome::Outcome::add, cluster_flags)
+}
+
+fn run_nodes(options: &Options) -> Result<bool> {
+    let plan_of = |seed| {
+        let drawn = sim::world::Plan::of_seed(seed);
+        sim::world::Plan {
+            clients: options.clients,
+            operations: options.operations,
+            crashes: options.crashes.unwrap_or(drawn.crashes),
+            buggify: options.buggify.unwrap_or(drawn.buggify),
+            encrypts: options.encrypts || drawn.encrypts,
+            ..drawn
+        }
+    };
+    let flags =
+        |plan: &sim::world::Plan| format!("--crashes {} --buggify {}", plan.crashes, plan.buggify);
+    run_plans(options, plan_of, sim::world::run, sim::outcome::Outcome::add, flags)
 }
 
 /// The flags that repeat a plan.
@@ -242,32 +297,18 @@ fn cluster_flags(plan: &Plan) -> String {
 }
 
 /// Runs one simulator's seeds. `flags` gives the flags specific to a plan.
-fn run_seeds<P, O>(
+fn run_plans<P: Copy + Debug, O: Default + Display>(
     options: &Options,
     plan_of: impl Fn(u64) -> P,
     run: impl Fn(P) -> Result<O, String>,
     add: impl Fn(&mut O, &O),
-    flags: impl Fn(&P) -> String + Copy + Send + Sync + 'static,
-) -> Result<ExitCode>
-where
-    P: Copy + Debug + Send + Sync + 'static,
-    O: Default + Display,
-{
-    let first = match options.seed {
-        Some(seed) => seed,
-        None => std::time::SystemTime::UNIX_EPOCH.elapsed()?.as_nanos() as u64,
-    };
-    let start = Instant::now();
-    let (mut seeds, mut sum) = (0, O::default());
-    let should_continue = |seeds| match options.seconds {
-        Some(seconds) => start.elapsed() < Duration::from_secs(seconds),
-        None => seeds < options.seeds,
-    };
-    while should_continue(seeds) {
-        let seed = first.wrapping_add(seeds);
+    flags: impl Fn(&P) -> String,
+) -> Result<bool> {
+    let (mut first, mut count, mut sum) = (None, 0, O::default());
+    for seed in seeds(options)? {
         let plan = plan_of(seed);
-        let command = format!(
-            "--seed {seed} --clients {} --operations {} {}{}{}{}",
+        let flags = format!(
+            "--clients {} --operations {} {}{}{}{}",
             options.clients,
             options.operations,
             flags(&plan),
@@ -275,26 +316,49 @@ where
             if options.tiers { " --tiers" } else { "" },
             if options.encrypts { " --encrypts" } else { "" }
         );
-        let report = move |violation: &str| {
-            println!("{}", cluster_sim::history::last_lines());
-            println!("VIOLATION with {plan:?}: {violation}");
-            println!("repeat: cargo run -p tests --bin simulate -- {command}");
+        let run = || tiering::enabled_if(options.tiers, || run(plan));
+        let Some(outcome) = run_reported(seed, &flags, format!("{plan:?}"), run) else {
+            return Ok(false);
         };
-        // A release build aborts on panic, so the hook must print the command.
-        let report_panic = report.clone();
-        std::panic::set_hook(Box::new(move |panic| {
-            eprintln!("{}", std::backtrace::Backtrace::capture());
-            report_panic(&panic.to_string());
-        }));
-        match tiering::enabled_if(options.tiers, || run(plan)) {
-            Ok(outcome) => add(&mut sum, &outcome),
-            Err(violation) => {
-                report(&violation);
-                return Ok(ExitCode::FAILURE);
-            }
-        }
-        seeds += 1;
+        add(&mut sum, &outcome);
+        first.get_or_insert(seed);
+        count += 1;
     }
-    println!("{seeds} seeds from {first}: {sum}\nnothing violated");
-    Ok(ExitCode::SUCCESS)
+    println!("{count} seeds from {}: {sum}\nnothing violated", first.unwrap_or(0));
+    Ok(true)
+}
+
+/// The seeds that `--seed`, `--seeds` and `--seconds` ask for.
+fn seeds(options: &Options) -> Result<impl Iterator<Item = u64>> {
+    let first = match options.seed {
+        Some(seed) => seed,
+        None => std::time::SystemTime::UNIX_EPOCH.elapsed()?.as_nanos() as u64,
+    };
+    let start = Instant::now();
+    let is_due = move |count: &u64| match options.seconds {
+        Some(seconds) => start.elapsed() < Duration::from_secs(seconds),
+        None => *count < options.seeds,
+    };
+    Ok((0..).take_while(is_due).map(move |count| first.wrapping_add(count)))
+}
+
+/// After a violation or a panic, prints the last events and the command that repeats the run.
+fn run_reported<O>(
+    seed: u64,
+    flags: &str,
+    description: String,
+    run: impl FnOnce() -> Result<O, String>,
+) -> Option<O> {
+    let command = format!("cargo run -p tests --bin simulate -- --seed {seed} {flags}");
+    let report = move |violation: &str| {
+        println!("{}", cluster_sim::history::last_lines());
+        println!("VIOLATION: {violation}\nwith {description}\nrepeat: {command}");
+    };
+    // A release build aborts on panic, so the hook must print the command.
+    let report_panic = report.clone();
+    std::panic::set_hook(Box::new(move |panic| {
+        eprintln!("{}", std::backtrace::Backtrace::capture());
+        report_panic(&panic.to_string());
+    }));
+    run().inspect_err(|violation| report(violation)).ok()
 }

@@ -11,6 +11,7 @@ use super::archives::value_of;
 use super::probes::Probe;
 use super::wires::End;
 use super::world::World;
+use crate::features::Feature;
 use crate::sim::client::Reply;
 
 const KEYS: u64 = 5;
@@ -181,7 +182,8 @@ impl World {
 
     /// With spread leaders, order holds only within a slot.
     pub(super) fn add_chain_probes(&mut self) {
-        if !self.plan.spreads && crate::ordering::is_enabled() {
+        let is_ordered = Feature::OrderedWrites.selection().unwrap_or(true);
+        if !self.plan.spreads && is_ordered && crate::ordering::is_enabled() {
             self.add_probes([Probe::WritesChain, Probe::ReadsChain, Probe::ReadsChain]);
         }
     }

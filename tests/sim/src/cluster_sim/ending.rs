@@ -1,8 +1,10 @@
 //! Drives one simulation run: start, end of the faults, and final checks.
 
+use super::configuration::deviates;
 use super::operation::Operation;
 use super::plan::Trouble;
 use super::world::{Event, World};
+use crate::features::Feature;
 use crate::sim::node::Node;
 
 /// Virtual time that clients have under faults.
@@ -49,8 +51,23 @@ impl World {
             self.history.check_cut_off()?;
         }
         self.outcome.doubtful_reads = self.history.doubt_reads();
-        self.history.disks_were_full = self.outcome.disks_full > 0;
+        self.mark_active_features();
+        self.check_history()
+    }
+
+    pub(super) fn check_history(&mut self) -> Result<(), String> {
+        self.history.disks_were_full = self.outcome.disks_full > 0
+            || Feature::SmallDisk.is_selected()
+            || Feature::Eviction.is_selected();
         self.history.check()
+    }
+
+    pub(super) fn mark_active_features(&self) {
+        Feature::Splits.mark_active_if(self.outcome.splits > 0);
+        Feature::SpreadLeaders.mark_active_if(self.outcome.spread > 0);
+        Feature::Archive.mark_active_if(self.outcome.restored > 0);
+        let has_led = |is_deviant| self.leaders.values().any(|it| deviates(*it) == is_deviant);
+        Feature::MixedSettings.mark_active_if(has_led(true) && has_led(false));
     }
 
     fn run_without_faults(&mut self) -> Result<(), String> {

@@ -315,6 +315,7 @@ impl World {
         for machine in &mut self.machines {
             machine.disk_fails = false;
             machine.disk_full_until_ns = 0;
+            machine.enlarge_disk();
             machine.disk_slow_until_ns = 0;
             machine.spoiling = None;
             machine.stops_in_turn_ns = 0;

@@ -12,20 +12,18 @@ use replication::group::{GroupStart, NodeId};
 use replication::ids::Index;
 use replication::link::channel::{Credential, Fingerprint};
 use replication::link::hello::DirectoryId;
-use replication::link::proof::Key;
-use replication::log::limits::SEGMENT_BYTES_MIN;
 use replication::version::Version;
 use server::config::Config;
 use server::config::cluster::Cluster;
-use server::config::discovery::Discovery;
 use server::machine::io::ConnId;
 use server::machine::known_peers::{InMemoryPeers, KnownPeers};
 use server::placement::home_of;
 use server::storage::identity::owed_ms;
 
+use super::configuration;
 use super::plan::Plan;
 use super::spoiling::CheckpointFaults;
-use crate::sim::disk::Disk;
+use crate::sim::disk::{Disk, small_capacity_bytes};
 use crate::sim::hosts::Hosts;
 use crate::sim::journal::Journal;
 use crate::sim::node::{Known, Node, TurnClock};
@@ -36,12 +34,6 @@ const PEER_PORT: u16 = 20_000;
 /// Clock rates differ by at most 4.8 %; the lease tolerates 5 %.
 const SLOWEST_PER_MILLE: u64 = 976;
 const RATE_RANGE_PER_MILLE: u64 = 48;
-
-/// Log retained for followers: none, little, or all.
-const CATCH_UP_LOG_BYTES: [u64; 4] = [0, 2 * SEGMENT_BYTES_MIN, 1 << 30, 1 << 30];
-
-/// More than a run writes.
-const LARGE_SEGMENT_BYTES: u64 = 8 << 20;
 
 pub enum State {
     Up(Box<Node>),
@@ -59,6 +51,8 @@ struct Slot {
 pub struct Machine {
     /// The journal with which each start begins.
     journal: Journal,
+    /// The size of a small disk.
+    pub(super) capacity_bytes: Option<u64>,
     /// Presented to peers since the last boot, if links are encrypted.
     pub credential: Option<Credential>,
     encrypts: bool,
@@ -136,86 +130,13 @@ impl Machine {
         hosts: &Hosts,
         rng: &mut Rng,
     ) -> Machine {
-        let (count, shards) = (plan.nodes, usize::from(plan.shards));
-        let nodes = (1..=count).map(|n| (NodeId(n), address_of(n, 0))).collect();
-        let node = NodeId(number as u64 + 1);
-        let mut cluster = Cluster::of(0x51 + u128::from(hosts.begins_as_standby), node, nodes);
-        if plan.named {
-            let named = cluster.nodes.iter().map(|(id, at)| (*id, name_of(*at)));
-            cluster.names = named.collect();
-            let address = address_of(node.0, 0);
-            hosts.set(name_of(address), address);
-            // A joining node is not among the founders.
-            if node.0 > count {
-                cluster.names.push((node, name_of(address)));
-            }
-        }
-        // A separate generator, so that other draws are unaffected.
-        let mut catch_up = Rng::new(plan.seed ^ (number as u64) << 32 ^ 0xca7c_00b5);
-        let pick = |rng: &mut Rng, values: [u64; 4]| values[rng.below(4) as usize];
-        let all_encrypt = harness::encryption::is_on();
-        let authenticates = plan.proves || harness::encryption::covers_links();
-        let keys = authenticates.then_some(Key([7; 32]).into());
-        let config = Config {
-            catch_up_log_bytes: pick(&mut catch_up, CATCH_UP_LOG_BYTES),
-            catch_up_bytes_per_second: pick(&mut catch_up, [0, 1 << 20, 4 << 20, 64 << 20]),
-            cores: 1,
-            shards: Some(shards),
-            log_segment_bytes: match keeps_whole_log {
-                true => LARGE_SEGMENT_BYTES,
-                false => SEGMENT_BYTES_MIN * (1 + rng.below(3)),
-            },
-            log_writes_in_flight: 1 + rng.below(3) as usize,
-            checkpoint_log_bytes: 500 + rng.below(20_000),
-            checkpoint_bytes_per_second: rng.below(2) * 100_000_000,
-            catch_up_memory_bytes: 1_000 << rng.below(10),
-            cluster: Some(Cluster { keys, ..cluster }),
-            // MOVED names a machine by this port.
-            port: number as u16 + 1,
-            discovery: Discovery {
-                cluster_enabled: plan.redirects,
-                // The fourth machine has no per-core ports, for a mixed cluster.
-                has_core_ports: plan.redirects && plan.seed % 2 == 1 && number != 3,
-                zone: ["a", "b", "c"][number % 3]
-                    .repeat((plan.spreads && plan.seed % 4 > 1).into()),
-                healing: super::healing::settings(plan, number),
-                port_step: super::talk::PORT_STEP,
-                ..Discovery::default()
-            },
-            ..Config::default()
-        };
-        let mut config =
-            if plan.forgetful { with_short_retention(config, &mut catch_up) } else { config };
-        config.serves_stale_data = !plan.rights || plan.probes_leaders_only();
-        crate::sim::client_moves::configure(&mut config, plan.seed);
-        super::probes::configure(&mut config, plan, number);
-        super::founder::configure(&mut config, plan, number);
-        super::documents::configure(&mut config, plan);
-        config.access.omits_events = !plan.events;
-        if matches!(plan.seed % 7, 2 | 3) && !plan.retimed {
-            config.large.command_elements = 1;
-        }
-        if plan.all_huge {
-            config.large.huge_elements_min = 1;
-        }
-        if plan.seed % 11 == 5 {
-            config.large.string_bytes = 1;
-        }
-        if plan.archives {
-            config.archive = super::archives::settings(plan);
-            config.archive.standby.location = "primary".repeat(hosts.begins_as_standby.into());
-            super::standby::configure(&mut config, plan, hosts.begins_as_standby);
-        }
-        if all_encrypt || plan.encrypts && !(plan.seed ^ number as u64).is_multiple_of(4) {
-            crate::sim::encryption::configure(&mut config, plan.seed ^ (number as u64) << 32);
-        }
-        if plan.caches {
-            crate::sim::cache::configure(&mut config, plan.seed);
-        }
+        let config = configuration::of_node(number, plan, keeps_whole_log, hosts, rng);
+        let shards = usize::from(plan.shards);
         Machine {
-            journal: Journal::for_seed(plan.seed.wrapping_add(number as u64 / 2)),
+            journal: configuration::journal(number, plan),
+            capacity_bytes: small_capacity_bytes(&config, plan.cores.into(), plan.seed),
             credential: None,
-            encrypts: authenticates,
+            encrypts: configuration::authenticates(plan),
             barred_behind: None,
             number,
             config,
@@ -255,6 +176,11 @@ impl Machine {
             has_leapt: false,
             slots: Vec::new(),
         }
+    }
+
+    /// The data may have outgrown a small disk, so the operator adds space when the faults cease.
+    pub(super) fn enlarge_disk(&mut self) {
+        self.capacity_bytes = self.capacity_bytes.map(|bytes| 2 * bytes + (8 << 20));
     }
 
     /// Which machine listens at an address, or did.
@@ -569,26 +495,13 @@ impl Machine {
     }
 }
 
-fn address_of(node: u64, moves: u8) -> SocketAddr {
+pub(super) fn address_of(node: u64, moves: u8) -> SocketAddr {
     SocketAddr::from(([10, moves, 0, node as u8], PEER_PORT + node as u16 - 1))
 }
 
 /// The host name and port for an address.
-fn name_of(address: SocketAddr) -> String {
+pub(super) fn name_of(address: SocketAddr) -> String {
     format!("node-{}.example:{}", address.port() - PEER_PORT + 1, address.port())
-}
-
-/// Configures little log retention and frequent checkpoints.
-fn with_short_retention(config: Config, rng: &mut Rng) -> Config {
-    Config {
-        catch_up_log_bytes: 0,
-        catch_up_bytes_per_second: 4 << 20,
-        catch_up_memory_bytes: 100 << rng.below(4),
-        log_segment_bytes: SEGMENT_BYTES_MIN,
-        // Equal on all nodes, so that their checkpoints often share an index.
-        checkpoint_log_bytes: 1_000,
-        ..config
-    }
 }
 
 fn new_directory(rng: &mut Rng) -> Known {

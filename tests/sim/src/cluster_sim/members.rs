@@ -50,6 +50,9 @@ impl World {
             &self.hosts,
             &mut self.rng,
         ));
+        if self.calm {
+            self.machines[number].enlarge_disk();
+        }
         self.joining = Some(number);
         self.upgrade_new(number);
         self.after(1, Event::Admit);

@@ -10,9 +10,11 @@
 //! - Operator actions: [`timeouts`] (election timeout), [`members`], [`upgrades`], [`lone`]
 //!   (standalone to cluster), [`spread`] (per-shard leaders), [`split`] (more shards).
 //! - [`machine`]: a node's disk, clock and sockets. [`wires`]: connections. [`crowd`]: many nodes.
+//!   `configuration`: its settings.
 //! - [`client`]: client state; [`talk`]: client behaviour; [`operation`] and [`transaction`]:
 //!   requests. [`caches`]: client-side caching. [`rights`]: users and libraries.
-//! - `chains`: the order of a connection's writes and reads.
+//! - `chains`: the order of a connection's writes and reads. `feature_probes`: clients for
+//!   eviction and event streams.
 //! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
 //! - [`standby`]: two clusters, and the switches between them.
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
@@ -27,11 +29,13 @@ pub mod caches;
 mod chains;
 pub mod client;
 pub mod clocks;
+mod configuration;
 pub mod crowd;
 mod documents;
 pub mod ending;
 pub mod events;
 pub mod faults;
+mod feature_probes;
 pub mod graph;
 pub mod growth;
 pub mod healing;

@@ -155,8 +155,12 @@ impl World {
         let host = &mut self.machines[machine];
         host.set_clock(self.now_ns);
         let full = host.disk_full_until_ns > self.now_ns;
+        let capacity_bytes = host.capacity_bytes.filter(|_| !full);
         let Some(node) = host.node_mut() else { return Ok(()) };
-        node.disk.set_full(full);
+        match capacity_bytes {
+            Some(bytes) => node.disk.set_capacity(bytes),
+            None => node.disk.set_full(full),
+        }
         let rebuilding = |node: &Node| node.core(core).see().rebuilding();
         let rebuilding_before = rebuilding(node);
         let before = node.core(core).see().handover();
@@ -279,7 +283,9 @@ impl World {
         if fails && node.disk.is_log_write(core, operation) {
             host.disk_fails = false;
             node.fail_disk(core, operation, EIO, rng);
-        } else if full && node.disk.is_preparation(core, operation) {
+        } else if full && node.disk.is_preparation(core, operation)
+            || host.capacity_bytes.is_some_and(|it| node.disk.lacks_space(core, operation, it))
+        {
             node.fail_disk(core, operation, ENOSPC, rng);
         } else if let Some(errno) = self.spoils(machine, core, operation)? {
             let State::Up(node) = &mut self.machines[machine].state else { return Ok(()) };

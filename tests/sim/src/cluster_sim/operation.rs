@@ -6,6 +6,7 @@ use harness::client::encode;
 use super::documents;
 use super::history::Observed;
 use super::transaction::Transaction;
+use crate::features::Feature;
 use crate::sim::client::Reply;
 use crate::sim::tally;
 
@@ -235,7 +236,10 @@ impl Operation {
                 Ok(Observed::Length(parse_value(before)?.unwrap_or(0) + 1))
             }
             (Operation::Tally { .. }, _) => tally::count(reply).map(Observed::Length),
-            (Operation::Documents { .. }, _) => documents::count(reply).map(Observed::Length),
+            (Operation::Documents { .. }, _) => {
+                Feature::EventStreams.mark_active();
+                documents::count(reply).map(Observed::Length)
+            }
             (Operation::Count { .. }, _) => Ok(Observed::Length(parse_value(reply)?.unwrap_or(0))),
             (Operation::Range { .. }, Reply::Many(items)) => {
                 let elements =
@@ -323,7 +327,8 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         STANDBY_LOADING,
     ]
     .iter()
-    .any(|word| first.starts_with(word));
+    .any(|word| first.starts_with(word))
+        || first.starts_with("OOM ") && Feature::Eviction.is_selected();
     if is_expected { Ok(Some(first)) } else { Err(format!("an error nobody expects: {first}")) }
 }
 

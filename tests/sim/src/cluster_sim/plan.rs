@@ -84,6 +84,53 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The options that a seed draws, with all kinds of faults.
+    pub fn of_seed(seed: u64, nodes: u64) -> Plan {
+        let is_wide = seed % 29 == 28;
+        let (election_timeout_ms, retimed) = Plan::timeouts_of(seed);
+        Plan {
+            seed,
+            nodes,
+            shards: if is_wide { 16 } else { 1 + (seed % 3) as u16 * 2 },
+            cores: if is_wide { 16 } else { 1 + (seed / 3 % 3) as u16 },
+            clients: 6,
+            operations: 400,
+            kinds: Trouble::ALL.len(),
+            only: None,
+            election_timeout_ms,
+            retimed,
+            buggify: Plan::buggifies(seed),
+            upgrades: Plan::upgrades_of(seed),
+            waits: Plan::waits_of(seed),
+            ending_keys: Plan::ending_keys_of(seed),
+            tells: Plan::tells_of(seed),
+            caches: seed % 11 > 2,
+            rights: seed % 13 < 4,
+            probes: seed % 23 < 10,
+            searches: (10..22).contains(&(seed % 37)),
+            events: (14..26).contains(&(seed % 29)),
+            archives: seed % 17 < 5,
+            archive_mistakes: seed % 17 < 3,
+            encrypts: seed % 19 < 9,
+            tallies: Plan::tallies_of(seed),
+            documents: Plan::documents_of(seed),
+            ends: Plan::ends_of(seed),
+            proves: Plan::proves_of(seed),
+            redirects: Plan::redirects_of(seed),
+            named: Plan::named_of(seed),
+            hesitates: false,
+            grows: nodes > 2 && Plan::grows_of(seed),
+            transactions_percent: Plan::transactions_of(seed),
+            forgetful: false,
+            spreads: false,
+            splits: false,
+            heals: seed % 39 > 13,
+            loses_node: false,
+            wipes_many: seed.is_multiple_of(3),
+            all_huge: seed % 7 == 3,
+        }
+    }
+
     /// Adds a split, and disables the checks that depend on shard numbers.
     pub fn split(self) -> Plan {
         Plan { splits: true, waits: false, upgrades: false, ..self }

@@ -6,7 +6,7 @@ use server::limits::ELECTION_TIMEOUT_MS;
 
 use super::plan::{Plan, Trouble};
 use super::world::run;
-use crate::planted::{Finding, planted, try_plan_expecting};
+use crate::planted::{Finding, configured_for, planted, try_plan_expecting};
 
 /// Replicas differ, or no order of the clients' operations explains their replies.
 pub(super) const WRONG_DATA: &str = "another had|Register(|Expiring(|Pair(|Counter(|List(|Tally: \
@@ -18,94 +18,113 @@ const LOST_CONFIRMATION: &str = "panic: assertion `left == right` failed|is out 
 
 planted! {
     5_000;
-    group_answers_before_sync GroupAnswersBeforeSync 119 LOST_CONFIRMATION
-    large_unfenced LargeUnfenced 30 WRONG_DATA
-    large_entry_repeated LargeEntryRepeated 0 NO_PROGRESS
-    lease_for_ever LeaseForEver 7354 WRONG_DATA
-    answers_uncommitted AnswersUncommitted 119 WRONG_DATA
-    replies_unleased RepliesUnleased 160 WRONG_DATA
-    effects_kept EffectsKept 120 WRONG_DATA
-    applies_uncommitted AppliesUncommitted 0 WRONG_DATA
-    decided_ahead DecidedAhead 710 "which had been decided"
-    serves_at_once ServesAtOnce 1 WRONG_DATA
-    follower_answers FollowerAnswers 4 WRONG_DATA
-    end_forgotten EndForgotten 401 WRONG_DATA
-    open_taken OpenTaken 30 WRONG_DATA
-    directories_unchecked DirectoriesUnchecked 55 NO_PROGRESS
-    tunnel_repeats TunnelRepeats 148 WRONG_DATA
-    watch_forgotten WatchForgotten 882 WRONG_DATA
-    leases_told_kept LeasesToldKept 235 WRONG_DATA
-    removes_anyway RemovesAnyway 2682 NO_PROGRESS
-    received_unchecked ReceivedUnchecked 623 "no valid checkpoint reaches it"
-    emits_unraised EmitsUnraised 12 "requires version"
-    versions_unchecked VersionsUnchecked 505 "requires version"
-    checkpoint_unsynced CheckpointUnsynced 0 "damaged: "
-    handover_undrained HandoverUndrained 732 "its client was cut off"
-    expiry_unlogged ExpiryUnlogged 0 WRONG_DATA
-    json_edit_unlogged JsonEditUnlogged 0 WRONG_DATA
-    bloom_edit_unlogged BloomEditUnlogged 0 WRONG_DATA
-    suggestion_edit_unlogged SuggestionEditUnlogged 0 WRONG_DATA
-    sketch_edit_unlogged SketchEditUnlogged 0 WRONG_DATA
-    series_edit_unlogged SeriesEditUnlogged 0 WRONG_DATA
-    event_unlogged EventUnlogged 0 WRONG_DATA
-    rollback_skipped RollbackSkipped 0 "extension types disagree"
-    follower_unindexed FollowerUnindexed 0 "search: "
-    search_unfenced SearchUnfenced 8 "search: "
-    search_partial SearchPartial 8 "search: "
-    follower_expires FollowerExpires 0 WRONG_DATA
-    sends_only_serving SendsOnlyServing 42 NO_PROGRESS
-    pieces_mixed PiecesMixed 1496 "no valid checkpoint reaches it"
-    first_entry_ignored FirstEntryIgnored 190 WRONG_DATA
-    own_entry_uncounted OwnEntryUncounted 0 NO_PROGRESS
-    full_awaits_marker FullAwaitsMarker 7 NO_PROGRESS
-    marker_unsaid MarkerUnsaid 28 NO_PROGRESS
-    replay_overtaken ReplayOvertaken 4666 "was answered"
-    out_ignored OutIgnored 256 "has too many holders"
-    leaves_alone LeavesAlone 190 NO_PROGRESS
-    waiting_queued WaitingQueued 174 "was answered"
-    askers_unseen AskersUnseen 10 NO_PROGRESS
-    shorter_at_once ShorterAtOnce 4700 WRONG_DATA
-    starts_unchecked StartsUnchecked 542 NO_PROGRESS
-    holders_assumed HoldersAssumed 0 "WAIT said"
-    heard_unreleased HeardUnreleased 658 "was heard at"
-    notified_unreleased NotifiedUnreleased 47 "marks, of which"
-    cache_outlives_leader CacheOutlivesLeader 211 "a cache keeps old values"
-    witness_forgotten WitnessForgotten 2426 "several keys: "
-    moved_to_own_core MovedToOwnCore 0 "not core "
-    moved_unnoted MovedUnnoted 0 "without its redirected commands"
-    doubt_denied DoubtDenied 191 WRONG_DATA
-    grows_undrained GrowsUndrained 14 "Raft groups start only after"
-    grows_undecided GrowsUndecided 69 WRONG_DATA
-    aside_unchecked AsideUnchecked 568 WRONG_DATA
-    revoked_unconfirmed RevokedUnconfirmed 0 "was taken away|was granted"
-    revoked_on_one_core RevokedOnOneCore 6 "was taken away|was granted"
-    reads_unaligned ReadsUnaligned 0 "a read sees half a transaction"
-    checkpoint_unaligned CheckpointUnaligned 13 "a read sees half a transaction"
-    scripts_unshared ScriptsUnshared 6 "has lost its script"
-    settings_ignored SettingsIgnored 0 "a write ran with"
-    event_repeated EventRepeated 156 "was recorded twice"
-    writes_unleased WritesUnleased 410 "a write ran with"
-    token_outlives_expiry TokenOutlivesExpiry 24 "has expired, and it is served"
-    gap_unrecorded GapUnrecorded 282 "and the leader had"
-    base_too_early BaseTooEarly 0 "is missing"
-    time_goes_back TimeGoesBack 27 "the time of Cut"
-    archives_undecided ArchivesUndecided 19 "restored with other data"
-    membership_resets_settings MembershipResetsSettings 11 "the founder's setting"
-    names_forgotten NamesForgotten 1 NO_PROGRESS
-    votes_unmet VotesUnmet 18 "leads without its directory"
-    membership_unmarked MembershipUnmarked 19 "without a replica"
-    living_node_replaced LivingNodeReplaced 10 "it was always heard"
-    replaced_too_early ReplacedTooEarly 2 "copies of shard"
-    dead_replicas_kept DeadReplicasKept 11 "healing: not within"
-    pins_unchecked PinsUnchecked 0 "another key than its pin"
-    reads_without_copy ReadsWithoutCopy 4 WRONG_DATA
-    vacant_takes_entries VacantTakesEntries 0 WRONG_DATA
-    shard_unleased ShardUnleased 758 WRONG_DATA
-    shard_answers_kept ShardAnswersKept 42 WRONG_DATA
-    spread_unsettled SpreadUnsettled 75 WRONG_DATA
-    split_unawaited SplitUnawaited 16 WRONG_DATA
-    cut_unheld CutUnheld 7 "is there without"
+    GroupAnswersBeforeSync 25 LOST_CONFIRMATION
+    LargeUnfenced 1 WRONG_DATA
+    LargeEntryRepeated 0 NO_PROGRESS
+    LeaseForEver 3 WRONG_DATA
+    AnswersUncommitted 0 WRONG_DATA
+    RepliesUnleased 97 WRONG_DATA
+    EffectsKept 0 WRONG_DATA
+    AppliesUncommitted 0 WRONG_DATA
+    DecidedAhead 4 "which had been decided"
+    ServesAtOnce 0 WRONG_DATA
+    FollowerAnswers 1 WRONG_DATA
+    EndForgotten 1 WRONG_DATA
+    OpenTaken 4 WRONG_DATA
+    DirectoriesUnchecked 10 NO_PROGRESS
+    TunnelRepeats 0 WRONG_DATA
+    WatchForgotten 8 WRONG_DATA
+    LeasesToldKept 12 WRONG_DATA
+    RemovesAnyway 2 NO_PROGRESS
+    ReceivedUnchecked 1 "no valid checkpoint reaches it"
+    EmitsUnraised 8 "requires version"
+    VersionsUnchecked 8 "requires version"
+    CheckpointUnsynced 0 "damaged: "
+    HandoverUndrained 4 "its client was cut off"
+    ExpiryUnlogged 0 WRONG_DATA
+    JsonEditUnlogged 0 WRONG_DATA
+    BloomEditUnlogged 0 WRONG_DATA
+    SuggestionEditUnlogged 0 WRONG_DATA
+    SketchEditUnlogged 0 WRONG_DATA
+    SeriesEditUnlogged 0 WRONG_DATA
+    EventUnlogged 0 WRONG_DATA
+    RollbackSkipped 0 "extension types disagree"
+    FollowerUnindexed 1 "search: "
+    SearchUnfenced 7 "search: "
+    SearchPartial 0 "search: "
+    FollowerExpires 0 WRONG_DATA
+    SendsOnlyServing 6 NO_PROGRESS
+    PiecesMixed 12 "no valid checkpoint reaches it"
+    FirstEntryIgnored 6 WRONG_DATA
+    OwnEntryUncounted 1 NO_PROGRESS
+    FullAwaitsMarker 3 NO_PROGRESS
+    MarkerUnsaid 3 NO_PROGRESS
+    ReplayOvertaken 53 "was answered|not a value"
+    OutIgnored 3 "has too many holders"
+    LeavesAlone 21 NO_PROGRESS
+    WaitingQueued 2 "was answered"
+    AskersUnseen 1 NO_PROGRESS
+    ShorterAtOnce 197 WRONG_DATA
+    StartsUnchecked 4 NO_PROGRESS
+    HoldersAssumed 0 "WAIT said"
+    HeardUnreleased 7 "was heard at"
+    NotifiedUnreleased 1 "marks, of which"
+    CacheOutlivesLeader 70 "a cache keeps old values"
+    WitnessForgotten 6 "several keys: "
+    MovedToOwnCore 0 "not core "
+    MovedUnnoted 0 "without its redirected commands"
+    DoubtDenied 19 WRONG_DATA
+    GrowsUndrained 7 "Raft groups start only after"
+    GrowsUndecided 13 WRONG_DATA
+    AsideUnchecked 9 WRONG_DATA
+    RevokedUnconfirmed 0 "was taken away|was granted"
+    RevokedOnOneCore 0 "was taken away|was granted"
+    ReadsUnaligned 0 "a read sees half a transaction"
+    CheckpointUnaligned 0 "a read sees half a transaction"
+    ScriptsUnshared 2 "has lost its script"
+    SettingsIgnored 0 "a write ran with"
+    EventRepeated 5 "was recorded twice"
+    WritesUnleased 63 "a write ran with"
+    TokenOutlivesExpiry 2 "has expired, and it is served"
+    GapUnrecorded 8 "and the leader had"
+    BaseTooEarly 0 "is missing"
+    TimeGoesBack 5 "the time of Cut"
+    ArchivesUndecided 0 "restored with other data"
+    MembershipResetsSettings 3 "the founder's setting"
+    NamesForgotten 0 NO_PROGRESS
+    VotesUnmet 4 "leads without its directory"
+    MembershipUnmarked 1 "without a replica"
+    LivingNodeReplaced 4 "it was always heard"
+    ReplacedTooEarly 0 "copies of shard"
+    DeadReplicasKept 0 "healing: not within"
+    PinsUnchecked 0 "another key than its pin"
+    ReadsWithoutCopy 0 WRONG_DATA
+    VacantTakesEntries 0 WRONG_DATA
+    ShardUnleased 27 WRONG_DATA
+    ShardAnswersKept 11 WRONG_DATA
+    SpreadUnsettled 7 WRONG_DATA
+    SplitUnawaited 1 WRONG_DATA
+    CutUnheld 4 "is there without"
+    SplitTailUnarchived 0 "and the leader had|restored with other data"
+    SplitLogUnchecked 18 "was split at entry|another had|Register(|Pair(|Counter(|List("
+    SplitSettledEarly 8 "has no valid checkpoint"
+    StandbyRepeats 1 "differs from"
+    PromotesEarly 0 "is there without"
+    SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
+    SealUnchecked 1 "a replaced primary takes a write"
+    SwitchIgnoresMemory 3 "OOM command|differs from|Register(|Pair(|Counter(|List("
+    ReaderSkipsGap 5 "differs from"
 }
+
+/// These need a second cluster.
+const OF_STANDBYS: [Fault; 6] = [
+    Fault::StandbyRepeats,
+    Fault::PromotesEarly,
+    Fault::SealIgnored,
+    Fault::SealUnchecked,
+    Fault::SwitchIgnoresMemory,
+    Fault::ReaderSkipsGap,
+];
 
 /// The number of fault kinds when the first seeds here were found.
 const ORIGINAL_FAULT_KINDS: usize = 17;
@@ -162,22 +181,44 @@ pub fn plan(seed: u64) -> Plan {
 fn plan_to_find(fault: Fault, seed: u64) -> Plan {
     let base = plan(seed);
     let longer = Plan { nodes: 3, operations: 400, ..base };
+    let small = Plan { shards: 1, cores: 1, ..longer };
+    // Short elections let a run have many.
+    let hasty = Plan { only: Some(Trouble::Isolation), election_timeout_ms: 100, ..longer };
     match fault {
+        Fault::AnswersUncommitted => {
+            Plan { only: Some(Trouble::Isolation), operations: base.operations, ..small }
+        }
+        Fault::DecidedAhead => {
+            Plan { shards: 3, cores: 1, transactions_percent: 75, operations: 600, ..hasty }
+        }
+        Fault::HeardUnreleased => {
+            Plan { tells: true, shards: 1, cores: 1, operations: 600, ..hasty }
+        }
+        Fault::FirstEntryIgnored => {
+            let wide = Plan { shards: 3, cores: 1, buggify: true, clients: 12, ..hasty };
+            Plan { transactions_percent: 75, operations: 800, ..wide }
+        }
+        Fault::EventRepeated => {
+            Plan { events: true, only: Some(Trouble::Connections), operations: 2_000, ..small }
+        }
         // A leader must be replaced while paused within a turn.
-        Fault::RepliesUnleased => {
-            let (only, election_timeout_ms) = (Some(Trouble::PauseInTurn), 60);
-            let small = Plan { nodes: 3, shards: 1, cores: 1, operations: 800, ..base };
-            Plan { only, election_timeout_ms, ..small }
+        Fault::RepliesUnleased | Fault::LeaseForEver => {
+            let operations = if fault == Fault::LeaseForEver { 1_500 } else { 800 };
+            Plan { only: Some(Trouble::PauseInTurn), election_timeout_ms: 60, operations, ..small }
         }
         Fault::DirectoriesUnchecked => Plan { only: Some(Trouble::Wipe), ..base },
-        Fault::StartsUnchecked => Plan { only: Some(Trouble::OldDirectory), ..longer },
+        Fault::StartsUnchecked => {
+            Plan { only: Some(Trouble::OldDirectory), operations: 1_200, ..small }
+        }
         Fault::WatchForgotten => {
             let only = Some(Trouble::Failover);
-            Plan { only, buggify: true, nodes: 3, operations: 1_200, clients: 12, ..base }
+            Plan { only, buggify: true, operations: 3_000, clients: 24, ..small }
         }
         // Parts of one transaction on several shards.
-        Fault::EndForgotten | Fault::OpenTaken => {
-            Plan { shards: 3, cores: 1, buggify: true, ..longer }
+        Fault::OpenTaken => Plan { shards: 3, cores: 1, buggify: true, ..longer },
+        Fault::EndForgotten => {
+            let wide = Plan { shards: 3, cores: 3, buggify: true, clients: 12, ..hasty };
+            Plan { only: Some(Trouble::Kill), transactions_percent: 100, operations: 800, ..wide }
         }
         // The old leader must not learn of its successor.
         Fault::LeasesToldKept => {
@@ -189,27 +230,41 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
             let (shards, cores, election_timeout_ms) = (1, 1, 1_000);
             Plan { only, shards, cores, election_timeout_ms, retimed: true, ..longer }
         }
-        Fault::EmitsUnraised | Fault::VersionsUnchecked => Plan { upgrades: true, ..longer },
+        Fault::EmitsUnraised => Plan { upgrades: true, ..longer },
+        Fault::VersionsUnchecked => {
+            Plan { upgrades: true, shards: 1, cores: 1, operations: 800, ..hasty }
+        }
         Fault::ReceivedUnchecked => Plan { buggify: true, ..longer },
         Fault::MovedUnnoted | Fault::DoubtDenied => Plan { redirects: true, ..base },
         Fault::MovedToOwnCore => {
             Plan { seed: 2 * seed + 1, redirects: true, shards: 3, cores: 3, ..base }
         }
         Fault::HoldersAssumed => Plan { waits: true, ..base },
-        Fault::HeardUnreleased => Plan { tells: true, ..base },
         // The source must be lost and the copy survive, so they need separate cores.
         Fault::WitnessForgotten => {
             let (only, cores) = (Some(Trouble::PowerCut), 2);
-            let wide = Plan { shards: 3, cores, only, buggify: true, ..longer };
-            Plan { transactions_percent: 100, ..wide }
+            let wide = Plan { shards: 3, cores, only, buggify: true, clients: 16, ..hasty };
+            Plan { transactions_percent: 100, operations: 1_200, ..wide }
         }
         Fault::CheckpointUnsynced => Plan { only: Some(Trouble::PowerCut), ..base },
-        Fault::HandoverUndrained => Plan { only: Some(Trouble::Failover), ..base },
+        Fault::HandoverUndrained => Plan {
+            only: Some(Trouble::Failover),
+            shards: 3,
+            clients: 24,
+            operations: 2_000,
+            ..longer
+        },
         // No faults.
         Fault::FollowerExpires => {
             Plan { only: Some(Trouble::PartitionsEnd), ending_keys: true, ..base }
         }
-        Fault::RemovesAnyway => Plan { only: Some(Trouble::Remove), buggify: true, ..longer },
+        Fault::RemovesAnyway => Plan {
+            only: Some(Trouble::Remove),
+            buggify: true,
+            forgetful: true,
+            operations: 800,
+            ..small
+        },
         Fault::WaitingQueued => {
             let only = Some(Trouble::Failover);
             let wide = Plan { clients: 12, shards: 1, cores: 1, only, buggify: true, ..longer };
@@ -220,7 +275,7 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         }
         Fault::LeavesAlone => {
             let wide = Plan { shards: 5, cores: 3, clients: 24, buggify: true, ..longer };
-            Plan { only: Some(Trouble::Stop), transactions_percent: 100, ..wide }
+            Plan { only: Some(Trouble::Stop), transactions_percent: 100, operations: 1_200, ..wide }
         }
         // All nodes change address, and can be found only by host name.
         Fault::NamesForgotten => Plan { only: Some(Trouble::Move), named: true, ..longer },
@@ -232,10 +287,6 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         }
         Fault::LargeEntryRepeated => Plan { seed: 7 * seed + 2, nodes: 3, shards: 1, ..base },
         Fault::OwnEntryUncounted => Plan { shards: 3, cores: 1, ..base },
-        Fault::FirstEntryIgnored => {
-            let wide = Plan { shards: 3, cores: 1, buggify: true, ..base };
-            Plan { transactions_percent: 75, ..wide }
-        }
         _ => short_retention_plan(fault, Plan { forgetful: true, ..base }),
     }
 }
@@ -246,22 +297,29 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
     match fault {
         // Shards have different leaders for a while.
         Fault::SendsOnlyServing => Plan { shards: 3, ..killed },
-        Fault::PiecesMixed => Plan { shards: 1, operations: 500, ..killed },
+        Fault::PiecesMixed => {
+            Plan { shards: 1, operations: 1_500, election_timeout_ms: 100, ..killed }
+        }
         // One shard learns an outcome from a checkpoint before another shard knows it.
         Fault::FullAwaitsMarker => Plan { shards: 3, transactions_percent: 100, ..killed },
         Fault::MarkerUnsaid => Plan { shards: 3, cores: 1, transactions_percent: 75, ..base },
         Fault::OutIgnored => {
             // A shard is rebuilt only if its in-memory state cannot be kept.
             let only = Some(Trouble::PauseInTurn);
-            Plan { nodes: 3, shards: 3, cores: 3, transactions_percent: 75, only, ..base }
+            let busy = Plan { clients: 16, operations: 1_200, election_timeout_ms: 100, ..killed };
+            Plan { shards: 3, cores: 3, transactions_percent: 75, only, ..busy }
         }
         Fault::RevokedUnconfirmed | Fault::RevokedOnOneCore | Fault::TokenOutlivesExpiry => {
             Plan { rights: true, only: Some(Trouble::Partition), shards: 1, cores: 2, ..killed }
         }
-        Fault::ReadsUnaligned
-        | Fault::CheckpointUnaligned
-        | Fault::ScriptsUnshared
-        | Fault::SettingsIgnored => Plan { probes: true, shards: 3, cores: 3, ..killed },
+        // A follower aligns its reads itself only while it has no leader.
+        Fault::CheckpointUnaligned => {
+            let wide = Plan { probes: true, shards: 3, cores: 3, operations: 1_500, ..killed };
+            Plan { only: Some(Trouble::Isolation), election_timeout_ms: 60, ..wide }
+        }
+        Fault::ReadsUnaligned | Fault::ScriptsUnshared | Fault::SettingsIgnored => {
+            Plan { probes: true, shards: 3, cores: 3, ..killed }
+        }
         Fault::WritesUnleased => Plan {
             probes: true,
             only: Some(Trouble::Partition),
@@ -276,8 +334,14 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
             Plan { grows: true, shards: 3, cores: 3, transactions_percent: 100, ..quiet }
         }
         Fault::TimeGoesBack => Plan { archives: true, only: Some(Trouble::WallClock), ..killed },
-        Fault::GapUnrecorded | Fault::BaseTooEarly | Fault::ArchivesUndecided => {
-            Plan { archives: true, only: Some(Trouble::Partition), ..killed }
+        Fault::BaseTooEarly => Plan { archives: true, only: Some(Trouble::Partition), ..killed },
+        Fault::GapUnrecorded => {
+            let only = Some(Trouble::Partition);
+            Plan { archives: true, only, shards: 1, operations: 600, ..killed }
+        }
+        Fault::ArchivesUndecided => {
+            let wide = Plan { shards: 3, transactions_percent: 75, operations: 500, ..killed };
+            Plan { archives: true, only: Some(Trouble::Isolation), ..wide }
         }
         Fault::VotesUnmet | Fault::MembershipUnmarked => {
             let grows = fault == Fault::MembershipUnmarked;
@@ -293,6 +357,15 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
             Plan { nodes: 4, only: Some(Trouble::Partition), ..base }.with_loss().spread()
         }
         Fault::PinsUnchecked => Plan { proves: true, only: Some(Trouble::OtherKey), ..killed },
+        Fault::SplitTailUnarchived | Fault::SplitLogUnchecked | Fault::SplitSettledEarly => {
+            let archives = fault == Fault::SplitTailUnarchived;
+            let only = (fault == Fault::SplitSettledEarly).then_some(Trouble::PowerCutOfAll);
+            Plan { nodes: 3, archives, only, forgetful: false, ..base }.split()
+        }
+        Fault::ReaderSkipsGap => {
+            Plan { nodes: 3, shards: 3, only: Some(Trouble::Partition), ..base }
+        }
+        _ if OF_STANDBYS.contains(&fault) => Plan { nodes: 3, shards: 3, forgetful: false, ..base },
         // Only fields of hashes expire.
         Fault::ExpiryUnlogged => Plan { tallies: true, ..killed },
         Fault::JsonEditUnlogged
@@ -308,7 +381,7 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
 
 fn multi_leader_plan(fault: Fault, base: Plan) -> Plan {
     if fault == Fault::SplitUnawaited {
-        return Plan { nodes: 3, only: Some(Trouble::Partition), ..base }.split();
+        return Plan { nodes: 3, clients: 12, only: Some(Trouble::PauseInTurn), ..base }.split();
     }
     let base =
         Plan { nodes: 3, shards: 2, cores: 2, operations: 600, clients: 12, ..base }.spread();
@@ -350,13 +423,13 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
         false if matches!(fault, Fault::FollowerUnindexed | Fault::SearchUnfenced) => {
             Plan { searches: true, only: Some(Trouble::Isolation), ..plan(seed) }
         }
-        false if fault == Fault::EventRepeated => Plan { events: true, ..plan(seed) },
         false if Fault::OF_SPREAD.contains(&fault) || fault == Fault::ReadsWithoutCopy => {
             multi_leader_plan(fault, plan(seed))
         }
         false => plan_to_find(fault, seed),
     };
-    crate::ordering::disabled(|| {
+    let run = if OF_STANDBYS.contains(&fault) { super::standby::run } else { run };
+    configured_for(fault, || {
         try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
     })
 }

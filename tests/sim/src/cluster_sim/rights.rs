@@ -10,6 +10,7 @@ use harness::client::encode;
 use harness::issuer::SigningKey;
 
 use super::client::Client;
+use super::feature_probes::FeatureProbe;
 use super::probes::Probe;
 use super::world::{Event, World};
 use crate::sim::client::{Reply, parse};
@@ -36,6 +37,7 @@ pub struct Actor {
     is_operator: bool,
     /// If set, the actor runs this probe instead of checking grants.
     probe: Option<Probe>,
+    pub(super) feature_probe: Option<FeatureProbe>,
     /// The grant whose user is logged in on this connection.
     user: Option<u64>,
     /// The time at which its token was made.
@@ -55,7 +57,12 @@ struct Step {
 
 impl Actor {
     pub fn on_disconnect(&mut self) {
-        *self = Actor { is_operator: self.is_operator, probe: self.probe, ..Actor::default() };
+        let Actor { is_operator, probe, feature_probe, .. } = *self;
+        *self = Actor { is_operator, probe, feature_probe, ..Actor::default() };
+    }
+
+    pub(super) fn with_feature_probe(probe: FeatureProbe) -> Actor {
+        Actor { feature_probe: Some(probe), ..Actor::default() }
     }
 }
 
@@ -77,24 +84,30 @@ impl World {
     }
 
     pub fn actor_step(&mut self, client: usize) {
-        let Some(Actor { is_operator, probe, user, ref step, .. }) = self.clients[client].actor
+        let Some(Actor { is_operator, probe, feature_probe, user, ref step, .. }) =
+            self.clients[client].actor
         else {
             return;
         };
         if step.as_ref().is_some_and(|step| self.now_ns >= step.sent_ns + TIMEOUT_NS) {
             return self.drop_client(client);
         }
-        if step.is_some() || self.left == 0 || !self.connect_client(client) {
+        let is_due = match feature_probe {
+            Some(FeatureProbe::SetsLimit) => self.has_wrong_limit(),
+            _ => self.left > 0,
+        };
+        if step.is_some() || !is_due || !self.connect_client(client) {
             return;
         }
-        let (grant, lines) = match probe {
-            Some(probe) => {
+        let (grant, lines) = match (probe, feature_probe) {
+            (Some(probe), _) => {
                 self.probe_commands(probe, self.clients[client].connection, user.is_none())
             }
-            None if is_operator => self.next_change(),
-            None => self.next_probe(client, user),
+            (_, Some(probe)) => self.feature_probe_commands(probe),
+            _ if is_operator => self.next_change(),
+            _ => self.next_probe(client, user),
         };
-        self.history.note(self.now_ns, || format!("actor {client}: {lines:?}"));
+        self.history.note(self.now_ns, || format!("actor {client}: {:.400}", format!("{lines:?}")));
         let Client { wire: Some(wire), actor: Some(actor), .. } = &mut self.clients[client] else {
             return;
         };
@@ -189,6 +202,9 @@ impl World {
             return Ok(());
         };
         let (error, n) = (first_error(&step.replies), step.grant);
+        if let Some(probe) = actor.feature_probe {
+            return self.on_feature_probe_replies(client, probe, n, &step.replies);
+        }
         if let (Some(probe), Some(last)) = (actor.probe, step.replies.last()) {
             actor.user = Some(n);
             let mut think_ns = self.rng.below(probe.think_ns_max());
@@ -245,7 +261,7 @@ fn has_token(grant: u64) -> bool {
     grant % 3 == 1
 }
 
-fn first_error(replies: &[Reply]) -> Option<&str> {
+pub(super) fn first_error(replies: &[Reply]) -> Option<&str> {
     replies.iter().find_map(|reply| match reply {
         Reply::Error(text) if text != "ERR Library not found" => Some(text.as_str()),
         Reply::Many(parts) => first_error(parts),

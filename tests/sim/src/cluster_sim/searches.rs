@@ -5,6 +5,7 @@
 
 use engine::rng::Rng;
 
+use crate::features::Feature;
 use crate::sim::client::Reply;
 
 const KEYS: usize = 6;
@@ -118,7 +119,11 @@ impl Searches {
             }),
             (Role::Compares, Reply::Many(parts)) => {
                 let scanned = parts[1..].iter().map(|it| number(it).filter(|it| *it == parameter));
-                matches!(&parts[0], Reply::Error(text) if text.ends_with("no such index"))
+                let is_refusal = |text: &str| {
+                    text.ends_with("no such index")
+                        || text.starts_with("OOM ") && Feature::Eviction.is_selected()
+                };
+                matches!(&parts[0], Reply::Error(text) if is_refusal(text))
                     || documents(&parts[0]).is_some_and(|found| scanned.eq(found))
             }
             (role, _) => role == Role::Changes,

@@ -62,6 +62,7 @@ impl World {
             return self.allow_operations(self.plan.operations / 2);
         }
         self.allow_operations(STEP_OPERATIONS);
+        self.review_limit();
         let is_new = self.plan.archives || self.splits_online();
         self.order(MembershipChange::Raise(Some(if is_new {
             Version::ONLINE_SPLITS

@@ -22,6 +22,7 @@ use server::machine::known_peers::KnownPeers;
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
 use super::world::{Event, World};
+use crate::features::Feature;
 use crate::sim::hosts::Hosts;
 use crate::sim::node::QueuedInput;
 
@@ -45,7 +46,7 @@ struct Pair {
 
 /// Gives some standbys a limit under which they would evict every key.
 pub(super) fn configure(config: &mut Config, plan: &Plan, is_standby: bool) {
-    if is_standby && plan.seed % 4 == 3 {
+    if is_standby && plan.seed % 4 == 3 && !Feature::Eviction.is_selected() {
         config.maxmemory_bytes = 1;
         config.set("maxmemory-policy", "allkeys-random").expect("the policy exists");
     }
@@ -81,9 +82,9 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     }
     pair.force_promotion()?;
     let Pair { mut primary, standby, .. } = pair;
+    [&primary, &standby].into_iter().for_each(World::mark_active_features);
     primary.outcome.add(&standby.outcome);
-    primary.history.disks_were_full = primary.outcome.disks_full > 0;
-    primary.history.check().map(|()| primary.outcome)
+    primary.check_history().map(|()| primary.outcome)
 }
 
 impl Pair {
@@ -136,6 +137,7 @@ impl Pair {
         (standby.last_value, standby.last_connection) =
             (primary.last_value, primary.last_connection);
         swap(primary, standby);
+        [Feature::Standby, Feature::Archive].into_iter().for_each(Feature::mark_active);
         Ok(())
     }
 
@@ -313,6 +315,9 @@ impl Pair {
             self.primary.left = 6;
             self.primary.wake_clients();
         }
+        // A switch needs as much memory at the standby as at the primary.
+        self.standby.memory_limit_bytes = self.primary.memory_limit_bytes;
+        [&mut self.primary, &mut self.standby].into_iter().for_each(World::review_limit);
         self.primary.run_to(self.now_ns).map_err(|error| format!("primary: {error}"))?;
         self.standby.run_to(self.now_ns).map_err(|error| format!("standby: {error}"))?;
         self.check_standby_data()
@@ -374,7 +379,6 @@ mod tests {
     use replication::fault::{Fault, plant};
 
     use super::*;
-    use crate::planted::try_plan_expecting;
 
     #[test]
     fn forced_promotion_waits_until_all_shards_are_at_one_cut() {
@@ -395,40 +399,5 @@ mod tests {
         assert_eq!([[8, 8], [7, 8], [8, 7]].map(promotes), [true, false, false]);
         plant(Some(Fault::PromotesUnaligned));
         assert!(promotes([7, 8]));
-    }
-
-    #[test]
-    #[ignore = "a long search"]
-    fn planted_faults_of_standbys_are_found() {
-        use Fault::{
-            PromotesEarly, ReaderSkipsGap, SealIgnored, SealUnchecked, StandbyRepeats,
-            SwitchIgnoresMemory,
-        };
-        for (fault, first, expected) in [
-            (StandbyRepeats, 14, "differs from"),
-            (PromotesEarly, 0, "is there without"),
-            (SealIgnored, 0, "in vain for the seal|a sealed primary takes a write"),
-            (SealUnchecked, 1, "a replaced primary takes a write"),
-            (
-                SwitchIgnoresMemory,
-                3,
-                &*format!("OOM command|differs from|{}", super::super::planted::WRONG_DATA),
-            ),
-            (ReaderSkipsGap, 7, "differs from"),
-        ] {
-            let plan = |seed| {
-                let plan = Plan { nodes: 3, shards: 3, ..super::super::tests::plan(seed) };
-                match fault {
-                    ReaderSkipsGap => {
-                        Plan { forgetful: true, only: Some(Trouble::Partition), ..plan }
-                    }
-                    _ => plan,
-                }
-            };
-            let found = (first..first + 40)
-                .find_map(|seed| try_plan_expecting((fault, expected), seed, plan(seed), run));
-            println!("{fault:?}: {found:?}");
-            assert!(found.is_some(), "{fault:?} is not found");
-        }
     }
 }

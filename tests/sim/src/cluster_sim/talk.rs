@@ -477,7 +477,12 @@ impl World {
             self.left += usize::from(!state.scripted && !state.reader && !extra);
             self.history.note(self.now_ns, || format!("client {client}: {operation:?}: {text}"));
             self.retry_scripted(client, operation);
-            let keeps_connection = text.contains("MISCONF")
+            let is_out_of_memory = text.contains("OOM ");
+            if is_out_of_memory {
+                self.raise_limit();
+            }
+            let keeps_connection = is_out_of_memory
+                || text.contains("MISCONF")
                 || text.starts_with("CROSSSLOT ")
                 || text.contains("rolled back")
                 || text == WATCHED;

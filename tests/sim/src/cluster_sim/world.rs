@@ -20,6 +20,7 @@ use super::timeouts::Timeouts;
 use super::transaction::Transactions;
 use super::upgrades::Upgrades;
 use super::wires::{Parcel, Wires};
+use crate::features::Feature;
 use crate::sim::hosts::Hosts;
 
 pub enum Event {
@@ -145,6 +146,8 @@ pub struct World {
     pub mood: FaultMix,
     pub rights: Rights,
     pub probes: super::probes::Probes,
+    /// The `maxmemory` that the operator wants, with [`Feature::Eviction`].
+    pub(super) memory_limit_bytes: u64,
     pub timeouts: Timeouts,
     pub upgrades: Upgrades,
     pub operator: Operator,
@@ -208,7 +211,7 @@ impl World {
         let mut rng = Rng::new(plan.seed);
         let count = if plan.grows { 1 } else { plan.nodes as usize };
         // Without `roomy`, a lagging node may need entries that the logs have dropped.
-        let roomy = rng.below(3) > 0;
+        let roomy = rng.below(3) > 0 && !Feature::SmallDisk.is_selected();
         let machines =
             (0..count).map(|number| Machine::new(number, &plan, roomy, &hosts, &mut rng));
         let machines = machines.collect();
@@ -230,6 +233,7 @@ impl World {
             mood: fault_mix,
             rights: Rights::default(),
             probes: Default::default(),
+            memory_limit_bytes: super::feature_probes::FIRST_LIMIT_BYTES,
             timeouts: Timeouts::new(&plan),
             upgrades: Upgrades::new(&plan),
             operator: Operator::new(plan.seed),
@@ -276,6 +280,7 @@ impl World {
         if plan.searches {
             self.add_probes(Probe::of_searches());
         }
+        self.add_feature_probes();
         if plan.caches {
             self.add_caches();
         }

@@ -1,8 +1,9 @@
 //! A simulated disk: the log segments as they would survive a power failure, the operations in
 //! flight, and injected faults.
 
+mod space;
+
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use engine::rng::Rng;
@@ -22,29 +23,14 @@ use server::storage::orders::{
     VerifyOrder,
 };
 
+pub use self::space::Available;
+pub(crate) use self::space::small_capacity_bytes;
 use super::files::Files;
 use super::journal::Journal;
+use crate::features::Feature;
 
 /// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
-
-/// Free bytes, as reported to the node.
-#[derive(Clone, Debug)]
-pub struct Available(Arc<AtomicU64>);
-
-impl Default for Available {
-    fn default() -> Available {
-        Available(Arc::new(AtomicU64::new(u64::MAX)))
-    }
-}
-
-impl std::ops::Deref for Available {
-    type Target = AtomicU64;
-
-    fn deref(&self) -> &AtomicU64 {
-        &self.0
-    }
-}
 
 /// By core: the record that the node reports its log to have reached.
 #[derive(Clone, Debug, Default)]
@@ -100,6 +86,8 @@ pub enum InFlight {
 #[derive(Default)]
 pub struct Disk {
     pub available: Available,
+    /// Logs, checkpoints and value files. `None` once they may have changed.
+    known_used_bytes: Option<u64>,
     /// As `node.toml` has them.
     pub(crate) splits: server::machine::online_split::SplitHistory,
     /// Encryption labels that the logs have used.
@@ -195,10 +183,6 @@ impl Disk {
         Disk { logs, journal, values, newest: self.newest(), files, ..Disk::default() }
     }
 
-    pub fn set_full(&self, full: bool) {
-        self.available.store(if full { 0 } else { u64::MAX }, Ordering::Relaxed);
-    }
-
     /// The disk after a power cut that loses all operations in flight.
     pub fn durable(&self) -> Disk {
         let mut disk = Disk { splits: self.splits.clone(), ..self.snapshot() };
@@ -211,8 +195,9 @@ impl Disk {
         self.last_operation += 1;
         let in_flight = match operation {
             StorageOperation::Log(LogOperation::Write { id, segment, offset, buffer }) => {
-                if segment != JOURNAL_SEGMENT {
-                    *self.written_bytes.entry(core).or_default() += buffer.len() as u64;
+                match segment {
+                    JOURNAL_SEGMENT => Feature::Journal.mark_active(),
+                    _ => *self.written_bytes.entry(core).or_default() += buffer.len() as u64,
                 }
                 InFlight::Write { id, segment, offset, buffer }
             }
@@ -260,6 +245,7 @@ impl Disk {
     /// Completes an operation, making its data durable.
     pub fn finish(&mut self, core: u16, operation: u64) -> InFlight {
         let ended = self.in_flight.remove(&(core, operation)).expect("it ends once");
+        self.known_used_bytes.take_if(|_| !matches!(ended, InFlight::Write { .. }));
         match &ended {
             InFlight::Write { segment, offset, buffer, .. } => {
                 let bytes = buffer.bytes();
@@ -320,35 +306,6 @@ impl Disk {
 
     pub fn bring_back(&mut self, LostSegment { core, number, bytes }: LostSegment) {
         self.log(core).insert(number, bytes);
-    }
-
-    pub fn used_bytes(&self) -> u64 {
-        let segments = self.logs.iter().flat_map(BTreeMap::values);
-        let files = self.files.list();
-        segments.map(|bytes| bytes.len() as u64).sum::<u64>()
-            + files.iter().map(|(_, bytes)| bytes).sum::<u64>()
-    }
-
-    /// Additional space that an operation needs. With `is_copy_on_write` (copy-on-write), a log
-    /// write briefly needs its own size.
-    pub fn needed_bytes(&self, core: u16, operation: u64, is_copy_on_write: bool) -> u64 {
-        match self.in_flight.get(&(core, operation)) {
-            Some(InFlight::Prepare { size_bytes, recycle: None, .. }) => *size_bytes,
-            Some(InFlight::Write { buffer, .. }) if is_copy_on_write => buffer.len() as u64,
-            Some(InFlight::Checkpoint(FileOperation::Write { buffer, .. })) => buffer.len() as u64,
-            _ => 0,
-        }
-    }
-
-    /// Whether the operation may find the disk full.
-    pub fn takes_space(&self, core: u16, operation: u64) -> bool {
-        self.is_preparation(core, operation)
-            || matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Values(_)))
-            || matches!(
-                self.in_flight.get(&(core, operation)),
-                Some(InFlight::Checkpoint(operation))
-                    if !matches!(operation, FileOperation::Remove { .. })
-            )
     }
 
     pub fn checkpoint_operation(&self, core: u16, operation: u64) -> Option<&FileOperation> {
@@ -475,6 +432,7 @@ impl Disk {
 
     /// Each operation in flight suffers `damage`, or random damage if `None`.
     pub fn cut_power(&mut self, rng: &mut Rng, damage: Option<Damage>) {
+        self.known_used_bytes = None;
         self.interrupt_operations(rng, damage);
         self.journal.replay(&mut self.logs);
         self.files.cut_power(rng);

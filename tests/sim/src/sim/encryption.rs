@@ -10,6 +10,8 @@ use replication::log::{LogIdentity, LogOperation};
 use server::config::Config;
 use server::storage::orders::StorageOperation;
 
+use crate::features::Feature;
+
 /// One disk operation in this many is followed by a rotation.
 const ROTATION_ODDS: u64 = 100;
 
@@ -55,6 +57,7 @@ impl Keys {
                 (LogIdentity { core, ..self.node }.checksum_start(), buffer.bytes());
             while let Ok((header, stored, _)) = RecordHeader::read(rest, start) {
                 assert!(header.is_encrypted, "a record is written in the clear");
+                Feature::Encryption.mark_active();
                 let (label, _) = Label::split(stored).expect("it has an envelope");
                 assert!(
                     !self.labels.insert(label) || used.insert(label),

@@ -3,15 +3,17 @@
 
 use std::sync::Arc;
 
+use engine::rng::Rng;
 use replication::fault::{Fault, is_injected};
 use replication::log::device::Device;
 use replication::log::journal::{JournalHeader, read_journal};
-use replication::log::limits::{BLOCK_BYTES, JOURNAL_WRITE_PARTS};
+use replication::log::limits::{BLOCK_BYTES, JOURNAL_WRITE_PARTS, SLOW_WRITE_NS};
 
 use super::disk::Segments;
+use crate::features::Feature;
 
-/// Runs with smaller seeds have a device that is never the limit.
-pub const FIRST_SHARING_SEED: u64 = 1 << 20;
+/// In a run that selects no features, smaller seeds have a device that is never the limit.
+const FIRST_SHARING_SEED: u64 = 1 << 20;
 
 /// Small, so that a run reuses the file often.
 const FILE_BYTES: u64 = JOURNAL_WRITE_PARTS * BLOCK_BYTES as u64;
@@ -20,14 +22,25 @@ const FILE_BYTES: u64 = JOURNAL_WRITE_PARTS * BLOCK_BYTES as u64;
 pub(crate) struct Journal {
     /// The idle latency from which cores share writes. `None`: they never do.
     slow_write_ns: Option<u64>,
+    /// The device only spaces writes.
+    lacks_file: bool,
     pub file: Arc<Vec<u8>>,
 }
 
 impl Journal {
     pub fn for_seed(seed: u64) -> Journal {
+        if let Some(has_file) = Feature::Journal.selection() {
+            return Journal::new(has_file, seed);
+        }
         let thresholds = [None, Some(0), Some(0), Some(10_000), Some(200_000)];
         let slow_write_ns = thresholds[(seed % 5) as usize].filter(|_| seed >= FIRST_SHARING_SEED);
-        Journal { slow_write_ns, file: Arc::default() }
+        Journal { slow_write_ns, ..Journal::default() }
+    }
+
+    /// The device is slow at once, or else by the server's own measure.
+    pub fn new(has_file: bool, seed: u64) -> Journal {
+        let slow_write_ns = [0, SLOW_WRITE_NS][Rng::new(seed).below(2) as usize];
+        Journal { slow_write_ns: Some(slow_write_ns), lacks_file: !has_file, file: Arc::default() }
     }
 
     /// Such a node has no journal, and always asks for commit notices.
@@ -42,7 +55,7 @@ impl Journal {
         let mut file = header.encode();
         file.resize(FILE_BYTES as usize, 0);
         self.file = Arc::new(file);
-        let device = Device::new(cores, (cores > 1).then_some(header));
+        let device = Device::new(cores, (cores > 1 && !self.lacks_file).then_some(header));
         Some(Arc::new(device.with_slow_write_ns(slow_write_ns)))
     }
 
@@ -69,9 +82,7 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::planted::try_plan_expecting;
     use crate::sim::disk::Damage;
-    use crate::sim::planted::plan_to_find;
     use crate::sim::world::{Plan, run};
 
     /// `Damage::Kept` is what kill -9 leaves.
@@ -85,25 +96,6 @@ mod tests {
                 let plan = Plan { cut: Some((operation, damage)), ..short(seed) };
                 run(plan).unwrap_or_else(|violation| panic!("{plan:?}: {violation}"));
             }
-        }
-    }
-
-    #[test]
-    fn planted_faults_of_the_journal_are_found() {
-        use Fault::{JournalIgnored, JournalUnchecked, JournaledOutOfOrder};
-        let lost = "money came or went|transfers lost or doubled|possible were|had been seen before\
-                    |a value that is no more|in no log|had been acknowledged\
-                    |gave the same value|popped twice|is corrupt at";
-        for (fault, first) in
-            [(JournalIgnored, 0), (JournalUnchecked, 121), (JournaledOutOfOrder, 0)]
-        {
-            let plan =
-                |seed| Plan { clients: 24, crashes: 6, operations: 1_500, ..plan_to_find(seed) };
-            let mut seeds = FIRST_SHARING_SEED + first..FIRST_SHARING_SEED + first + 600;
-            let found =
-                seeds.find_map(|seed| try_plan_expecting((fault, lost), seed, plan(seed), run));
-            println!("{fault:?}: {found:?}");
-            assert!(found.is_some(), "{fault:?} is not found");
         }
     }
 }

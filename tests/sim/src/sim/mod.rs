@@ -11,7 +11,7 @@
 //!   [`outcome`]: its statistics. [`planted`]: deliberate bugs.
 //! - [`cache`]: a client with a cache and keyspace notifications.
 //! - [`streams`]: the stream workload and its checks. `disk_faults`: failing and full disks.
-//! - `journal`: the file in which cores share a write.
+//! - `journal`: the file in which cores share a write. `events`: event streams under any workload.
 //! - [`tally`]: one counter kept in several data types.
 
 pub mod accounts;
@@ -22,6 +22,7 @@ pub(crate) mod client_moves;
 pub mod disk;
 mod disk_faults;
 pub mod encryption;
+pub(crate) mod events;
 pub mod files;
 mod holders;
 pub mod hosts;

@@ -17,6 +17,7 @@ use replication::log::LogIdentity;
 use replication::log::device::Device;
 use server::config::Config;
 use server::core::Core;
+use server::core::view::Inspection;
 use server::machine::founding::{GrowthOrder, Prepared};
 use server::machine::host::{ClientCounts, Host};
 use server::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
@@ -37,6 +38,7 @@ use super::hosts::Hosts;
 use super::recovery::rebuild;
 #[doc(hidden)] // Version 0.1 defined these here.
 pub use super::recovery::{identity_of, recover_disk};
+use crate::features::Feature;
 
 pub const IDENTITY: LogIdentity = LogIdentity { cluster: 0x51, node: 1, core: 0 };
 
@@ -391,6 +393,9 @@ impl Node {
         let unlogged = sim_core.core.see().forgotten_changes().filter(|_| is_running);
         assert!(unlogged.is_none(), "what changed in shard {unlogged:?} is in no entry");
         self.holders.count_core(&sim_core.core, 1);
+        if outputs.iter().any(|output| matches!(output, Output::Log(StorageOperation::Log(_)))) {
+            mark_active_features(sim_core.core.see());
+        }
         let mut effects: Vec<Effect> =
             outputs.into_iter().filter_map(|output| self.execute_output(core, output)).collect();
         if is_running && self.shard_count().is_some() {
@@ -458,6 +463,15 @@ impl Node {
             }
         }
     }
+}
+
+/// Runs after a turn that has written to the log.
+fn mark_active_features(core: Inspection<'_>) {
+    let is_ordered = core.config().multicore.orders_writes
+        && core.shard_count() > 1
+        && !core.roster().layout.is_spread();
+    Feature::OrderedWrites.mark_active_if(is_ordered && core.commands() > 0);
+    Feature::Eviction.mark_active_if(core.keys_gone().1 > 0);
 }
 
 fn to_completion(

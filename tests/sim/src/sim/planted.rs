@@ -4,55 +4,65 @@
 use replication::fault::Fault;
 
 use super::world::{Plan, run};
-use crate::planted::{Finding, planted, try_plan_expecting};
+use crate::planted::{Finding, configured_for, planted, try_plan_expecting};
 
 /// A reply, or the data after a start, contradicts what clients were told.
 const WRONG_DATA: &str = "money came or went|transfers lost or doubled|possible were\
                           |had been seen before|a value that is no more|gave the same value";
 /// A start finds that acknowledged entries are gone.
 const LOST_ENTRIES: &str = "in no log|had been acknowledged";
+/// Either of the above, or a log that the journal has not completed.
+const LOST_PIECES: &str = "money came or went|transfers lost or doubled|possible were\
+                           |had been seen before|a value that is no more|gave the same value\
+                           |in no log|had been acknowledged|popped twice|is corrupt at";
+
+pub(super) const OF_JOURNAL: [Fault; 3] =
+    [Fault::JournalIgnored, Fault::JournalUnchecked, Fault::JournaledOutOfOrder];
 
 planted! {
     20_000;
-    reply_before_sync ReplyBeforeSync 1 WRONG_DATA
-    long_entry_durable_early LongEntryDurableEarly 2480 WRONG_DATA
-    read_unreleased ReadUnreleased 173 WRONG_DATA
-    durable_out_of_order DurableOutOfOrder 18 LOST_ENTRIES
-    failed_write_taken FailedWriteTaken 103 LOST_ENTRIES
-    corruption_cut CorruptionCut 125 WRONG_DATA
-    chain_unchecked ChainUnchecked 5641 LOST_ENTRIES
-    link_forgotten LinkForgotten 24 WRONG_DATA
-    witness_forgotten WitnessForgotten 2362 WRONG_DATA
-    decided_early DecidedEarly 94 LOST_ENTRIES
-    predecessor_ignored PredecessorIgnored 1214 LOST_ENTRIES
-    marked_early MarkedEarly 12 LOST_ENTRIES
-    halves_taken HalvesTaken 9 WRONG_DATA
-    cut_once CutOnce 846 LOST_ENTRIES
-    void_forgotten VoidForgotten 26 LOST_ENTRIES
-    checkpoint_unsynced CheckpointUnsynced 2 "damaged by a power cut"
-    checkpoint_unreleased CheckpointUnreleased 806 "are of different times"
-    segments_released_early SegmentsReleasedEarly 44 LOST_ENTRIES
-    no_fallback NoFallback 12 ".ckpt: corrupt"
-    line_jumped LineJumped 3824 WRONG_DATA
-    notified_unreleased NotifiedUnreleased 0 "marks, of which"
-    untracked_silently UntrackedSilently 11 "a cache keeps old values"
-    notices_left_abroad NoticesLeftAbroad 0 "a cache keeps old values"
-    home_forgets HomeForgets 0 "open.waiters.is_empty()"
-    incarnation_kept IncarnationKept 0 "an incarnation is never used twice"
-    waits_after_end WaitsAfterEnd 497 "said no more, and waited"
-    drops_at_end DropsAtEnd 11 "was not answered"
-    segments_unmissed SegmentsUnmissed 2 "does not miss the newest segment"
-    last_id_unresolved LastIdUnresolved 0 "woke nobody"
-    salts_repeated SaltsRepeated 1 "two starts share a salt"
-    script_half_seen ScriptHalfSeen 1 "is in no entry"
-    script_half_logged ScriptHalfLogged 29 WRONG_DATA
-    script_waits_holding ScriptWaitsHolding 237 "has no holder"
-    round_unlinked RoundUnlinked 17 WRONG_DATA
-    parts_unfenced PartsUnfenced 13 WRONG_DATA
-    reserved_entry_closed ReservedEntryClosed 0 "entry is not in its transaction"
-    stray_kept StrayKept 105 WRONG_DATA
-    pooled_unfenced PooledUnfenced 209 WRONG_DATA
-    reference_kept ReferenceKept 0 WRONG_DATA
+    ReplyBeforeSync 0 WRONG_DATA
+    LongEntryDurableEarly 456 WRONG_DATA
+    ReadUnreleased 58 WRONG_DATA
+    DurableOutOfOrder 49 LOST_ENTRIES
+    FailedWriteTaken 0 LOST_ENTRIES
+    CorruptionCut 14 WRONG_DATA
+    ChainUnchecked 18 LOST_ENTRIES
+    LinkForgotten 103 "money came or went|transfers lost or doubled|tokens of"
+    WitnessForgotten 44 WRONG_DATA
+    DecidedEarly 1 LOST_ENTRIES
+    PredecessorIgnored 171 LOST_ENTRIES
+    MarkedEarly 0 LOST_ENTRIES
+    HalvesTaken 1 WRONG_DATA
+    CutOnce 13 LOST_ENTRIES
+    VoidForgotten 1 LOST_ENTRIES
+    CheckpointUnsynced 4 "damaged by a power cut"
+    CheckpointUnreleased 43 "are of different times"
+    SegmentsReleasedEarly 0 LOST_ENTRIES
+    NoFallback 3 ".ckpt: corrupt"
+    LineJumped 217 "a changed key should have stopped|a value that is no more|possible were"
+    NotifiedUnreleased 3 "marks, of which"
+    UntrackedSilently 3 "a cache keeps old values"
+    NoticesLeftAbroad 0 "a cache keeps old values"
+    HomeForgets 7 "open.waiters.is_empty()"
+    IncarnationKept 0 "an incarnation is never used twice"
+    WaitsAfterEnd 77 "said no more, and waited"
+    DropsAtEnd 11 "was not answered"
+    SegmentsUnmissed 0 "does not miss the newest segment"
+    LastIdUnresolved 0 "woke nobody"
+    SaltsRepeated 0 "two starts share a salt"
+    ScriptHalfSeen 25 "is in no entry"
+    ScriptHalfLogged 44 WRONG_DATA
+    ScriptWaitsHolding 9 "has no holder"
+    RoundUnlinked 6 WRONG_DATA
+    PartsUnfenced 7 WRONG_DATA
+    ReservedEntryClosed 20 "entry is not in its transaction"
+    StrayKept 25 WRONG_DATA
+    PooledUnfenced 164 WRONG_DATA
+    ReferenceKept 0 WRONG_DATA
+    JournalIgnored 1 LOST_PIECES
+    JournalUnchecked 29 LOST_PIECES
+    JournaledOutOfOrder 1 LOST_PIECES
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.
@@ -76,9 +86,16 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let buggify = matches!(fault, Fault::ScriptWaitsHolding | Fault::PooledUnfenced);
     let encrypts = fault == Fault::SaltsRepeated;
     let plan = Plan { clients, buggify, caches, streams, encrypts, ..plan_to_find(seed) };
-    crate::ordering::disabled(|| {
-        crate::tiering::enabled_if(fault == Fault::ReferenceKept, || {
-            try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
-        })
+    // Shared and ordered writes leave few moments in which a crash shows these.
+    let crashing = Plan { clients: 24, crashes: 30, operations: 1_500, ..plan };
+    let plan = match fault {
+        Fault::WitnessForgotten | Fault::ScriptHalfLogged => crashing,
+        Fault::ChainUnchecked => Plan { clients: 12, operations: 600, ..crashing },
+        Fault::LineJumped => Plan { crashes: 0, buggify: true, ..crashing },
+        _ if OF_JOURNAL.contains(&fault) => Plan { crashes: 6, ..crashing },
+        _ => plan,
+    };
+    configured_for(fault, || {
+        try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
     })
 }

@@ -4,7 +4,7 @@ use replication::fault::Fault;
 
 use super::disk::Damage;
 use super::outcome::Outcome;
-use super::planted::{KEPT, plan_to_find};
+use super::planted::{KEPT, OF_JOURNAL, plan_to_find};
 use super::world::{Plan, run};
 
 fn plan(seed: u64, crashes: usize) -> Plan {
@@ -147,7 +147,7 @@ fn without_a_fault_nothing_is_found() {
 #[test]
 fn every_fault_has_its_test() {
     // The length of `ALL` is part of a released signature.
-    let faults = [&Fault::ALL[..], &[Fault::ReferenceKept]].concat();
+    let faults = [&Fault::ALL[..], &[Fault::ReferenceKept], &OF_JOURNAL].concat();
     assert_eq!(KEPT.iter().map(|(fault, _)| *fault).collect::<Vec<_>>(), faults);
 }
 

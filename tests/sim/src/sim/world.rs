@@ -14,11 +14,12 @@ use server::machine::io::ConnId;
 
 use super::checker::Checker;
 use super::client::{Client, PendingOperation};
-use super::disk::{Damage, Disk};
+use super::disk::{Damage, Disk, small_capacity_bytes};
 use super::disk_faults::DiskFaults;
 use super::node::{Effect, Node, QueuedInput};
 use super::outcome::Outcome;
 use super::workload::{COUNTERS, Operation, QUEUES};
+use crate::features::Feature;
 
 /// What a seed is run with; everything else comes from the seed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,6 +37,23 @@ pub struct Plan {
     /// Further clients cache values and subscribe to notifications.
     pub caches: bool,
     pub encrypts: bool,
+}
+
+impl Plan {
+    /// The options that a seed draws.
+    pub fn of_seed(seed: u64) -> Plan {
+        Plan {
+            seed,
+            clients: 6,
+            operations: 400,
+            crashes: (seed % 4) as usize,
+            cut: None,
+            buggify: crate::cluster_sim::plan::Plan::buggifies(seed),
+            streams: seed % 7 < 3,
+            caches: seed % 11 > 2,
+            encrypts: seed % 19 < 9,
+        }
+    }
 }
 
 /// Virtual time without an answer after which the node counts as stuck.
@@ -123,6 +141,9 @@ fn run_plan(plan: Plan) -> Result<Outcome, String> {
     world.audit_caches()?;
     world.outcome.journal_pieces = world.node.disk.journal.piece_count();
     world.finish()?;
+    if Feature::EventStreams.is_selected() {
+        super::events::look_for_stream(&world.config, &world.node.disk)?;
+    }
     world.outcome.virtual_ns = world.now_ns;
     (world.outcome.watches_kept, world.outcome.watches_broken) = world.checker.watched;
     world.outcome.disk_operations = world.node.disk.operations();
@@ -175,14 +196,19 @@ impl World {
         if plan.encrypts || harness::encryption::is_on() {
             super::encryption::configure(&mut config, plan.seed);
         }
-        config.multicore.orders_writes = crate::ordering::is_enabled() && plan.seed % 17 != 16;
-        let disk_faults = DiskFaults::random(&mut rng);
+        config.multicore.orders_writes = crate::ordering::is_enabled()
+            && Feature::OrderedWrites.selection().unwrap_or(plan.seed % 17 != 16);
+        if Feature::EventStreams.is_selected() {
+            super::events::configure(&mut config, plan.seed);
+        }
+        let small_bytes = small_capacity_bytes(&config, cores_max(plan.seed), plan.seed);
+        let disk_faults = DiskFaults::random(&mut rng, small_bytes);
         let mut disk = Disk::default();
         disk.journal = super::journal::Journal::for_seed(plan.seed);
         let node = Node::start(&config, disk, &mut rng).map_err(|refusal| refusal.message)?;
         let mut checker =
             Checker::of_shards(if config.multicore.orders_writes { 1 } else { shards });
-        checker.may_evict = rng.below(5) == 0;
+        checker.may_evict = Feature::Eviction.selection().unwrap_or(rng.below(5) == 0);
         checker.may_refuse = checker.may_evict || !disk_faults.full_ns.is_empty();
         let mut world = World {
             turns: vec![None; config.cores],
@@ -297,10 +323,14 @@ impl World {
     }
 
     fn end_disk_operation(&mut self, core: u16, operation: u64) {
-        let full = self.disk_faults.full_ns.contains(&self.now_ns);
+        let lacks_space = self.disk_faults.full_ns.contains(&self.now_ns)
+            && match self.disk_faults.small_bytes {
+                Some(bytes) => self.node.disk.lacks_space(core, operation, bytes),
+                None => self.node.disk.takes_space(core, operation),
+            };
         if self.disk_faults.failing == Some(operation) {
             self.node.fail_disk(core, operation, EIO, &mut self.rng);
-        } else if full && self.node.disk.takes_space(core, operation) {
+        } else if lacks_space {
             self.outcome.checkpoints_failed +=
                 usize::from(self.node.disk.is_checkpoint(core, operation));
             self.node.fail_disk(core, operation, ENOSPC, &mut self.rng);
@@ -314,7 +344,11 @@ impl World {
     }
 
     fn turn(&mut self, core: u16) {
-        self.node.disk.set_full(self.disk_faults.full_ns.contains(&self.now_ns));
+        let is_limited = self.disk_faults.full_ns.contains(&self.now_ns);
+        match self.disk_faults.small_bytes.filter(|_| is_limited) {
+            Some(bytes) => self.node.disk.set_capacity(bytes),
+            None => self.node.disk.set_full(is_limited),
+        }
         let effects = self.node.turn(core, self.now_ns);
         // A turn takes some time.
         let after_ns = self.now_ns + 1_000 + self.rng.below(20_000);

@@ -1,14 +1,11 @@
-//! Online splits without faults, and their planted bugs.
+//! Online splits in scripted runs.
 
 use archive::catalogue::Catalogue;
-use replication::fault::Fault;
 use server::mesh::members::MembershipChange;
 
 use crate::cluster_sim::plan::{Plan, Trouble};
-use crate::cluster_sim::planted::WRONG_DATA;
 use crate::cluster_sim::world::{World, run};
 use crate::cluster_sim::{archives, tests};
-use crate::planted::try_plan_expecting;
 
 const MS: u64 = 1_000_000;
 
@@ -50,22 +47,6 @@ fn split_under_load(seed: u64) -> Result<(), String> {
 #[test]
 fn online_split_delays_no_command_over_100_ms_and_leaves_no_gap() {
     (0..4).for_each(|seed| assert_eq!(split_under_load(seed), Ok(()), "seed {seed}"));
-}
-
-#[test]
-fn planted_faults_of_online_splits_are_found() {
-    for (fault, first, expected) in [
-        (Fault::SplitTailUnarchived, 2, "and the leader had|restored with other data"),
-        (Fault::SplitLogUnchecked, 11, &*format!("was split at entry|{WRONG_DATA}")),
-        (Fault::SplitSettledEarly, 36, "has no valid checkpoint"),
-    ] {
-        let archives = fault == Fault::SplitTailUnarchived;
-        let plan = |seed| Plan { nodes: 3, archives, ..tests::plan(seed) }.split();
-        let found = (first..first + 60)
-            .find_map(|seed| try_plan_expecting((fault, expected), seed, plan(seed), run));
-        println!("{fault:?}: {found:?}");
-        assert!(found.is_some(), "{fault:?} is not found");
-    }
 }
 
 #[test]

@@ -1,0 +1,161 @@
+//! The product features that a run selects, and those that it was seen to use.
+//!
+//! Both sets belong to the thread, since a run has one thread and its plan is a released type. A
+//! run without a selection derives each feature from its plan and seed, as its test expects.
+
+use std::cell::Cell;
+use std::fmt;
+use std::str::FromStr;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Active once cores have shared a write.
+    Journal,
+    /// Active once a node with several shards and a single leader has logged a write.
+    OrderedWrites,
+    /// Active once a log record was encrypted.
+    Encryption,
+    /// Active once a cold value was read.
+    Tiering,
+    /// Active once a key was evicted.
+    Eviction,
+    /// Active once a node has switched to more shards.
+    Splits,
+    /// Active once the operator has found the leaders spread.
+    SpreadLeaders,
+    /// Active once a cut was restored, or a standby has followed.
+    Archive,
+    /// Active once a planned switch has finished.
+    Standby,
+    /// Active once an event was found in its stream.
+    EventStreams,
+    /// Active once less than a quarter of a disk was free.
+    SmallDisk,
+    /// Active once the node with other settings has led, and another node too.
+    MixedSettings,
+}
+
+const NAMES: [(Feature, &str); 12] = [
+    (Feature::Journal, "journal"),
+    (Feature::OrderedWrites, "ordered-writes"),
+    (Feature::Encryption, "encryption"),
+    (Feature::Tiering, "tiering"),
+    (Feature::Eviction, "eviction"),
+    (Feature::Splits, "splits"),
+    (Feature::SpreadLeaders, "spread-leaders"),
+    (Feature::Archive, "archive"),
+    (Feature::Standby, "standby"),
+    (Feature::EventStreams, "event-streams"),
+    (Feature::SmallDisk, "small-disk"),
+    (Feature::MixedSettings, "mixed-settings"),
+];
+
+/// A set of features. As text, their names with commas between them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Features(u32);
+
+thread_local! {
+    static SELECTED: Cell<Option<Features>> = const { Cell::new(None) };
+    static ACTIVE: Cell<Features> = const { Cell::new(Features(0)) };
+}
+
+impl Features {
+    pub(crate) const ALL: Features = Features((1 << NAMES.len()) - 1);
+    /// A server with default settings on a virtual disk.
+    pub(crate) const DEFAULT: Features = Features::of(&[Feature::Journal, Feature::OrderedWrites]);
+
+    pub(crate) const fn of(features: &[Feature]) -> Features {
+        match features {
+            [] => Features(0),
+            [first, rest @ ..] => Features(1 << *first as u32 | Features::of(rest).0),
+        }
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub fn union(self, other: Features) -> Features {
+        Features(self.0 | other.0)
+    }
+
+    pub fn without(self, other: Features) -> Features {
+        Features(self.0 & !other.0)
+    }
+
+    pub(crate) fn with(self, feature: Feature) -> Features {
+        self.union(Features::of(&[feature]))
+    }
+
+    pub(crate) fn has(self, feature: Feature) -> bool {
+        self == self.with(feature)
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = Feature> + Clone {
+        NAMES.into_iter().map(|(feature, _)| feature).filter(move |feature| self.has(*feature))
+    }
+
+    /// Applies to the nodes that `run` starts. Also returns the features that were active.
+    pub(crate) fn select<T>(self, run: impl FnOnce() -> T) -> (T, Features) {
+        let before = SELECTED.replace(Some(self));
+        ACTIVE.take();
+        let result = crate::tiering::enabled_if(self.has(Feature::Tiering), run);
+        SELECTED.set(before);
+        (result, ACTIVE.take())
+    }
+}
+
+impl Feature {
+    /// `None` if the run has no selection.
+    pub(crate) fn selection(self) -> Option<bool> {
+        SELECTED.get().map(|features| features.has(self))
+    }
+
+    pub(crate) fn is_selected(self) -> bool {
+        self.selection() == Some(true)
+    }
+
+    pub(crate) fn mark_active(self) {
+        ACTIVE.set(ACTIVE.get().with(self));
+    }
+
+    pub(crate) fn mark_active_if(self, is_active: bool) {
+        if is_active {
+            self.mark_active();
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        NAMES[self as usize].1
+    }
+}
+
+impl FromIterator<Feature> for Features {
+    fn from_iter<I: IntoIterator<Item = Feature>>(features: I) -> Features {
+        features.into_iter().fold(Features::default(), Features::with)
+    }
+}
+
+impl fmt::Display for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.iter().map(Feature::name).collect::<Vec<_>>().join(","))
+    }
+}
+
+impl FromStr for Features {
+    type Err = String;
+
+    /// `all` stands for every feature.
+    fn from_str(text: &str) -> Result<Features, String> {
+        if text == "all" {
+            return Ok(Features::ALL);
+        }
+        let find = |name| {
+            let feature = Features::ALL.iter().find(|feature| feature.name() == name);
+            feature
+                .ok_or_else(|| format!("no feature is named {name}; there are {}", Features::ALL))
+        };
+        text.split(',').filter(|name| !name.is_empty()).map(find).collect()
+    }
+}

@@ -1,0 +1,95 @@
+//! Swarm testing: a seed chooses its simulator, its features and its sizes (ADR 99).
+//!
+//! Omitting features matters as much as combining them, since one can hide a bug in another.
+
+mod coverage;
+#[cfg(test)]
+mod tests;
+
+use engine::rng::Rng;
+
+pub use self::coverage::Coverage;
+use crate::cluster_sim::plan::Plan;
+use crate::features::Feature::{
+    Archive, Encryption, EventStreams, Eviction, MixedSettings, Splits, SpreadLeaders, Standby,
+};
+use crate::features::Features;
+use crate::{cluster_sim, sim};
+
+/// The simulator of one node lacks these.
+const OF_CLUSTERS: Features =
+    Features::of(&[Splits, SpreadLeaders, Archive, Standby, MixedSettings]);
+
+/// The run of one seed.
+#[derive(Clone, Copy, Debug)]
+pub struct Swarm {
+    features: Features,
+    simulation: Simulation,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Simulation {
+    Node(sim::world::Plan),
+    Cluster(Plan),
+}
+
+impl Swarm {
+    /// The seed decides on all features except the `required` and the `excluded` ones.
+    pub fn new(seed: u64, required: Features, excluded: Features) -> Swarm {
+        let rng = &mut Rng::new(seed ^ 0x5A_A2A1);
+        let eighths = 2 * (1 + rng.below(3));
+        // A standby doubles the nodes, and its runs are the longest.
+        let is_drawn = |feature: &_| rng.below(if *feature == Standby { 16 } else { 8 }) < eighths;
+        let drawn: Features = Features::ALL.iter().filter(is_drawn).collect();
+        let features = drawn.union(required).without(excluded);
+        if rng.below(3) == 0 && required.without(OF_CLUSTERS) == required {
+            let features = features.without(OF_CLUSTERS);
+            let encrypts = features.has(Encryption);
+            let plan = sim::world::Plan { encrypts, ..sim::world::Plan::of_seed(seed) };
+            return Swarm { features, simulation: Simulation::Node(plan) };
+        }
+        let features = match features.has(Standby) {
+            true if excluded.has(Archive) => features.without(Features::of(&[Standby])),
+            true => features.with(Archive),
+            false => features,
+        };
+        Swarm { features, simulation: Simulation::Cluster(cluster_plan(seed, features, rng)) }
+    }
+
+    pub fn features(&self) -> Features {
+        self.features
+    }
+
+    /// Returns the features that were active. An error says what was violated.
+    pub fn run(self) -> Result<Features, String> {
+        let (result, active) = self.features.select(|| match self.simulation {
+            Simulation::Node(plan) => sim::world::run(plan).map(drop),
+            Simulation::Cluster(plan) if self.features.has(Standby) => {
+                cluster_sim::standby::run(plan).map(drop)
+            }
+            Simulation::Cluster(plan) => cluster_sim::world::run(plan).map(drop),
+        });
+        result.map(|()| active)
+    }
+}
+
+fn cluster_plan(seed: u64, features: Features, rng: &mut Rng) -> Plan {
+    let nodes = [3, 3, 4, 5][rng.below(if features.has(Standby) { 3 } else { 4 }) as usize];
+    let drawn = Plan::of_seed(seed, nodes);
+    let archives = features.has(Archive);
+    let mut plan = Plan {
+        encrypts: features.has(Encryption),
+        archives,
+        archive_mistakes: archives && rng.below(3) == 0,
+        // Older binaries have neither event streams nor a cluster-wide `maxmemory`.
+        upgrades: drawn.upgrades && !features.has(EventStreams) && !features.has(Eviction),
+        forgetful: rng.below(6) == 0,
+        ..drawn
+    };
+    if features.has(Splits) {
+        plan = plan.split();
+    } else if rng.below(6) == 0 && !features.has(Standby) {
+        plan = plan.with_loss();
+    }
+    if features.has(SpreadLeaders) { plan.spread() } else { plan }
+}
