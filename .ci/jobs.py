@@ -1,11 +1,10 @@
-"""The jobs of `.ci/run`. The last lines say how long each took, and how many tests ran."""
+"""The jobs of `.ci/run`: those of the gate, those of the soak, and their builds and installs."""
 
 import os
 import re
-import sys
 from pathlib import Path
 
-from scheduler import Job, Lane, Queue, Result, select
+from scheduler import Job, Lane
 
 PROCESSORS = len(os.sched_getaffinity(0))
 # Most jobs wait for the builds.
@@ -14,36 +13,51 @@ INSTALL = Lane("install", 1)
 # Tests of real processes wait most of the time.
 SUITE = Lane("suite", 1)
 SCENARIO = Lane("scenario", 1)
-# These stop after a fixed time, so they wait until the tests leave them a processor.
+# These depend on time, so they wait until the tests leave them a processor.
 TIMED = Lane("timed", 1)
 # These take the processor time that the others leave. The simulators count seeds, so a busy
 # machine does not make them look at less.
 COMPUTE = Lane("compute", PROCESSORS, nice=19)
 
-SERVER, CTL = "target/release/quoring", "target/debug/quoring-ctl"
-RELEASE, DEBUG, PACKAGES = "build of the release server", "build of the tests", "install packages"
-PROGRAMS = (RELEASE, DEBUG, PACKAGES)
 LOGS = Path("target/ci")
-# A folder with both programs. The release build has only the server.
+SERVER, TEST_SERVER = "target/release/quoring", "target/debug/quoring"
+CTL, SIMULATE = "target/debug/quoring-ctl", "target/debug/simulate"
+# A folder with the release server and the tool. The release build has only the server.
 BIN = LOGS / "bin"
+# The features that were active in each seed of the soak's swarm.
+SWARM_RECORD = LOGS / "swarm.txt"
 
+RELEASE, DEBUG = "build of the release server", "build of the tests"
+PACKAGES, SOAK_PACKAGES = "install packages", "install packages for the soak"
+FOR_GATE = (DEBUG, PACKAGES)
+FOR_SOAK = (RELEASE, DEBUG, PACKAGES, SOAK_PACKAGES)
+RELEASE_TESTS = "tests of the release server"
+
+# Each job of the soak gets a seed of its own.
+FRESH_SEED = "--seed $QUORING_SEED"
+# From this seed on, simulated disks have journals.
+FIXED_SEED = f"--seed {1 << 20}"
+
+# Flags, and the number of seeds in the gate and in the soak.
 SIMULATIONS = {
-    "a node": "--seeds 2000",
-    "three nodes": "--seeds 80 --nodes 3",
-    "five nodes": "--seeds 25 --nodes 5",
-    "spread leaders": "--seed 1 --seeds 30 --nodes 5 --spreads",
-    "a standby": "--seed 1 --seeds 12 --nodes 3 --standby",
-    "a standby with spread leaders": "--seed 1 --seeds 5 --nodes 4 --standby --spreads",
-    "splits": "--seed 1 --seeds 20 --nodes 3 --splits",
-    "splits with spread leaders": "--seed 1 --seeds 5 --nodes 4 --splits --spreads",
-    "splits with a standby": "--seed 1 --seeds 4 --nodes 3 --splits --standby",
-    "tiering": "--seed 1 --seeds 150 --tiers",
-    "tiering in a cluster": "--seed 1 --seeds 8 --nodes 3 --tiers",
-    "tiering with splits": "--seed 1 --seeds 3 --nodes 4 --tiers --splits --spreads",
-    "tiering with a standby": "--seed 1 --seeds 2 --nodes 3 --tiers --standby",
-    "healing": "--seed 1 --seeds 6 --nodes 3 --loses-node",
-    "healing with spread leaders": "--seed 1 --seeds 6 --nodes 4 --loses-node --spreads",
-    # These seeds have found bugs. A change of timing may lead them elsewhere.
+    "a node": ("", 200, 2000),
+    "three nodes": ("--nodes 3", 7, 80),
+    "five nodes": ("--nodes 5", 3, 25),
+    "spread leaders": ("--nodes 5 --spreads", 2, 30),
+    "a standby": ("--nodes 3 --standby", 1, 12),
+    "a standby with spread leaders": ("--nodes 4 --standby --spreads", 1, 5),
+    "splits": ("--nodes 3 --splits", 2, 20),
+    "splits with spread leaders": ("--nodes 4 --splits --spreads", 1, 5),
+    "splits with a standby": ("--nodes 3 --splits --standby", 1, 4),
+    "tiering": ("--tiers", 20, 150),
+    "tiering in a cluster": ("--nodes 3 --tiers", 2, 8),
+    "tiering with splits": ("--nodes 4 --tiers --splits --spreads", 1, 3),
+    "tiering with a standby": ("--nodes 3 --tiers --standby", 1, 2),
+    "healing": ("--nodes 3 --loses-node", 1, 6),
+    "healing with spread leaders": ("--nodes 4 --loses-node --spreads", 1, 6),
+}
+# These seeds have found bugs. A change of timing may lead them elsewhere.
+REGRESSIONS = {
     "a learner whom no node dials": (
         "--seed 12642 --nodes 4 --shards 2 --cores 3 --buggify true --spreads"
     ),
@@ -52,38 +66,83 @@ SIMULATIONS = {
     "a restart of the last voter": "--seed 1798716271169004706 --nodes 3",
     "a script that its leader never got": "--seed 1798711446033525250 --nodes 3",
 }
+# Together about half an hour of one processor. Short jobs let a time budget end soon.
+SWARM_JOBS, SWARM_SEEDS = 20, 30
+PLANTED_TABLES = {
+    "a node": ("tests/sim/src/sim/planted.rs", ""),
+    "a cluster": ("tests/sim/src/cluster_sim/planted.rs", "--nodes 3"),
+}
+PLANTED_SEARCH_S = 1200
+# Flags, the commands in the gate, and the seconds in the soak.
 DIFFERENTIALS = {
-    "of replies": "--seconds 25",
-    "of notifications": "--events --seconds 5",
-    "through kill -9": "--restart --seconds 15",
+    "of replies": ("", 30_000, 25),
+    "of notifications": ("--events", 6_000, 5),
+    "through kill -9": ("--restart", 6_000, 15),
 }
 SHORT_FUZZERS = """acl aof archive certificates encryption functions http identity links replies
     restore bloom json-text json-path json-edit json-rdb rdb-file search streams script
     script-codecs tokens sketches series"""
 FUZZER_SECONDS = {"resp": 10, "recovery": 10, **dict.fromkeys(SHORT_FUZZERS.split(), 3)}
+# The scripts that install what they need.
+SCRIPTS = {
+    "reader of the formats": "tests/formats/run",
+    "client libraries": "tests/clients/run",
+    "Helm chart": "tests/helm/run",
+    "outside services": "tests/keys/run",
+    "console": "tests/console/run",
+    "minimum Rust version": ".ci/minimum-rust",
+}
+ENCRYPTED_EPOLL = "QUORING_IO=epoll QUORING_TEST_ENCRYPTION=1"
 
-
-def scripted(name: str, script: str, programs: str, timeout_s: int) -> list[Job]:
-    """A check whose script installs what it needs. The installation runs beside the builds."""
-    install = Job(f"install for {name}", INSTALL, f"{script} --install")
-    needs = [install.name, *(PROGRAMS if CTL in programs else (RELEASE, PACKAGES))]
-    # Beside a compiler, applications start too slowly for the scenarios' time limits.
-    command = f"timeout {timeout_s} {script} {programs}"
-    return [install, Job(name, SCENARIO, command, needs, after=[DEBUG])]
-
-
-def timed(name: str, command: str) -> Job:
-    return Job(name, TIMED, command, PROGRAMS, after=["tests"])
-
-
-JOBS = [
+# These run whenever a selected job needs them.
+SETUP = [
     Job(RELEASE, BUILD, "cargo build --release"),
     Job(DEBUG, BUILD, "cargo build --workspace --bins --tests"),
     Job(PACKAGES, INSTALL, ".ci/packages"),
+    Job(SOAK_PACKAGES, INSTALL, ".ci/packages soak"),
+    *(Job(f"install for {name}", INSTALL, f"{path} --install") for name, path in SCRIPTS.items()),
+]
+
+
+def scripted(name: str, programs: str, timeout_s: int, suffix: str = "") -> Job:
+    builds = [RELEASE] * (SERVER in programs) + [DEBUG] * ("target/debug" in programs)
+    packages = [PACKAGES] if TEST_SERVER in programs else [PACKAGES, SOAK_PACKAGES]
+    command = f"timeout {timeout_s} {SCRIPTS[name]} {programs}"
+    # Beside a compiler, applications start too slowly for the scenarios' time limits.
+    needs = [f"install for {name}", *builds, *packages]
+    return Job(name + suffix, SCENARIO, command, needs, after=[DEBUG, RELEASE])
+
+
+def simulation(name: str, flags: str) -> Job:
+    return Job(name, COMPUTE, f"{SIMULATE} {flags}", [DEBUG])
+
+
+def timed(name: str, command: str) -> Job:
+    return Job(name, TIMED, f"QUORING_BIN={SERVER} {command}", FOR_SOAK, after=[RELEASE_TESTS])
+
+
+def planted_faults(simulator: str, table: str, flags: str) -> list[Job]:
+    """A job for each row of a simulator's table, which is a fault and the seed to try first."""
+    faults = re.findall(r"^    ([A-Z]\w+) \d+ ", Path(table).read_text(), re.MULTILINE)
+    assert faults, f"{table} has no rows"
+    search = f"{flags} --seconds {PLANTED_SEARCH_S} --find"
+    return [simulation(f"planted in {simulator}: {it}", f"{search} {it}") for it in faults]
+
+
+GATE = [
     Job("dependencies", INSTALL, ".ci/deny"),
     Job("ruff and mypy", INSTALL, ".ci/python"),
-    Job("tests", SUITE, "cargo test --workspace --no-fail-fast -- --include-ignored", PROGRAMS),
     Job("features", INSTALL, "tools/features/check"),
+    Job("scheduler", INSTALL, "python3 -B -m unittest discover -q -s .ci -p '*_test.py'"),
+    # README's command.
+    Job("tests", SUITE, "cargo test --workspace", FOR_GATE),
+    Job("tests that need root or a program", SUITE, ".ci/ignored.py short", FOR_GATE),
+    Job(
+        "process tests of crashes, encrypted, without io_uring",
+        SUITE,
+        f"{ENCRYPTED_EPOLL} cargo test -q --workspace --test server -- --include-ignored crash::",
+        FOR_GATE,
+    ),
     Job("fmt", COMPUTE, "cargo fmt --all --check"),
     Job("alert rules", COMPUTE, "promtool test rules tools/monitoring/alerts_test.yml", [PACKAGES]),
     Job("tidy", COMPUTE, "target/debug/checks", [DEBUG]),
@@ -92,96 +151,111 @@ JOBS = [
         "clippy",
         COMPUTE,
         "cargo clippy --workspace --all-targets -- -D warnings",
-        after=[*PROGRAMS, "tidy"],
+        after=[*FOR_GATE, "tidy"],
     ),
     Job("exports", COMPUTE, "tests/exports/run", ["clippy"]),
+    # Every build of the whole workspace has the planted faults.
+    Job("server without test features", COMPUTE, "cargo check -p quoring", after=["exports"]),
+    *(
+        simulation(f"simulation of {name}", f"{FIXED_SEED} --seeds {count} {flags}")
+        for name, (flags, count, _) in SIMULATIONS.items()
+    ),
+    *(simulation(f"simulation of {name}", flags) for name, flags in REGRESSIONS.items()),
+    simulation("swarm of fixed seeds", "--swarm --seed 1 --seeds 12"),
+    simulation("swarm with all features", "--swarm --seed 1 --seeds 3 --with all"),
+    scripted("reader of the formats", TEST_SERVER, 300),
+    Job("tutorial", SCENARIO, "timeout 300 tests/tutorial/run $PWD/target/debug", FOR_GATE),
+    *(
+        Job(
+            f"differential {name}",
+            TIMED,
+            f"timeout 300 target/debug/differential --seed 1 --commands {count} {flags}",
+            FOR_GATE,
+            after=["tests"],
+        )
+        for name, (flags, count, _) in DIFFERENTIALS.items()
+    ),
+]
+
+SWARM = [
+    simulation(
+        f"swarm {number:02}", f"--swarm {FRESH_SEED} --seeds {SWARM_SEEDS} --record {SWARM_RECORD}"
+    )
+    for number in range(1, SWARM_JOBS + 1)
+]
+
+SOAK = [
+    Job(
+        RELEASE_TESTS,
+        SUITE,
+        f"QUORING_BIN={SERVER} PROPTEST_RNG_SEED=$QUORING_SEED .ci/ignored.py all-short",
+        FOR_SOAK,
+    ),
     Job(
         "process tests, encrypted, without io_uring",
         SUITE,
-        "QUORING_IO=epoll QUORING_TEST_ENCRYPTION=1 cargo test -q --workspace --no-fail-fast"
+        f"QUORING_BIN={SERVER} {ENCRYPTED_EPOLL} cargo test -q --workspace --no-fail-fast"
         " --test server --test cluster --test volumes -- --include-ignored",
-        PROGRAMS,
+        FOR_SOAK,
     ),
+    Job("tests that search long", COMPUTE, ".ci/ignored.py long", FOR_GATE),
+    *SWARM,
+    Job(
+        "swarm's pairs of features",
+        COMPUTE,
+        f"{SIMULATE} --pairs {SWARM_RECORD}",
+        [DEBUG],
+        after=[job.name for job in SWARM],
+    ),
+    *(job for name, table in PLANTED_TABLES.items() for job in planted_faults(name, *table)),
     *(
-        Job(f"simulation of {name}", COMPUTE, f"target/debug/simulate {flags}", [DEBUG])
-        for name, flags in SIMULATIONS.items()
+        simulation(f"simulation of {name}, fresh seeds", f"{FRESH_SEED} --seeds {count} {flags}")
+        for name, (flags, _, count) in SIMULATIONS.items()
     ),
-    *scripted("client libraries", "tests/clients/run", SERVER, 1800),
-    *scripted("Helm chart", "tests/helm/run", f"{SERVER} {CTL}", 900),
-    *scripted("outside services", "tests/keys/run", f"{SERVER} {CTL}", 600),
-    *scripted("console", "tests/console/run", CTL, 600),
-    *scripted("reader of the formats", "tests/formats/run", SERVER, 300),
-    Job("tutorial", SCENARIO, f"timeout 300 tests/tutorial/run {BIN.resolve()}", PROGRAMS),
+    scripted("client libraries", SERVER, 1800),
+    scripted("Helm chart", f"{SERVER} {CTL}", 900),
+    scripted("outside services", f"{SERVER} {CTL}", 600),
+    scripted("console", CTL, 600),
+    scripted("reader of the formats", SERVER, 300, ", release server"),
+    Job(
+        "tutorial, release server",
+        SCENARIO,
+        f"timeout 300 tests/tutorial/run $PWD/{BIN}",
+        FOR_SOAK,
+    ),
     Job(
         "history of an archive",
         SCENARIO,
-        f"timeout 300 python3 -B benches/peers/archive.py history --programs {BIN.resolve()}"
+        f"timeout 300 python3 -B benches/peers/archive.py history --programs $PWD/{BIN}"
         " --minutes 0.33 --restores 10",
-        PROGRAMS,
+        FOR_SOAK,
     ),
     *(
-        timed(f"differential {name}", f"timeout 300 target/debug/differential {flags}")
-        for name, flags in DIFFERENTIALS.items()
+        timed(
+            f"differential {name}, fresh seeds",
+            f"timeout 300 target/debug/differential {FRESH_SEED} --seconds {seconds} {flags}",
+        )
+        for name, (flags, _, seconds) in DIFFERENTIALS.items()
     ),
     *(
-        timed(f"fuzzer {name}", f"target/debug/fuzz {name} --seconds {seconds}")
+        timed(f"fuzzer {name}", f"target/debug/fuzz {name} {FRESH_SEED} --seconds {seconds}")
         for name, seconds in FUZZER_SECONDS.items()
+    ),
+    Job(
+        "minimum Rust version",
+        COMPUTE,
+        SCRIPTS["minimum Rust version"],
+        ["install for minimum Rust version"],
+        after=[DEBUG, RELEASE_TESTS],
     ),
 ]
 # On a busy machine, periodic work falls into every sample of an empty turn.
-JOBS.append(
+SOAK.append(
     Job(
         "instructions per command",
         TIMED,
         f"timeout 600 benches/instructions/count.py {SERVER}",
-        [RELEASE, PACKAGES],
-        after=[job.name for job in JOBS if job.lane != COMPUTE],
+        [RELEASE, PACKAGES, SOAK_PACKAGES],
+        after=[job.name for job in (*SETUP, *GATE, *SOAK) if job.lane != COMPUTE],
     )
 )
-
-SKIPPED = re.compile(r"^(?:SKIPPED|test result:.* [1-9][0-9]* ignored).*", re.MULTILINE)
-TOTALS = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed", re.MULTILINE)
-
-
-def prepare() -> None:
-    BIN.mkdir(parents=True, exist_ok=True)
-    for program in map(Path, (SERVER, CTL)):
-        (BIN / program.name).unlink(missing_ok=True)
-        (BIN / program.name).symlink_to(program.resolve())
-    if os.environ.get("CI") == "true":
-        os.environ["CARGO_INCREMENTAL"] = "0"  # Nothing is built twice in a fresh clone.
-    os.environ["QUORING_BIN"] = SERVER
-    os.environ["RUST_LIB_BACKTRACE"] = "0"  # As in .cargo/config.toml.
-
-
-def report(results: list[Result], wall_s: float) -> bool:
-    """Prints the times, then the failures. Returns whether all passed, and nothing was skipped."""
-    print("  from   wall    CPU  (seconds)")
-    for result in results:
-        print(f"{result.start_s:6.0f} {result.wall_s:6.0f} {result.cpu_s:6.0f}  {result.job.name}")
-    print(f"{0:6} {wall_s:6.0f} {sum(result.cpu_s for result in results):6.0f}  all")
-    failed = [result for result in results if not result.passed]
-    for result in failed:
-        print(f"== failed: {result.job.name}\n{result.excerpt()}")
-    skips = [(it.job.name, line) for it in results for line in SKIPPED.findall(it.output)]
-    for name, line in skips:
-        print(f"== skipped in {name}: {line}")
-    for result in failed:
-        print(f"failed: {result.job.name}")
-    if totals := TOTALS.findall("".join(it.output for it in results if it.job.name == "tests")):
-        passed_count, failed_count = (sum(map(int, column)) for column in zip(*totals, strict=True))
-        print(f"{passed_count} passed, {failed_count} failed")
-    return not failed and not skips
-
-
-def main(names: list[str]) -> int:
-    for name in names:
-        if name != "all" and not select(JOBS, [name]):
-            sys.exit(f"no job begins with {name!r}: " + "; ".join(job.name for job in JOBS))
-    prepare()
-    queue = Queue(JOBS if not names or "all" in names else select(JOBS, names), LOGS)
-    return 0 if report(queue.run(), queue.elapsed_s()) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))

@@ -1,10 +1,11 @@
 """Runs jobs as soon as their prerequisites have passed and their lane has room."""
 
+import math
 import os
 import re
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,6 +29,8 @@ class Job:
     needs: Sequence[str] = ()
     # Jobs that must have ended first, with any result, if they are selected at all.
     after: Sequence[str] = ()
+    # The command's QUORING_SEED. Only the jobs of the soak have one.
+    seed: int | None = None
 
 
 @dataclass(frozen=True)
@@ -47,19 +50,28 @@ class Result:
         return "\n".join(line[:600] for line in chosen)
 
 
-def select(jobs: Sequence[Job], prefixes: Sequence[str]) -> list[Job]:
-    """The jobs whose names begin with one of the prefixes, and all that they need."""
-    names = {job.name for job in jobs if job.name.startswith(tuple(prefixes))}
-    for job in reversed(jobs):
-        if job.name in names:
-            names.update(job.needs)
-    return [job for job in jobs if job.name in names]
+def with_prerequisites(jobs: Sequence[Job], known: Sequence[Job]) -> list[Job]:
+    """Adds the known jobs that these need. A known job is listed after those that it needs."""
+    chosen = {job.name for job in jobs}
+    needed = {name for job in jobs for name in job.needs}
+    for job in reversed(known):
+        if job.name in needed:
+            needed.update(job.needs)
+    return [job for job in known if job.name in needed - chosen] + list(jobs)
 
 
 class Queue:
-    """Earlier jobs start first. A job is listed after those that it needs."""
+    """Earlier jobs start first. None starts after the deadline, a time of `time.monotonic`."""
 
-    def __init__(self, jobs: Sequence[Job], logs: Path) -> None:
+    def __init__(
+        self,
+        jobs: Sequence[Job],
+        logs: Path,
+        deadline_s: float = math.inf,
+        on_result: Callable[[Result], None] = lambda _: None,
+    ) -> None:
+        self.deadline_s = deadline_s
+        self.on_result = on_result
         self.names = {job.name for job in jobs}
         self.waiting = list(jobs)
         self.running: dict[int, tuple[Job, subprocess.Popen[bytes], float]] = {}
@@ -72,10 +84,12 @@ class Queue:
         while self.running:
             self.finish_one_job()
             self.start_ready_jobs()
-        assert not self.waiting, f"jobs wait for each other: {self.waiting}"
+        assert not self.waiting or self.is_overdue(), f"jobs wait for each other: {self.waiting}"
         return sorted(self.results.values(), key=lambda result: result.start_s)
 
     def start_ready_jobs(self) -> None:
+        if self.is_overdue():
+            return
         for job in list(self.waiting):
             earlier = [*job.needs, *self.names.intersection(job.after)]
             if any(name not in self.results for name in earlier):
@@ -83,14 +97,19 @@ class Queue:
             if failed := [name for name in job.needs if not self.results[name].passed]:
                 self.waiting.remove(job)
                 self.results[job.name] = Result(job, False, f"not run: {failed[0]} failed")
+                self.start_ready_jobs()  # A job that is listed earlier may come after this one.
+                return
             elif sum(it.lane == job.lane for it, *_ in self.running.values()) < job.lane.width:
                 self.waiting.remove(job)
                 self.start(job)
 
     def start(self, job: Job) -> None:
         command = ["nice", "-n", str(job.lane.nice), "bash", "-c", job.command]
+        env = os.environ | ({} if job.seed is None else {"QUORING_SEED": str(job.seed)})
         with self.log(job).open("wb") as log:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=env
+            )
         self.running[process.pid] = (job, process, self.elapsed_s())
 
     def finish_one_job(self) -> None:
@@ -102,12 +121,16 @@ class Queue:
         output = self.log(job).read_text(errors="replace")
         wall_s, cpu_s = self.elapsed_s() - start_s, usage.ru_utime + usage.ru_stime
         self.results[job.name] = Result(job, status == 0, output, start_s, wall_s, cpu_s)
+        self.on_result(self.results[job.name])
         verdict = "passed" if status == 0 else "FAILED"
         print(f"== {job.name}: {verdict} in {wall_s:.0f} s, {cpu_s:.0f} s of CPU")
         print(output, end="", flush=True)
 
     def log(self, job: Job) -> Path:
         return self.logs / f"{job.name}.log"
+
+    def is_overdue(self) -> bool:
+        return time.monotonic() >= self.deadline_s
 
     def elapsed_s(self) -> float:
         return time.monotonic() - self.start_s
