@@ -148,11 +148,13 @@ impl Pair {
         }
         let memory = |world: &World| Some(world.inspect(status(world)?.0, 0)?.memory_use());
         for tick in 0..FAULT_FREE_TICKS {
+            if tick > FAULTY_TICKS {
+                self.end_faults()?;
+            }
             match memory(&self.standby).zip(memory(&self.primary)) {
                 Some((standby, primary)) if standby.shortage(primary).is_none() => return Ok(()),
                 // The nodes' files are edited only once the cluster has stored their old value.
                 Some(_) if tick > FAULTY_TICKS => {
-                    self.end_faults()?;
                     for machine in 0..self.standby.machines.len() {
                         if take(&mut self.standby.machines[machine].config.maxmemory_bytes) > 0 {
                             self.standby.stop(machine, false, 0);
