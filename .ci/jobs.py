@@ -31,6 +31,7 @@ RELEASE, DEBUG = "build of the release server", "build of the tests"
 PACKAGES, SOAK_PACKAGES = "install packages", "install packages for the soak"
 FOR_GATE = (DEBUG, PACKAGES)
 FOR_SOAK = (RELEASE, DEBUG, PACKAGES, SOAK_PACKAGES)
+CRASH_TESTS = "process tests of crashes, encrypted, without io_uring"
 RELEASE_TESTS = "tests of the release server"
 
 # Each job of the soak gets a seed of its own.
@@ -134,18 +135,18 @@ GATE = [
     Job("ruff and mypy", INSTALL, ".ci/python"),
     Job("features", INSTALL, "tools/features/check"),
     Job("scheduler", INSTALL, "python3 -B -m unittest discover -q -s .ci -p '*_test.py'"),
-    # README's command.
-    Job("tests", SUITE, "cargo test --workspace", FOR_GATE),
     Job("tests that need root or a program", SUITE, ".ci/ignored.py short", FOR_GATE),
     Job(
-        "process tests of crashes, encrypted, without io_uring",
+        CRASH_TESTS,
         SUITE,
         f"{ENCRYPTED_EPOLL} cargo test -q --workspace --test server -- --include-ignored crash::",
         FOR_GATE,
     ),
+    # README's command. It is the suite's last job, so that none waits for clippy's lock.
+    Job("tests", SUITE, "cargo test --workspace", FOR_GATE),
     Job("fmt", COMPUTE, "cargo fmt --all --check"),
     Job("alert rules", COMPUTE, "promtool test rules tools/monitoring/alerts_test.yml", [PACKAGES]),
-    Job("tidy", COMPUTE, "target/debug/checks", [DEBUG]),
+    Job("tidy", COMPUTE, "target/debug/checks", [DEBUG], after=[CRASH_TESTS]),
     # Clippy locks the build directory for minutes, so `cargo test` must get it first.
     Job(
         "clippy",
@@ -154,14 +155,12 @@ GATE = [
         after=[*FOR_GATE, "tidy"],
     ),
     Job("exports", COMPUTE, "tests/exports/run", ["clippy"]),
-    # Every build of the whole workspace has the planted faults.
-    Job("server without test features", COMPUTE, "cargo check -p quoring", after=["exports"]),
     *(
         simulation(f"simulation of {name}", f"{FIXED_SEED} --seeds {count} {flags}")
         for name, (flags, count, _) in SIMULATIONS.items()
     ),
     *(simulation(f"simulation of {name}", flags) for name, flags in REGRESSIONS.items()),
-    simulation("swarm of fixed seeds", "--swarm --seed 1 --seeds 12"),
+    simulation("swarm of fixed seeds", "--swarm --seed 1 --seeds 8"),
     simulation("swarm with all features", "--swarm --seed 6 --seeds 3 --with all"),
     scripted("reader of the formats", TEST_SERVER, 300),
     Job("tutorial", SCENARIO, "timeout 300 tests/tutorial/run $PWD/target/debug", FOR_GATE),

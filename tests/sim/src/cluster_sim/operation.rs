@@ -334,5 +334,5 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
 
 /// Refuses a multi-shard read. Valid only after READONLY.
 pub const UNALIGNED: &str = "LOADING This follower is catching up";
-/// A follower has yet to apply its standby's first load. Valid only after READONLY.
+/// A standby is loading, or a follower has yet to apply that load. Only the latter needs READONLY.
 pub(super) const STANDBY_LOADING: &str = "LOADING Redis is loading";

@@ -358,6 +358,14 @@ impl Pair {
     }
 }
 
+impl World {
+    /// Whether some node has the role of a standby, as a primary gets it during a switch.
+    pub(super) fn is_standby(&self) -> bool {
+        let mut nodes = (0..self.machines.len()).filter_map(|machine| self.inspect(machine, 0));
+        nodes.any(|it| it.standby_stats().status.role.standby().is_some())
+    }
+}
+
 /// The first shard's leader, and the merged status of all leaders. Any of them may be deposed.
 fn status(world: &World) -> Option<(usize, Status)> {
     let leader =

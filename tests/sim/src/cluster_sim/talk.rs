@@ -461,7 +461,8 @@ impl World {
             return is_ok.then_some(None).ok_or(format!("READONLY was answered {first_reply:?}"));
         };
         if let Some(text) = refusal(&pending.replies)? {
-            let is_for_readers = [UNALIGNED, STANDBY_LOADING].iter().any(|it| text.starts_with(it));
+            let is_for_readers = text.starts_with(UNALIGNED)
+                || text.starts_with(STANDBY_LOADING) && !self.is_standby();
             if is_for_readers && !self.clients[client].reader {
                 return Err(format!("{operation:?} without READONLY was answered {text}"));
             }
