@@ -67,7 +67,7 @@ REGRESSIONS = {
     "a restart of the last voter": "--seed 1798716271169004706 --nodes 3",
     "a script that its leader never got": "--seed 1798711446033525250 --nodes 3",
 }
-# Together about half an hour of one processor. Short jobs let a time budget end soon.
+# Together about half an hour of two processors. Short jobs let a time budget end soon.
 SWARM_JOBS, SWARM_SEEDS = 20, 30
 PLANTED_TABLES = {
     "a node": ("tests/sim/src/sim/planted.rs", ""),
