@@ -1,8 +1,9 @@
 //! Appends a shard's keyspace events to a stream in the same shard and database (ADR 98).
 //!
 //! Invariant: an event is in the log entry of its change, and is undone with it.
+//! Invariant: an event that a consumer group can no longer receive is counted as lost.
 
-use super::entry::{Entry, Value, ValueMut};
+use super::entry::{Entry, Value, ValueMut, ValueRef};
 use super::notices::Notice;
 use super::shard::Shard;
 use super::value::STREAMS_VERSION;
@@ -10,7 +11,7 @@ use crate::classes::Classes;
 use crate::effect::Kind;
 use crate::slot::{first_slot_of, tag_of_slot};
 use crate::value::limits::EncodingLimits;
-use crate::value::stream::{Edit, Id, Word, Words, pack};
+use crate::value::stream::{Edit, Id, Stream, Word, Words, pack};
 
 /// Keys that begin with this cause no entries.
 pub const PREFIX: &str = "__events__:";
@@ -25,6 +26,43 @@ pub const LOG_BYTES_FACTOR: usize = 8;
 thread_local! {
     /// A deliberate bug for the simulator: events are not logged.
     pub static SKIPS_LOG: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    pub static PLANTED: std::cell::Cell<Option<EventFault>> = const { std::cell::Cell::new(None) };
+}
+
+/// Deliberate bugs for the simulator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EventFault {
+    TrimsEarly,
+    LossUncounted,
+    StreamUnguarded,
+}
+
+impl EventFault {
+    pub(crate) fn is_planted(self) -> bool {
+        #[cfg(feature = "testing")]
+        if PLANTED.get() == Some(self) {
+            return true;
+        }
+        false
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventCounts {
+    /// Events that were removed at the length limit, read or not.
+    pub trimmed: u64,
+    /// Events that were removed before a group had them, or that could not be appended.
+    pub lost: u64,
+}
+
+impl std::ops::Add for EventCounts {
+    type Output = EventCounts;
+
+    fn add(self, other: EventCounts) -> EventCounts {
+        EventCounts { trimmed: self.trimmed + other.trimmed, lost: self.lost + other.lost }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +90,13 @@ impl EventStreams {
     pub fn are_on(&self) -> bool {
         self.classes != Classes::default()
     }
+
+    /// The entries to remove from a stream of this length. Trimming is cheaper in batches.
+    fn excess(&self, len: usize) -> usize {
+        let excess =
+            len.saturating_sub(self.len_max - usize::from(EventFault::TrimsEarly.is_planted()));
+        if excess > (self.len_max / 100).min(100) { excess } else { 0 }
+    }
 }
 
 /// The key is in the shard's first slot, so it remains some shard's stream after a split.
@@ -73,7 +118,7 @@ impl Shard {
         self.event_stream.as_ref().map(|stream| stream.settings.classes)
     }
 
-    pub(super) fn event_stream_key(&self) -> Option<&[u8]> {
+    pub(crate) fn event_stream_key(&self) -> Option<&[u8]> {
         self.event_stream.as_ref().map(|stream| &*stream.key)
     }
 
@@ -89,10 +134,13 @@ impl Shard {
             self.notices.push(Notice::Event(class, name), db, key);
         }
         let is_wanted = self.streamed_classes().is_some_and(|classes| classes.has(class))
-            && ![PREFIX, TOOL_PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
-            && self.cluster_version >= STREAMS_VERSION;
+            && ![PREFIX, TOOL_PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()));
         if let Some(stream) = self.event_stream.take_if(|_| is_wanted) {
-            self.append_event(&stream, db, [name.as_bytes(), key], now_ms);
+            if self.cluster_version < STREAMS_VERSION
+                || self.append_event(&stream, db, [name.as_bytes(), key], now_ms).is_none()
+            {
+                self.event_counts.lost += 1;
+            }
             self.event_stream = Some(stream);
         }
     }
@@ -116,29 +164,93 @@ impl Shard {
         }
     }
 
-    /// A client's value of another type under the stream's key is kept, and the event is dropped.
-    fn append_event(&mut self, target: &EventStream, db: u16, values: [&[u8]; 2], now_ms: i64) {
-        let (key, len_max) = (&*target.key, target.settings.len_max);
+    /// The counts since the last call. Those of a job that may still be undone stay.
+    pub fn take_event_counts(&mut self) -> EventCounts {
+        if self.undo.is_on {
+            EventCounts::default()
+        } else {
+            std::mem::take(&mut self.event_counts)
+        }
+    }
+
+    /// The event stream under a key, which may be one that a split has retired.
+    pub(crate) fn events_at(&self, db: u16, key: &[u8]) -> Option<&Stream> {
+        if !key.starts_with(PREFIX.as_bytes()) {
+            return None;
+        }
+        let table = &self.database(db).table;
+        match table.get(table.hash(key), key)?.resident()? {
+            ValueRef::Stream(stream) => Some(stream),
+            _ => None,
+        }
+    }
+
+    /// The events that would be lost with this key.
+    pub(crate) fn unconsumed_events(&self, db: u16, key: &[u8]) -> u64 {
+        self.events_at(db, key).map_or(0, Stream::backlog) as u64
+    }
+
+    /// Call before a client flushes the database.
+    pub(super) fn count_flushed_events(&mut self, db: u16) {
+        let key = self.event_stream_key().filter(|_| !self.effects.muted());
+        self.event_counts.lost += key.map_or(0, |key| self.unconsumed_events(db, key));
+    }
+
+    /// Shrinks a stream whose limit was lowered, by at most `max` entries. Returns their number.
+    pub(super) fn trim_events(&mut self, db: u16, max: usize) -> usize {
+        let Some(target) = &self.event_stream else { return 0 };
+        let len = self.events_at(db, &target.key).map_or(0, Stream::len);
+        let count = target.settings.excess(len).min(max);
+        if count > 0 {
+            let key = target.key.clone();
+            self.edit_events(db, &key, |_| Some([Edit::Trim { count: count as u64 }]));
+        }
+        count
+    }
+
+    /// `None` if the stream has no id left, or its key had another value before streams were on.
+    fn append_event(
+        &mut self,
+        target: &EventStream,
+        db: u16,
+        values: [&[u8]; 2],
+        now_ms: i64,
+    ) -> Option<()> {
+        let key = &*target.key;
         let hash = self.table(db).hash(key);
         self.expire_if_due(db, hash, key, now_ms);
         if self.table(db).get(hash, key).is_none() {
             self.insert_entry(db, hash, Entry::new(key, Value::Stream(Box::default()), None));
         }
+        let [fields, values] = [[b"event", &b"key"[..]], values].map(|it| pack(it.map(Word::new)));
+        self.edit_events(db, key, |stream| {
+            let id = stream.last_id().next()?.max(Id { ms: now_ms.max(0) as u64, seq: 0 });
+            let add = Edit::Add { id, fields: Words::new(&fields), values: Words::new(&values) };
+            let count = target.settings.excess(stream.len() + 1).min(TRIMMED_MAX) as u64;
+            Some([add].into_iter().chain((count > 0).then_some(Edit::Trim { count })))
+        })
+    }
+
+    fn edit_events<'a, Edits: IntoIterator<Item = Edit<'a>>>(
+        &mut self,
+        db: u16,
+        key: &[u8],
+        edits: impl FnOnce(&Stream) -> Option<Edits>,
+    ) -> Option<()> {
+        let hash = self.table(db).hash(key);
         self.save_whole(db, hash, key);
         self.before_change(db, hash, key);
         let entry = self.databases[usize::from(db)].table.get_mut(hash, key);
         let value = entry.filter(|entry| entry.type_name() == "stream").map(Entry::value_mut);
-        let Some(ValueMut::Stream(stream)) = value else { return };
-        let Some(lowest) = stream.last_id().next() else { return };
-        let id = lowest.max(Id { ms: now_ms.max(0) as u64, seq: 0 });
-        let [fields, values] = [[b"event", &b"key"[..]], values].map(|it| pack(it.map(Word::new)));
-        let add = Edit::Add { id, fields: Words::new(&fields), values: Words::new(&values) };
-        // Trimming is cheaper in batches.
-        let excess = (stream.len() + 1).saturating_sub(len_max).min(TRIMMED_MAX);
-        let trim =
-            (excess > (len_max / 100).min(100)).then_some(Edit::Trim { count: excess as u64 });
+        let Some(ValueMut::Stream(stream)) = value else { return None };
         let before = stream.memory_bytes() as isize;
-        for edit in [add].into_iter().chain(trim) {
+        for edit in edits(stream)? {
+            if let Edit::Trim { count } = edit
+                && !EventFault::LossUncounted.is_planted()
+            {
+                self.event_counts.trimmed += count;
+                self.event_counts.lost += stream.unconsumed_of_oldest(count as usize) as u64;
+            }
             stream.apply(edit, &EncodingLimits::default()).expect("the edit fits the stream");
             #[cfg(feature = "testing")]
             if SKIPS_LOG.get() {
@@ -150,5 +262,6 @@ impl Shard {
         self.adjust_entry_bytes(db, delta_bytes);
         self.key_changed(db, hash, key);
         self.waiters.signal(db, key);
+        Some(())
     }
 }

@@ -240,6 +240,7 @@ fn score_of_time(time: i64) -> u64 {
 
 impl Shard {
     fn evict(&mut self, db: u16, hash: u64, key: &[u8], now_ms: i64) {
+        self.event_counts.lost += self.unconsumed_events(db, key);
         if self.delete(db, hash, key) {
             self.stats.evicted += 1;
             self.record_removal((Classes::EVICTED, "evicted"), db, key, now_ms);

@@ -31,15 +31,17 @@ impl Shard {
         let at_ms = self.table(db).get(hash, key).and_then(Entry::expires_at_ms);
         self.last_expired_ms = self.last_expired_ms.max(at_ms);
         self.stats.expired += 1;
+        self.event_counts.lost += self.unconsumed_events(db, key);
         self.delete(db, hash, key);
         self.record_removal((Classes::EXPIRED, "expired"), db, key, now_ms);
     }
 
-    /// Deletes expired keys and parts of values. Returns the work done in keys, parts and table
-    /// segments, at most `max`.
+    /// Deletes expired keys, parts of values and surplus events. Returns the work done in keys,
+    /// parts and table segments, at most `max`.
     pub fn expire_slice(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
         let work = self.expire_keys(db, now_ms, max);
-        work + self.expire_parts(db, now_ms, max - work)
+        let work = work + self.expire_parts(db, now_ms, max - work);
+        work + self.trim_events(db, max.saturating_sub(work))
     }
 
     fn expire_keys(&mut self, db: u16, now_ms: i64, max: usize) -> usize {

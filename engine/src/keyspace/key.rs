@@ -208,6 +208,7 @@ impl Space<'_> {
     pub fn flush_database(&mut self) {
         let db = self.db();
         for shard in self.scoped_shards() {
+            shard.count_flushed_events(db);
             flush(shard, db);
         }
     }

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use super::counts::Counts;
 pub use super::database::Database;
 use super::entry::{Entry, Value, ValueRef};
-use super::event_stream::EventStream;
+use super::event_stream::{EventCounts, EventStream};
 use super::garbage::Garbage;
 use super::key_table::KeyTable;
 use super::notices::{Notice, Notices};
@@ -100,6 +100,7 @@ pub struct Shard {
     pub(crate) undo: UndoLog,
     pub(crate) links: ShardLinks,
     pub(super) event_stream: Option<Box<EventStream>>,
+    pub(crate) event_counts: EventCounts,
 }
 
 impl Shard {
@@ -139,6 +140,7 @@ impl Shard {
             undo: UndoLog::default(),
             links: ShardLinks::default(),
             event_stream: None,
+            event_counts: EventCounts::default(),
         }
     }
 

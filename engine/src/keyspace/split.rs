@@ -81,6 +81,7 @@ impl Shard {
             shard.recount_data_bytes();
         }
         self.indexes.take().into_iter().for_each(|indexes| self.garbage.add_indexes(indexes));
+        shards[0].event_counts = self.event_counts;
         let (Shard { system, stats, notices, garbage, .. }, first) = (*self, &mut *shards[0]);
         (first.system, first.stats, first.notices, first.garbage) =
             (system, stats, notices, garbage);

@@ -23,6 +23,7 @@ impl Shard {
         (log.is_on, log.whole_bytes_max, log.first_valid) = (true, whole_bytes_max, 0);
         (log.effects_len, log.stats) = (self.effects.len(), self.stats);
         log.notices_len = self.notices.len();
+        log.event_counts = self.event_counts;
         self.watched.begin_undo_log();
     }
 
@@ -85,6 +86,7 @@ impl Shards {
         shard.truncate_effects(log.effects_len);
         shard.notices.truncate(log.notices_len);
         shard.stats = log.stats;
+        shard.event_counts = log.event_counts;
         shard.watched.undo();
         shard.counts.clear();
     }

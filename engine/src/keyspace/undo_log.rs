@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use super::entry::{Entry, ValueRef};
+use super::event_stream::EventCounts;
 use super::shard::{Database, Shard, ShardStats};
 use super::space::{Space, string_of};
 use super::{collections, strings};
@@ -28,6 +29,7 @@ pub(crate) struct UndoLog {
     pub(super) effects_len: usize,
     pub(super) notices_len: usize,
     pub(super) stats: ShardStats,
+    pub(super) event_counts: EventCounts,
     /// The size of the shard's data at the start.
     pub(super) data_bytes: usize,
     /// The number of steps that have been measured, and their size.

@@ -99,6 +99,18 @@ pub fn can_store(value: ValueRef<'_>) -> bool {
 }
 
 impl Tiering {
+    /// The memory that an entry takes with its value, and the part of that which can move to disk.
+    pub fn footprint(&self, entry: &Entry) -> (usize, usize) {
+        let bytes = entry.memory_bytes();
+        match (entry.resident(), entry.slot().and_then(Slot::reference)) {
+            (Some(value), _) if self.admits(entry.key(), value) => {
+                (bytes, value.plain_bytes().min(bytes))
+            }
+            (None, Some(cold)) => (bytes + cold.value_bytes(), cold.value_bytes()),
+            _ => (bytes, 0),
+        }
+    }
+
     pub(crate) fn admits(&self, key: &[u8], value: ValueRef<'_>) -> bool {
         value.plain_bytes() >= self.value_bytes_min
             && key.len() <= TIERED_KEY_BYTES_MAX

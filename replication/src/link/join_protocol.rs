@@ -12,6 +12,7 @@
 //! | 64 | 2 | its election timeout in ms |
 //! | 66 | 4 | lowest and highest cluster version that its binary supports, less 1 each |
 //! | 70 | 1 | bit 0: it has an encryption key; bit 1: it can use the cluster's archive |
+//! | 72 | 16 | its free disk space and its memory in bytes; 0: not to be checked |
 //! | 96 | 4 | CRC32C of all before |
 //!
 //! A response is `QUORMEET`, a length (u32), the body and its CRC32C. The body's first byte is its
@@ -34,6 +35,7 @@ const VERSION: u16 = 3;
 pub const QUESTION_BYTES: usize = FIRST_BYTES;
 const CHECKSUMMED_BYTES: usize = QUESTION_BYTES - 4;
 const ADDRESS_END: usize = 64;
+const CAPACITY_START: usize = 72;
 pub const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// A machine's request to join the cluster.
@@ -56,6 +58,22 @@ pub struct JoinRequest {
 pub struct JoinerCapabilities {
     pub has_key: bool,
     pub has_archive: bool,
+}
+
+/// The size of a joining machine. Older binaries send zeros, and ignore it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Capacity {
+    pub disk_bytes: u64,
+    pub memory_bytes: u64,
+}
+
+impl Capacity {
+    pub fn decode(request: &[u8; QUESTION_BYTES]) -> Capacity {
+        let mut rest = &request[CAPACITY_START..];
+        let mut next = || take(&mut rest).map_or(0, u64::from_le_bytes);
+        Capacity { disk_bytes: next(), memory_bytes: next() }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +106,10 @@ pub struct Welcome {
 
 impl JoinRequest {
     pub fn encode(&self) -> [u8; QUESTION_BYTES] {
+        self.encode_with(Capacity::default())
+    }
+
+    pub fn encode_with(&self, capacity: Capacity) -> [u8; QUESTION_BYTES] {
         let mut out = Vec::with_capacity(QUESTION_BYTES);
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(&VERSION.to_le_bytes());
@@ -101,6 +123,9 @@ impl JoinRequest {
         out.push(
             u8::from(self.capabilities.has_key) | u8::from(self.capabilities.has_archive) << 1,
         );
+        out.resize(CAPACITY_START, 0);
+        out.extend_from_slice(&capacity.disk_bytes.to_le_bytes());
+        out.extend_from_slice(&capacity.memory_bytes.to_le_bytes());
         out.resize(CHECKSUMMED_BYTES, 0);
         let checksum = crc32c::crc32c(&out);
         out.extend_from_slice(&checksum.to_le_bytes());

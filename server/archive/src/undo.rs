@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use engine::effect::apply::apply_effects;
 use engine::effect::decode::{Change, Decoder, Effect};
+use engine::keyspace::event_stream::PREFIX;
 use engine::keyspace::{Entry, Shard, Shards};
 use engine::limits::DATABASE_COUNT;
 use engine::settings::Settings;
@@ -24,6 +25,7 @@ pub struct Undo {
     databases: [DatabaseState; DATABASE_COUNT],
     /// The search indexes and aliases that were created after the flush.
     redefined: BTreeSet<Box<[u8]>>,
+    keeps_event_streams: bool,
 }
 
 #[derive(Default)]
@@ -41,7 +43,12 @@ impl Undo {
         let id = shard.id();
         shards.put(shard);
         let (databases, redefined) = Default::default();
-        Undo { shards, shard: id, index, through, databases, redefined }
+        Undo { shards, shard: id, index, through, databases, redefined, keeps_event_streams: false }
+    }
+
+    /// Counts flushed event streams as lost even if later events have recreated them.
+    pub fn with_event_streams(self) -> Undo {
+        Undo { keeps_event_streams: true, ..self }
     }
 
     /// Applies the body of the next log object.
@@ -92,7 +99,12 @@ impl Undo {
         }
         let (db, mut applies) = (usize::from(effect.db), self.index <= self.through);
         let database = self.databases.get_mut(db).ok_or("an effect names no database")?;
+        let is_kept = |key: &[u8]| {
+            self.keeps_event_streams && database.is_flushed && key.starts_with(PREFIX.as_bytes())
+        };
         match effect.change {
+            Change::Rename { to } if is_kept(to) => return Ok(()),
+            _ if is_kept(effect.key) => return Ok(()),
             Change::System(_) | Change::Cut { .. } => return Ok(()),
             Change::FlushDatabase => {
                 if applies {

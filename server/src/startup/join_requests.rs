@@ -81,7 +81,16 @@ pub fn ask(
     tls: Option<&NodeTls>,
     request: &JoinRequest,
 ) -> Result<Reply, AskError> {
-    match send_request(name, (token, tls), 0, &request.encode())?.1 {
+    ask_encoded(name, token, tls, &request.encode())
+}
+
+pub(super) fn ask_encoded(
+    name: &str,
+    token: &Token,
+    tls: Option<&NodeTls>,
+    request: &[u8; FIRST_BYTES],
+) -> Result<Reply, AskError> {
+    match send_request(name, (token, tls), 0, request)?.1 {
         JoinResponse::Wait(why) => Ok(match ask_cluster(name, token, tls, 0) {
             Ok(Some(_)) => Reply::WaitForCluster(format!("cluster member {name} replied: {why}")),
             _ => Reply::Wait(why),

@@ -13,12 +13,14 @@ use std::time::{Duration, Instant};
 
 use replication::group::NodeId;
 use replication::link::hello::DirectoryId;
-use replication::link::join_protocol::{JoinRequest, JoinResponse, JoinerCapabilities, Welcome};
+use replication::link::join_protocol::{
+    Capacity, JoinRequest, JoinResponse, JoinerCapabilities, Welcome,
+};
 use replication::link::proof::{Keys, id_of_founders};
 use replication::version::{Version, Versions};
 
 use super::join_requests::{
-    ASK_PERIOD, AskError, IncomingRequest, LOOK_PERIOD, PeerCluster, Reply, ask, hear,
+    ASK_PERIOD, AskError, IncomingRequest, LOOK_PERIOD, PeerCluster, Reply, ask_encoded, hear,
 };
 use super::own_address::{OwnAddress, found, is_own};
 use super::peer_sessions::{PeerSession, PeerSessions};
@@ -29,6 +31,7 @@ use crate::config::healing::AutoInit;
 use crate::config::join::Join;
 use crate::config::settings::take_all;
 use crate::config::shared::{ARCHIVE, Values};
+use crate::runtime::disk::volume_of;
 use crate::runtime::supervisor;
 use crate::runtime::tls::NodeTls;
 use crate::storage::error::StartError;
@@ -154,6 +157,15 @@ fn join_request(config: &Config, directory: DirectoryId, address: SocketAddr) ->
     }
 }
 
+fn capacity(config: &Config) -> Capacity {
+    let mut capacity = Capacity::default();
+    if config.multicore.join_checks_capacity {
+        capacity.disk_bytes = volume_of(&config.dir).map_or(0, |it| it.available_bytes.max(1));
+        capacity.memory_bytes = crate::process::system_bytes();
+    }
+    capacity
+}
+
 /// Rejects standalone data: restored on several servers, it would yield separate databases.
 fn check_member(config: &Config) -> Result<(), StartError> {
     if Identity::load(&config.dir)?.is_member() {
@@ -214,14 +226,17 @@ impl Joining<'_> {
     fn send_join_requests(&self) -> std::io::Result<Round> {
         let (names, token) = (self.join.named.clone(), self.join.token);
         let (host, local_request, tls) = (self.host.clone(), self.local_request, self.tls.clone());
+        let capacity = capacity(self.config);
         let send_all = move || {
             // Keep the previous address while the name does not resolve.
             let address = host.look_up(&names).unwrap_or(local_request.address);
-            let local_request = JoinRequest { address, ..local_request };
+            let local_request = JoinRequest { address, ..local_request }.encode_with(capacity);
             let others = names.iter().filter(|name| !is_own(address, &found(name)));
             (
                 address,
-                others.map(|name| ask(name, &token, tls.as_deref(), &local_request)).collect(),
+                others
+                    .map(|name| ask_encoded(name, &token, tls.as_deref(), &local_request))
+                    .collect(),
             )
         };
         std::thread::Builder::new().name("joining".into()).spawn(send_all)

@@ -1,9 +1,13 @@
 //! Opens the value files at startup, and checks that the settings fit them.
 
 use base::config::Config;
+use base::config::shared::TIERING;
+use base::config::shared::node::NodeSettings;
 use engine::hash::Hasher64;
+use engine::keyspace::Shards;
 use engine::tier::Mode;
 
+use super::standby::with_cluster_settings;
 use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
 use crate::storage::recovery::{Recovered, recover_directory};
@@ -35,6 +39,11 @@ pub(super) fn recover(
             tracing::warn!("tiering moves no value to disk until maxmemory is set");
         }
     }
+    // The same holds for its tiering.
+    if config.tiering.mode == Mode::No && shares_tiering(config) && config.tiering.usage().files > 0
+    {
+        settings.tiering.mode = Mode::Yes;
+    }
     let recovered =
         recover_directory(&config.dir, identity, &settings, hasher).map_err(|error| {
             match require_files(&config.dir, &identity.keyring) {
@@ -42,14 +51,41 @@ pub(super) fn recover(
                 _ => error,
             }
         })?;
-    // Otherwise a forgotten flag would evict most keys. A cache may have been just at its limit.
-    let used_bytes = recovered.shards.held().map(|shard| shard.data_bytes() as u64);
-    let slack_bytes =
-        if config.tiering.has_incremental_checkpoints { config.maxmemory_bytes / 4 } else { 0 };
-    let relaxed =
-        Config { maxmemory_bytes: config.maxmemory_bytes + slack_bytes, ..config.clone() };
-    relaxed.check_tiering(used_bytes.sum(), system_bytes)?;
+    check_memory(config, identity, &recovered.shards, system_bytes)?;
     Ok(recovered)
+}
+
+/// A forgotten flag must not evict most keys. So a cluster's node turns tiering on, and a
+/// standalone server refuses to start.
+fn check_memory(
+    config: &mut Config,
+    identity: &Identity,
+    shards: &Shards,
+    system_bytes: u64,
+) -> Result<(), String> {
+    let used_bytes = shards.held().map(|shard| shard.data_bytes() as u64).sum();
+    let check = |mut config: Config| {
+        // A cache may have been just at its limit.
+        if config.tiering.has_incremental_checkpoints {
+            config.maxmemory_bytes += config.maxmemory_bytes / 4;
+        }
+        config.check_tiering(used_bytes, system_bytes)
+    };
+    if let Some(first) = shards.get(0) {
+        NodeSettings::default().inherit_tiering(config, first.system.records());
+    }
+    let result = check(config.clone())
+        .or_else(|_| check(with_cluster_settings(config, shards, identity.cluster)));
+    if result.is_err() && shares_tiering(config) {
+        tracing::warn!("turning tiering on, since the data exceeds maxmemory");
+        config.adopt_tiering();
+        return Ok(());
+    }
+    result
+}
+
+fn shares_tiering(config: &Config) -> bool {
+    config.has_port_for_nodes() && !config.is_local(TIERING)
 }
 
 /// The file descriptors that remain for clients.

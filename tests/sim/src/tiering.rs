@@ -44,6 +44,10 @@ pub(crate) fn configure(config: &Config, disk: &Disk, rng: &mut Rng) -> Result<C
             (rng.below(2) == 0, rng.below(4));
         (tiering.value_bytes_min, tiering.file_bytes_min) = (0, 16 << (10 + rng.below(5)));
     }
+    // Without a limit, the node can do without its cluster's tiering.
+    if IS_ENABLED.get() && tiering.mode == Mode::No && config.maxmemory_bytes == 0 {
+        config.told.overrides.local_settings.push("tiering");
+    }
     if IS_ENABLED.get() || tiering.mode != Mode::No {
         let seed = rng.next_u64().wrapping_add(disk.operations() << 32);
         config.tiering.store = Some(open(&config, disk, seed)?);

@@ -2,8 +2,10 @@
 //!
 //! Handlers are not involved. An [`Observation`] inspects the keys before and after the command,
 //! and the mutators report which keys changed. `names` maps commands to events.
+//! [`streams`] protects the event streams from commands.
 
 mod names;
+pub mod streams;
 
 use smallvec::SmallVec;
 
@@ -34,6 +36,7 @@ pub struct Observation<'a> {
     keys: SmallVec<[Key; 2]>,
     /// The shards of the keys, each with the length of its notices.
     notice_offsets: SmallVec<[(usize, usize); 2]>,
+    backlogs: Vec<streams::Backlog>,
 }
 
 #[derive(Clone, Copy)]
@@ -72,12 +75,15 @@ impl<'a> Observation<'a> {
             let before = command.classes.has_channel().then(|| command.shape(shards, db, at));
             keys.push(Key { arg_index: at, db, before: before.flatten() });
         }
-        Observation { command, keys, notice_offsets }
+        let backlogs =
+            streams::backlogs(shards, &command, keys.iter().map(|it: &Key| it.arg_index));
+        Observation { command, keys, notice_offsets, backlogs }
     }
 
     /// Call after the command has run.
     pub fn end(self, shards: &mut Shards, has_failed: bool) {
         let command = &self.command;
+        self.backlogs.iter().for_each(|backlog| backlog.count_loss(shards, command));
         for &(shard_index, offset) in &self.notice_offsets {
             let Some(shard) = shards.get_mut(shard_index) else { continue };
             shard.notices.attribute(offset, command.client);

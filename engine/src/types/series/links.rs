@@ -13,7 +13,7 @@ use crate::command::keys::key_positions;
 use crate::command::spec::CommandSpec;
 use crate::command::spec::flag::{LINKED_KEYS, WRITE};
 use crate::error::{CommandError, CommandResult};
-use crate::keyspace::Shards;
+use crate::keyspace::{Entry, Shards};
 use crate::slot::{SLOT_COUNT, shard_of_slot, slot_of};
 
 const SLOTS_PER_BIT: u16 = (SLOT_COUNT / u64::BITS) as u16;
@@ -71,6 +71,15 @@ impl LinkTable {
             mask &= mask - 1;
         }
     }
+}
+
+/// The source and destination of each compaction rule that an entry takes part in.
+pub fn rules_of(entry: &Entry) -> impl Iterator<Item = [&[u8]; 2]> {
+    let details = entry.resident().and_then(Series::in_value).map(Series::details);
+    details.into_iter().flat_map(|details| {
+        let outgoing = details.rules.iter().map(|rule| [entry.key(), &*rule.destination]);
+        outgoing.chain(details.source.as_deref().map(|source| [source, entry.key()]))
+    })
 }
 
 pub fn wants_latest(args: Args<'_>) -> bool {

@@ -19,6 +19,27 @@ impl Stream {
         Some((self.entries_added as i64).wrapping_sub(read))
     }
 
+    /// The number of entries above an id.
+    pub(crate) fn count_after(&self, id: Id) -> usize {
+        let mut nodes = self.nodes.iter_from(&id);
+        let first = nodes.next().map_or(0, |node| node.entries().filter(|it| it.id > id).count());
+        first + nodes.map(|node| node.len()).sum::<usize>()
+    }
+
+    /// The entries that the slowest group has yet to read or to acknowledge.
+    pub(crate) fn backlog(&self) -> usize {
+        let first_id = if self.is_empty() { Id::MAX } else { self.first_id() };
+        let of_group =
+            |it: &Group| self.count_after(it.last_id) + it.pending_from(first_id).count();
+        self.groups().map(of_group).max().unwrap_or(0)
+    }
+
+    /// How many of the `count` oldest entries some group has yet to read or to acknowledge.
+    pub(crate) fn unconsumed_of_oldest(&self, count: usize) -> usize {
+        let (read_id, oldest) = (self.read_by_all(), self.entries_from(Id::ZERO).take(count));
+        oldest.filter(|entry| entry.id > read_id || self.is_pending(entry.id)).count()
+    }
+
     /// A group's `entries_read` once it has moved from `last_id` to the next entry, `id`.
     pub fn entries_read_at(&self, id: Id, last_id: Id, entries_read: i64) -> i64 {
         match self.counts_from(last_id, entries_read) && last_id >= self.first_id() {

@@ -11,7 +11,7 @@ use engine::settings::Settings;
 use engine::system::{SYSTEM_SHARD, Section};
 
 use super::progress::{NOT_JOINED, Progress, Stage};
-use super::role::{Mode, RECORD, Role, Token};
+use super::role::{Mode, RECORD, Role, TIERING_RECORD, Token};
 use crate::Result;
 use crate::catalogue::Cut;
 use crate::limits::BATCH_BYTES;
@@ -145,7 +145,9 @@ impl Lane {
                     progress.token = None;
                 }
                 (Change::System(_), None) => return Err(format!("unknown record. {UPGRADE}")),
-                (Change::System(_), Some(section)) if !COPIED_SECTIONS.contains(&section) => {}
+                (Change::System(_), Some(section))
+                    if !COPIED_SECTIONS.contains(&section)
+                        && (section, effect.key) != (Section::Settings, TIERING_RECORD) => {}
                 (Change::Cut { .. }, _) => {}
                 _ if progress.stage == Stage::Seek => {}
                 _ => {

@@ -6,10 +6,12 @@ use std::collections::VecDeque;
 use engine::checkpoint::values::Values;
 use engine::effect::EffectLog;
 use engine::hash::Hasher64;
+use engine::system::Section;
 
 use super::follower::Input;
 use super::lane::{COPIED_SECTIONS, Lane};
 use super::progress::{Progress, Stage};
+use super::role::TIERING_RECORD;
 use crate::Result;
 use crate::limits::BATCH_BYTES;
 use crate::object::{self, DAMAGED, Kind, Record};
@@ -76,9 +78,15 @@ impl Load {
                 lane.close_batch(None);
             }
         };
-        self.values.as_mut()?.read(block, |head, value| {
+        let values = self.values.as_mut()?;
+        let had_tiering = values.system.get(Section::Settings, TIERING_RECORD).is_some();
+        values.read(block, |head, value| {
             batch.create(head, value, input.entry.closed_bytes, &mut close_if_full)
         })?;
+        // It cannot wait for the other records, since the shard may not fit into memory.
+        if !had_tiering && let Some(record) = values.system.get(Section::Settings, TIERING_RECORD) {
+            batch.edit_system(Section::Settings, TIERING_RECORD, Some(record));
+        }
         lane.open_batch = batch;
         Some(())
     }

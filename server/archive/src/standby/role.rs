@@ -7,6 +7,8 @@ use engine::system::{Edit, Records, Section};
 use serde::{Deserialize, Serialize};
 
 pub const RECORD: &[u8] = b"role";
+/// Exists while the primary has tiering. It is the only setting that a standby copies.
+pub const TIERING_RECORD: &[u8] = b"tiering";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {

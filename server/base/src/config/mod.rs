@@ -5,7 +5,7 @@
 //! - [`tls`]: TLS ports. [`access`]: users and logins. [`multicore`]: CPUs and ordered writes.
 //! - [`discovery`]: cluster and Sentinel clients. [`healing`]: node names and replacement.
 //! - [`settings`]: the table that defines every setting. [`shared`]: cluster-wide settings.
-//! - [`fixed`]: Redis settings with a fixed value.
+//! - [`fixed`]: Redis settings with a fixed value. [`totals`]: statistics that cores share.
 //! - [`redis_conf`], [`redis_flags`]: Redis's file format and command line.
 //! - [`log_filter`]: log levels, set only by the environment.
 //! - [`rewrite`]: CONFIG REWRITE. [`nearest`]: suggestions for misspelled names.
@@ -35,6 +35,7 @@ pub mod settings;
 pub mod shared;
 mod tiering;
 pub mod tls;
+pub mod totals;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -42,7 +43,6 @@ use std::path::PathBuf;
 use cluster::{Cluster, Token};
 use discovery::Discovery;
 use engine::classes::Classes;
-use engine::keyspace::event_stream;
 use engine::settings::{EntryLimits, Eviction, Settings};
 use engine::value::limits::EncodingLimits;
 use io_backend::Io;
@@ -449,10 +449,6 @@ impl Config {
     }
 
     pub fn engine_settings(&self) -> Settings {
-        let mut entry = self.entry;
-        if self.multicore.event_streams.are_on() {
-            entry.words_bytes_max /= event_stream::LOG_BYTES_FACTOR;
-        }
         Settings {
             encoding: self.encoding,
             string_bytes_max: self.proto_max_bulk_len,
@@ -467,7 +463,7 @@ impl Config {
             maxmemory_bytes: self.maxmemory_bytes,
             has_log: self.durability != Durability::None,
             eviction: self.eviction,
-            entry,
+            entry: self.entry,
             shared_bytes_min: self.large.string_bytes,
             tiering: self.tiering.clone(),
         }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use engine::keyspace::event_stream::EventStreams;
 use engine::types::series::links::LinkTable;
 
+use super::totals::NodeTotals;
+
 /// Linux supports no more.
 const CPUS_MAX: usize = 8192;
 
@@ -21,6 +23,10 @@ pub struct Multicore {
     pub event_streams: EventStreams,
     /// The cores of a node share it through their copies of the settings.
     pub series_links: Arc<LinkTable>,
+    pub totals: Arc<NodeTotals>,
+    /// The data needs tiering, which neither this node's file nor its cluster names yet.
+    pub adopts_tiering: bool,
+    pub join_checks_capacity: bool,
 }
 
 impl Default for Multicore {
@@ -31,6 +37,9 @@ impl Default for Multicore {
             client_move_threshold: 1000,
             event_streams: EventStreams::default(),
             series_links: Arc::default(),
+            totals: Arc::default(),
+            adopts_tiering: false,
+            join_checks_capacity: true,
         }
     }
 }

@@ -11,6 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use engine::tier::Mode;
 use replication::fault::{Fault, is_injected};
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,8 @@ pub const RECORD: &[u8] = b"settings";
 
 pub const ARCHIVE: &str = "archive";
 pub const MAXMEMORY: &str = "maxmemory";
+pub const TIERING: &str = "tiering";
+const OFF: &str = "no";
 /// S3 connection settings. A node configured with the cluster's archive keeps its own.
 pub const ARCHIVE_CONNECTION: [&str; 6] = [
     "archive-endpoint",
@@ -89,6 +92,9 @@ pub struct Report {
     pub encrypts: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_tiering: bool,
+    /// The node's `maxmemory`, if its data would exceed that without tiering.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exceeded_limit: Option<u64>,
     /// The id of the node's last `Order`, so that a resent one is applied once.
     pub order: u64,
 }
@@ -155,6 +161,7 @@ impl ClusterSettings {
                 && !self.overrides_file_value(name, report.file_value(name))
                 && !report.local.contains_key(*name)
                 && !ARCHIVE_CONNECTION.contains(name)
+                && *name != TIERING
         };
         DEFAULTS.keys().copied().filter(drifts).collect()
     }
@@ -190,6 +197,9 @@ impl ClusterSettings {
                 Some(value) => Entry { value, is_ordered: true, known },
                 None => self.choose(name, electorate),
             };
+            if name == TIERING && entry.value == OFF {
+                self.nodes.values_mut().for_each(|report| report.has_tiering = false);
+            }
             if name == PASSWORD {
                 self.password_changes = value.as_ref().map(|_| password_changes);
             }
@@ -224,6 +234,12 @@ impl ClusterSettings {
             let mut entry = self.entry(name).unwrap_or_else(|| self.choose(name, electorate));
             if !self.is_complete {
                 entry.known = self.file_values(name);
+            }
+            if name == TIERING
+                && entry.value == OFF
+                && let Some(value) = self.requested_tiering(electorate)
+            {
+                entry = Entry { value, is_ordered: false, known: self.file_values(name) };
             }
             if let Some(agreed) = self.agreed_value(name, electorate) {
                 let is_by_membership = agreed == *default
@@ -277,6 +293,19 @@ impl ClusterSettings {
         electorate.voters.iter().filter_map(|node| self.nodes.get(node)).filter(can_vote).collect()
     }
 
+    /// One voter suffices to turn tiering on, since a leader without it would evict keys.
+    fn requested_tiering(&self, electorate: &Electorate) -> Option<String> {
+        self.voting_reports(TIERING, electorate).into_iter().find_map(|report| {
+            let changed = report.changed.get(TIERING).map(String::as_str).filter(|it| *it != OFF);
+            changed.or(self.tiering_of_file(&report.file)).map(Into::into)
+        })
+    }
+
+    /// The mode that a file turns on, unless CONFIG SET has replaced it.
+    fn tiering_of_file<'a>(&self, file: &'a Values) -> Option<&'a str> {
+        file.get(TIERING).map(String::as_str).filter(|it| !self.overrides_file_value(TIERING, it))
+    }
+
     fn agreed_value(&self, name: &str, electorate: &Electorate) -> Option<String> {
         let reports = self.voting_reports(name, electorate);
         let first = reports.first()?.file_value(name);
@@ -322,6 +351,14 @@ impl Entry {
 impl Report {
     pub fn file_value(&self, name: &str) -> &str {
         value_or_default(&self.file, name)
+    }
+
+    /// Keeps tiering on in the cluster while the data, with `used_bytes` in memory, needs it.
+    pub fn note_memory(&mut self, config: &Config, used_bytes: u64) {
+        let total_bytes = used_bytes + config.tiering.usage().cold_bytes;
+        if config.tiering.mode != Mode::No && (1..total_bytes).contains(&config.maxmemory_bytes) {
+            (self.has_tiering, self.exceeded_limit) = (true, Some(config.maxmemory_bytes));
+        }
     }
 }
 

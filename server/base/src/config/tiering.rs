@@ -5,6 +5,15 @@ use engine::tier::{Mode, Usage};
 use super::{Config, Durability};
 
 impl Config {
+    /// Turns tiering on although no file names it. Returns whether it was off.
+    pub fn adopt_tiering(&mut self) -> bool {
+        let was_off = self.tiering.mode == Mode::No;
+        if was_off {
+            (self.tiering.mode, self.multicore.adopts_tiering) = (Mode::Yes, true);
+        }
+        was_off
+    }
+
     /// Fails if the settings of tiering do not fit the server, whose data takes `used_bytes` of
     /// memory. `system_bytes` is the memory of its machine, or 0.
     pub fn check_tiering(&self, used_bytes: u64, system_bytes: u64) -> Result<(), String> {

@@ -149,6 +149,7 @@ pub(crate) fn info_text(
                     + &pubsub.info_stats(totals.tracked)
                     + &totals.scripts.info_stats()
                     + &totals.defrag.info_stats()
+                    + &info_features(context)
                     + PLACEHOLDER_STATS
             }
             "tls" => info_tls(context),
@@ -346,6 +347,19 @@ fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> St
         stats.unordered_reads,
         stats.clients_moved,
     ) + &super::acl_command::info_denials(context, stats)
+}
+
+fn info_features(context: &Context) -> String {
+    let shared = &context.config.multicore;
+    let events = shared.totals.events();
+    format!(
+        "event_streams_enabled:{}\r\nevent_stream_trimmed_events:{}\r\n\
+         event_stream_lost_events:{}\r\ntimeseries_cross_slot_rules_seen:{}\r\n",
+        u8::from(shared.event_streams.are_on()),
+        events.trimmed,
+        events.lost,
+        u8::from(!shared.series_links.is_empty()),
+    )
 }
 
 fn info_cpu(context: &Context) -> String {

@@ -138,6 +138,7 @@ pub(crate) fn describe_nodes(
         return "no cluster: this server stands alone\r\n".into();
     }
     text += &format!("cluster version={}\r\n", groups.version());
+    text.extend(replication.settings.describe_refusal(context));
     if leader.is_none() {
         text += &describe_missing_leader(context, replication, groups);
     }

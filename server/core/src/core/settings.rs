@@ -1,11 +1,15 @@
 //! Applies settings changed by CONFIG or by the cluster to a core's components (ADR 60).
 
+use archive::standby::role::{Role, TIERING_RECORD};
 use base::config::settings::PASSWORD;
 use base::config::shared::{ClusterSettings, RECORD, display_value};
 use base::machine::io::Output;
-use engine::system::Section;
+use engine::system::{SYSTEM_SHARD, Section};
+use engine::tier::Mode;
+use replication::version::Version;
 
 use super::Core;
+use crate::context::Context;
 use crate::mesh::system::SettingsChange;
 use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
 
@@ -19,6 +23,7 @@ pub(crate) fn apply_values(core: &mut Core, values: &[(String, Vec<u8>)]) {
             tracing::info!(name, value, "applied a cluster setting");
         }
     }
+    inherit_tiering(context);
     context.system.settings.apply_password(&mut context.config, &mut context.auth.users);
     reconfigure_components(core, old_keepalive_s);
     crate::routes::cold::on_settings(core);
@@ -44,6 +49,9 @@ pub(crate) fn on_change_request(
 
 /// Applies the cluster settings in newly committed system records.
 pub(super) fn on_system_records(core: &mut Core) {
+    if inherit_tiering(&mut core.context) {
+        apply_values(core, &[]);
+    }
     let context = &mut core.context;
     let record = context.system.released.get(Section::Settings, RECORD);
     let Some(record) = record.filter(|_| context.config.has_port_for_nodes()) else { return };
@@ -93,6 +101,40 @@ pub(super) fn drive(core: &mut Core) {
         replication.drive_events(context, store, &checkpoints.archiving.figures);
         replication.set_unfit_for_setting(context, !replication.settings.are_all_met());
     }
+}
+
+/// Whether the data says that it is tiered.
+pub(crate) fn has_tiering_record(context: &Context) -> bool {
+    context.system.released.get(Section::Settings, TIERING_RECORD).is_some()
+}
+
+/// At a primary's leader: records whether it has tiering, for standbys and restores.
+pub(crate) fn update_tiering_record(Core { context, store, replication, .. }: &mut Core) {
+    let (config, is_recorded) = (&context.config, has_tiering_record(context));
+    let is_wanted = config.tiering.mode != Mode::No
+        && (is_recorded || config.archive.is_on() && config.maxmemory_bytes > 0);
+    let edit = || vec![(TIERING_RECORD.into(), is_wanted.then(|| b"yes"[..].into()))];
+    if is_wanted != is_recorded
+        && context.is_coordinator()
+        && !context.pause.is_data_frozen()
+        && replication.may_edit_system(context, store)
+        && store.log_full_error().is_none()
+        && let Some(shard) = store.shards.get_mut(SYSTEM_SHARD.into())
+        && shard.cluster_version >= Version::VALUE_FILES.0
+        && Role::of(shard.system.records()).is_none_or(|role| role.standby().is_none())
+        && shard.edit_system(&context.settings, Section::Settings, edit()).is_ok()
+    {
+        store.touch_changed(context, &[SYSTEM_SHARD]);
+    }
+}
+
+fn inherit_tiering(context: &mut Context) -> bool {
+    let system = &mut context.system;
+    let has_changed = system.settings.inherit_tiering(&mut context.config, &system.released);
+    if has_changed && context.is_coordinator() {
+        tracing::info!("turning tiering on, since the source of this data has it");
+    }
+    has_changed
 }
 
 fn set_config_values(Core { context, .. }: &mut Core, values: &[(String, Vec<u8>)]) {

@@ -61,7 +61,10 @@ pub(super) fn on_step_done(core: &mut Core, mut step: Box<base::directory::order
         step.follower.wanted_shards.filter(|_| is_current && step.output.batches.is_empty())
     {
         let explain = |why| {
-            format!("the source has split into {count} shards, and the standby cannot: {why}")
+            format!(
+                "the source has split into {count} shards, and the standby cannot: {why}. If one \
+                 of its nodes is lost, run quoring-ctl remove-node"
+            )
         };
         step.output.error = split_like_source(core, count).err().map(explain);
     }

@@ -342,6 +342,7 @@ impl Core {
             );
             self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
             self.record_shard_roles();
+            self.record_totals();
             self.store.end_stalled_exports(&self.context);
             self.clients.migrations.close_idle(self.context.now.mono_ns);
             self.close_idle_clients();

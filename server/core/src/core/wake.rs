@@ -84,6 +84,7 @@ impl Core {
                 .in_use()
                 .all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
             && context.config.timeout_s == 0
+            && !context.config.multicore.event_streams.are_on()
             && self.clients.connections.reserved.is_empty()
             && !self.memory.pressed
             && self.clients.migrations.socket_count() == 0

@@ -8,7 +8,7 @@ use base::limits::LARGE_WORDS_MIN;
 use base::machine::large::has_many_words;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Call, Run, ServerCommand, WorkBound};
-use engine::command::events::{Observation, Observed};
+use engine::command::events::{Observation, Observed, streams};
 use engine::command::spec::flag::{DENYOOM, SYSTEM, TOUCHES, WRITE};
 use engine::command::spec::{CommandSpec, Frees};
 use engine::effect::bytes_of_words;
@@ -230,6 +230,14 @@ impl Core {
     ) -> Outcome {
         let (now_ms, classes) = (self.context.now.unix_ms, self.pubsub.wanted_classes());
         let command = Observed { spec, args, db: caller.db, now_ms, client, is_tracked, classes };
+        if self.context.config.multicore.event_streams.are_on()
+            && let Err(CommandError(error)) =
+                streams::check(&self.store.shards, &self.context.settings.entry, &command)
+        {
+            self.context.count_rejected(spec, &error);
+            Reply::new(out, caller.protocol).error(&error);
+            return Outcome::Rejected;
+        }
         let (observation, start) = (Observation::begin(&self.store.shards, command), out.len());
         let outcome = self.call_engine(spec, args, caller, Reply::new(out, caller.protocol));
         let has_failed = matches!(outcome, Outcome::Large) || out.get(start) == Some(&b'-');

@@ -1,6 +1,7 @@
 //! Collects and resets a core's statistics.
 
 use engine::keyspace::Shard;
+use engine::keyspace::event_stream::EventCounts;
 use engine::keyspace::shard::ShardStats;
 use engine::limits::DATABASE_COUNT;
 use replication::log::LogWriter;
@@ -15,6 +16,7 @@ use crate::routes::fan_out::messages::CoreResponse;
 
 impl Core {
     pub(crate) fn stats_snapshot(&mut self) -> Snapshot {
+        self.record_totals();
         let Core { context, store, memory, replication, waiting, .. } = self;
         memory.update_all_usage(context, store, self.clients.connections.bytes());
         let (mut effect_bytes, mut unfreed, mut index_bytes, mut is_backfilling) = (0, 0, 0, false);
@@ -84,7 +86,27 @@ impl Core {
         }
     }
 
+    /// Adds this core's part to the totals of the node.
+    pub(crate) fn record_totals(&mut self) {
+        let totals = &self.context.config.multicore.totals;
+        let mut events = EventCounts::default();
+        self.store.shards.held_mut().for_each(|shard| events = events + shard.take_event_counts());
+        if events.lost > 0 && totals.events().lost == 0 {
+            tracing::warn!(
+                "event streams have lost events. INFO counts them in event_stream_lost_events"
+            );
+        }
+        let client_bytes = self.clients.connections.bytes() as u64;
+        totals.record(
+            self.context.id,
+            self.memory.account.used_bytes().saturating_sub(client_bytes),
+            events,
+        );
+    }
+
     pub(crate) fn reset_stats(&mut self) {
+        self.record_totals();
+        self.context.config.multicore.totals.reset_events();
         self.memory.defrag.reset_stats();
         self.cold.stats = Default::default();
         self.scripts.reset_figures();

@@ -259,7 +259,7 @@ impl MemoryAccount {
             can_evict: self.can_evict,
             led: self.led_shards.0,
             rank: self.rank,
-            uncounted_bytes: if self.offload.is_on || self.offload.is_on_elsewhere {
+            uncounted_bytes: if self.offload.is_on {
                 self.used_bytes() - self.own_bytes()
             } else {
                 0

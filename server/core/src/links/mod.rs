@@ -51,7 +51,7 @@ use replication::link::LinkError;
 use replication::link::channel::Fingerprint;
 use replication::link::frame::{FrameReader, Received};
 use replication::link::hello::{DirectoryId, FIRST_BYTES, HELLO_BYTES, Hello, Purpose};
-use replication::link::join_protocol::{JoinRequest, JoinResponse};
+use replication::link::join_protocol::{Capacity, JoinRequest, JoinResponse};
 use replication::link::proof::{Key, ONLY_ASKS};
 use replication::version::Version;
 use stats::LinkStats;
@@ -70,6 +70,8 @@ pub struct Links {
     pinned_keys: BTreeMap<NodeId, Fingerprint>,
     /// The most recently dialled connection, if it must not use TLS.
     plain_dial: Option<ConnId>,
+    /// From the last join request.
+    pub(crate) joiner_capacity: Capacity,
     /// The highest node ID ever assigned. An ID up to this that is not a peer was removed.
     last_node: u64,
     /// Another node has said that this one was removed.
@@ -159,6 +161,7 @@ impl Links {
             peers: BTreeMap::new(),
             pinned_keys: BTreeMap::new(),
             plain_dial: None,
+            joiner_capacity: Capacity::default(),
             last_node: 0,
             told_removed: false,
             told_out: None,
@@ -283,6 +286,7 @@ impl Links {
             return None;
         }
         if let Some(request) = request {
+            self.joiner_capacity = Capacity::decode(&prefix);
             self.on_join_request(conn, request);
             return None;
         }

@@ -96,6 +96,7 @@ impl Replication {
         }
         let mut report = context.system.settings.report(&context.config, is_archive_missing);
         report.name = self.local_node_name(context);
+        report.note_memory(&context.config, context.node_memory_bytes.unwrap_or(0));
         self.settings.set_unmet(&report.unmet);
         let Some(leader) =
             self.leadership.leader(context).filter(|_| self.has_current_users(context))

@@ -3,15 +3,21 @@
 //! node cannot honour it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 
 use base::config::shared::{ARCHIVE, Order, Report};
+use base::config::totals::disk_bytes_min;
 use engine::system::Table;
+use engine::tier::Mode;
 use replication::group::NodeId;
-use replication::link::join_protocol::{JoinResponse, JoinerCapabilities};
+use replication::link::join_protocol::{Capacity, JoinResponse, JoinerCapabilities};
 
 use crate::context::Context;
 use crate::mesh::system::SettingsChange;
 use crate::routes::fan_out::messages::Requester;
+
+/// A waiting machine asks several times within this period.
+const REFUSAL_SHOWN_NS: u64 = 2_000_000_000;
 
 #[derive(Default)]
 pub struct SettingsExchange {
@@ -21,6 +27,8 @@ pub struct SettingsExchange {
     /// The last request that the leader has confirmed.
     pub(super) last_confirmed_id: u64,
     unmet_settings: Vec<String>,
+    /// Why the last machine was too small to join, and until when NODES shows that.
+    capacity_refusal: Option<(String, u64)>,
 
     // On the leader: received, but not yet stored.
     pub(super) submissions: BTreeMap<NodeId, (Report, Order)>,
@@ -70,6 +78,44 @@ impl SettingsExchange {
             !capabilities.has_archive && !self.unmet_settings.iter().any(|name| name == ARCHIVE);
         let archive = cluster_settings.archive().filter(|_| is_needed)?;
         serde_json::to_vec(&archive).ok().map(JoinResponse::TryArchive)
+    }
+
+    /// Rejects a joining machine that could not hold as much data as this node.
+    pub(super) fn check_capacity(
+        &mut self,
+        context: &Context,
+        address: SocketAddr,
+        capacity: Capacity,
+        is_spread: bool,
+    ) -> Option<JoinResponse> {
+        let config = &context.config;
+        let hot_bytes = config.multicore.totals.data_bytes();
+        let usage = config.tiering.usage();
+        // Records may be compressed.
+        let cold_bytes = usage.cold_bytes.min(usage.file_bytes);
+        // With tiering, a small machine keeps less in memory.
+        let is_tiered = config.tiering.mode != Mode::No && config.maxmemory_bytes > 0;
+        let needs = [
+            ("free disk space", disk_bytes_min(hot_bytes, cold_bytes), capacity.disk_bytes),
+            ("memory", if is_tiered { 0 } else { hot_bytes }, capacity.memory_bytes),
+        ];
+        let reason = needs.into_iter().find_map(|(what, needed, available)| {
+            // Each node of a larger cluster holds fewer shards.
+            let needed = if is_spread { needed / 2 } else { needed };
+            (1..needed).contains(&available).then(|| format!(
+                "{address} has {} MiB of {what}, and the data needs at least {} MiB. Enlarge it, \
+                 or start it with --join-checks-capacity no",
+                available >> 20, needed.div_ceil(1 << 20)
+            ))
+        })?;
+        self.capacity_refusal = Some((reason.clone(), context.now.mono_ns + REFUSAL_SHOWN_NS));
+        Some(JoinResponse::Wait(reason))
+    }
+
+    /// A line of NODES, while a machine that is too small asks to join.
+    pub(crate) fn describe_refusal(&self, context: &Context) -> Option<String> {
+        let (reason, until_ns) = self.capacity_refusal.as_ref()?;
+        (context.now.mono_ns < *until_ns).then(|| format!("refused: {reason}\r\n"))
     }
 
     pub(super) fn set_unmet(&mut self, unmet: &[String]) {

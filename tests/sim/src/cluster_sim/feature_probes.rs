@@ -10,6 +10,7 @@ use super::rights::{Actor, first_error};
 use super::world::{Event, World};
 use crate::features::Feature;
 use crate::sim::client::Reply;
+use crate::sim::events;
 
 /// Less than a run needs. The operator raises it whenever nothing is left to evict.
 pub const FIRST_LIMIT_BYTES: u64 = 128 << 10;
@@ -17,6 +18,8 @@ const THINK_NS_MAX: u64 = 60_000_000;
 /// Keys stay in memory with tiering too.
 const FILLER_KEY_BYTES: usize = 1_000;
 const FILLER_KEYS: u64 = 400;
+/// The `event-stream-max-length` in a deviating node's file.
+const DEVIATING_LEN_MAX: usize = 7;
 /// The slot of the first shard's event stream.
 const TAG: &str = "{3560}";
 
@@ -37,7 +40,7 @@ pub fn configure(config: &mut Config, plan: &Plan) {
         config.maxmemory_bytes = FIRST_LIMIT_BYTES;
     }
     if streams_all_events(plan) {
-        crate::sim::events::configure(config, plan.seed);
+        events::configure(config, plan.seed);
     }
 }
 
@@ -110,6 +113,7 @@ impl World {
                 "MULTI".into(),
                 format!("SET {TAG}{number} 1"),
                 format!("DEL {TAG}{number}"),
+                format!("XINFO STREAM __events__:{TAG}"),
                 format!("XREVRANGE __events__:{TAG} + - COUNT 2"),
                 "EXEC".into(),
             ],
@@ -133,7 +137,15 @@ impl World {
                 self.drop_client(client);
                 return Ok(());
             }
-            (FeatureProbe::ReadsEvents, None) => check_events(number, replies)?,
+            (FeatureProbe::ReadsEvents, None) => {
+                // A deviating node may lead before its file is outvoted.
+                let deviation = if Feature::MixedSettings.is_selected() {
+                    DEVIATING_LEN_MAX
+                } else {
+                    usize::MAX
+                };
+                check_events(number, replies, events::len_max(self.plan.seed).min(deviation))?;
+            }
             (_, None) => {}
         }
         let think_ns = self.rng.below(THINK_NS_MAX);
@@ -142,20 +154,28 @@ impl World {
     }
 }
 
-fn check_events(number: u64, replies: &[Reply]) -> Result<(), String> {
+fn check_events(number: u64, replies: &[Reply], len_max: usize) -> Result<(), String> {
     let key = format!("{TAG}{number}");
     let is_event = |entry: &Reply, name: &str| {
         let fields = ["event", name, "key", &key].map(|text| Reply::Bulk(text.into()));
         matches!(entry, Reply::Many(parts) if parts.last() == Some(&Reply::Many(fields.into())))
     };
     if let Some(Reply::Many(results)) = replies.last()
-        && let Some(Reply::Many(entries)) = results.last()
+        && let [.., Reply::Many(info), Reply::Many(entries)] = &results[..]
+        && let [Some(added), Some(len)] = ["entries-added", "length"].map(|name| field(info, name))
         && let [newest, before] = &entries[..]
         && is_event(newest, "del")
         && is_event(before, "set")
     {
         Feature::EventStreams.mark_active();
-        return Ok(());
+        return events::check_trimming(added as u64, len as usize, len_max);
     }
     Err(format!("the event stream lacks the changes of {key}: {:?}", replies.last()))
+}
+
+fn field(map: &[Reply], name: &str) -> Option<i64> {
+    map.chunks(2).find_map(|pair| match pair {
+        [Reply::Bulk(key), Reply::Integer(value)] if key == name.as_bytes() => Some(*value),
+        _ => None,
+    })
 }

@@ -57,7 +57,32 @@ fn a_stream_is_trimmed_but_never_evicted() {
 }
 
 #[test]
-fn a_value_under_the_key_of_a_stream_is_kept() {
-    let (driver, stream) = &mut start("A");
-    assert_eq!(run(driver, 0, &format!("SET {stream} 1; SET FAR 1; INCR {stream}")), "+OK +OK :2 ");
+fn an_older_value_under_the_key_of_a_stream_is_kept_and_its_events_are_counted() {
+    let (driver, stream) = (&mut ManualDriver::start(config(2), 1), key_of(1, 2));
+    run(driver, 0, &format!("SET {stream} 1; CONFIG SET event-stream-classes A"));
+    assert_eq!(run(driver, 0, &format!("SET FAR 1; INCR {stream}")), "+OK :2 ");
+    assert!(run(driver, 0, "INFO stats").contains("event_stream_lost_events:1 "));
+}
+
+#[test]
+fn only_keys_count_for_events_in_the_limit_of_an_entry() {
+    let mut config = config(2);
+    config.entry.words_bytes_max = 100_000;
+    let (driver, long) = (&mut ManualDriver::start(config, 1), "x".repeat(45_000));
+    run(driver, 0, "CONFIG SET event-stream-classes An");
+    let ways =
+        ["SET #", "MULTI; SET #; EXEC", "EVAL return(redis.call('SET',KEYS[1],ARGV[1])) 1 #"];
+    for way in ways {
+        assert!(
+            run(driver, 0, &way.replace('#', &format!("FAR {long}"))).ends_with("+OK "),
+            "{way}"
+        );
+        assert!(
+            run(driver, 0, &way.replace('#', &format!("{long} 1"))).contains("too much"),
+            "{way}"
+        );
+    }
+    let set = format!("SET {} 1", &long[..4000]);
+    assert!(run(driver, 0, &format!("MULTI; {set}; {set}; EXEC")).contains("event-stream-classes"));
+    assert_eq!(run(driver, 0, "KEYS x*"), "*0 ");
 }

@@ -47,6 +47,8 @@ mod checker_tests;
 #[cfg(test)]
 mod cold_values;
 #[cfg(test)]
+mod event_delivery;
+#[cfg(test)]
 mod event_streams;
 #[cfg(test)]
 mod log_bounds;

@@ -60,6 +60,11 @@ impl Swarm {
         self.features
     }
 
+    #[cfg(test)]
+    pub(crate) fn is_cluster(&self) -> bool {
+        matches!(self.simulation, Simulation::Cluster(_))
+    }
+
     /// Returns the features that were active. An error says what was violated.
     pub fn run(self) -> Result<Features, String> {
         let (result, active) = self.features.select(|| match self.simulation {

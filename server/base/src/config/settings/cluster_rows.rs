@@ -69,6 +69,13 @@ pub static CLUSTERS: &[Setting] = &[
     )
     .changes_everywhere(),
     Setting::new(
+        "join-checks-capacity",
+        "yes|no",
+        "Wait instead of joining a cluster whose data does not fit this machine",
+        |c| yes_no(c.multicore.join_checks_capacity),
+        Text(|c, v| put(&mut c.multicore.join_checks_capacity, switch(v))),
+    ),
+    Setting::new(
         "auto-init",
         "no|command:COMMAND",
         "Form a cluster once all nodes of `join` are up and empty, and the command succeeds",

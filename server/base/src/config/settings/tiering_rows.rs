@@ -1,4 +1,4 @@
-//! The settings of tiering. Each node has its own.
+//! The settings of tiering.
 
 use engine::tier::Mode;
 
@@ -20,7 +20,7 @@ pub(super) static TIERING: &[Setting] = &[
             }
         }),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "incremental-checkpoints",
         "yes|no",

@@ -1,10 +1,13 @@
 //! One node's side of the cluster settings. Every core has a copy.
 
+use archive::standby::role::{Role, TIERING_RECORD};
+use engine::system::{Records, Section};
+use engine::tier::Mode;
 use replication::fault::{Fault, is_injected};
 
 use super::{
-    ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, ENCRYPTION_REQUIRED, MAXMEMORY, Report, Values,
-    default_of, value_or_default,
+    ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, ENCRYPTION_REQUIRED, MAXMEMORY, OFF, Report,
+    TIERING, Values, default_of, value_or_default,
 };
 use crate::acl::password::Hash;
 use crate::acl::table::Users;
@@ -19,6 +22,7 @@ pub struct NodeSettings {
     file: Values,
     /// Passwords whose text peers have sent, the newest last. One may match the cluster's hash.
     offered_passwords: Vec<Vec<u8>>,
+    has_inherited_tiering: bool,
 }
 
 /// Concurrent changes of the password, and the current one.
@@ -29,7 +33,10 @@ impl NodeSettings {
     pub fn new(config: &Config) -> NodeSettings {
         let all =
             cluster_rows().map(|setting| (setting.name.to_owned(), setting.shared_value(config)));
-        let file = all.filter(|(name, value)| value != default_of(name)).collect();
+        let mut file: Values = all.filter(|(name, value)| value != default_of(name)).collect();
+        if config.multicore.adopts_tiering {
+            file.remove(TIERING);
+        }
         NodeSettings { file, ..NodeSettings::default() }
     }
 
@@ -46,6 +53,8 @@ impl NodeSettings {
 
     /// Puts the cluster's values into the configuration. Returns the changes.
     pub fn apply(&self, config: &mut Config) -> Vec<(&'static str, String)> {
+        config.multicore.adopts_tiering &= config.tiering.mode != Mode::No
+            && self.cluster.value(TIERING).is_none_or(|it| it == OFF);
         let mut changes = Vec::new();
         for setting in cluster_rows().filter(|setting| setting.name != PASSWORD) {
             if let Some(value) = self.effective_value(config, setting.name)
@@ -57,6 +66,18 @@ impl NodeSettings {
             }
         }
         changes
+    }
+
+    /// Turns tiering on at a present or former standby with a limit, if its source has tiering.
+    /// It happens once per start, so CONFIG SET can undo it. Returns whether the mode has changed.
+    pub fn inherit_tiering(&mut self, config: &mut Config, records: &Records) -> bool {
+        let is_due = !self.has_inherited_tiering
+            && config.maxmemory_bytes > 0
+            && !config.is_local(TIERING)
+            && records.get(Section::Settings, TIERING_RECORD).is_some()
+            && Role::of(records).is_some();
+        self.has_inherited_tiering |= is_due;
+        is_due && config.adopt_tiering()
     }
 
     /// Keeps a password that is, or may become, the cluster's. The cluster stores only its hash,
@@ -108,7 +129,9 @@ impl NodeSettings {
             file: self.file.clone(),
             zone: config.discovery.zone.clone(),
             encrypts: config.encryption.is_on(),
-            has_tiering: config.tiering.mode != engine::tier::Mode::No,
+            // Nodes that only follow each other's reports would never turn it off.
+            has_tiering: config.tiering.mode != Mode::No
+                && (config.is_local(TIERING) || self.configured_tiering(config) != Some(OFF)),
             ..Report::default()
         };
         if !self.cluster.is_complete || !config.told.overrides.local_settings.is_empty() {
@@ -122,6 +145,9 @@ impl NodeSettings {
                     report.changed.insert(setting.name.into(), value);
                 }
             }
+        }
+        if config.multicore.adopts_tiering {
+            report.changed.insert(TIERING.into(), config.tiering.mode.name().into());
         }
         let limit = self.effective_value(config, MAXMEMORY);
         let unmet = [
@@ -151,11 +177,31 @@ impl NodeSettings {
                     .unwrap_or(u64::MAX)
                     .max(file_value.parse().ok()?),
             ),
+            TIERING => match self.configured_tiering(config)? {
+                OFF if self.is_tiering_in_use(config) => Some(Mode::Yes.name().into()),
+                mode => Some(mode.into()),
+            },
             "maxclients" => capped(config.clients_possible as u64),
             _ if ARCHIVE_CONNECTION.contains(&name) && has_archive_config() => {
                 Some(file_value.into())
             }
             _ => Some(value.into()),
         }
+    }
+
+    fn configured_tiering(&self, config: &Config) -> Option<&str> {
+        let adopted = config.multicore.adopts_tiering.then_some(Mode::Yes.name());
+        self.cluster.tiering_of_file(&self.file).or(adopted).or(self.cluster.value(TIERING))
+    }
+
+    /// Whether some node's data needs tiering, or a node has it without the cluster's value, as in
+    /// version 0.4.
+    fn is_tiering_in_use(&self, config: &Config) -> bool {
+        let limit = self.effective_value(config, MAXMEMORY).and_then(|it| it.parse().ok());
+        let limit_bytes = limit.unwrap_or(config.maxmemory_bytes);
+        self.cluster.nodes.values().any(|report| {
+            report.has_tiering && !report.local.contains_key(TIERING)
+                || report.exceeded_limit.is_some_and(|it| (1..=it).contains(&limit_bytes))
+        })
     }
 }

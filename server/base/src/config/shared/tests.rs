@@ -190,3 +190,42 @@ fn final_slash_names_the_same_archive() {
         assert_eq!(nodes.shared.value(ARCHIVE), Some(new));
     }
 }
+
+/// The mode that a node without the flag has.
+fn tiering_at_plain_node(nodes: &Nodes) -> Mode {
+    let (mut config, mut node) = (Config::default(), NodeSettings::default());
+    node.cluster = nodes.shared.clone();
+    node.apply(&mut config);
+    config.tiering.mode
+}
+
+#[test]
+fn tiering_begins_with_one_file_and_ends_with_the_last_unless_data_needs_it() {
+    let (plain, tiered) = ("maxmemory=100", "maxmemory=100 tiering=yes");
+    let mut nodes = Nodes::found(&[plain; 3], false);
+    for (node, file, mode) in [
+        (2, tiered, Mode::Yes),
+        (3, tiered, Mode::Yes),
+        (2, plain, Mode::Yes),
+        (3, plain, Mode::No),
+    ] {
+        nodes.start(node, file);
+        assert_eq!(tiering_at_plain_node(&nodes), mode, "{node}: {file}");
+    }
+    let mut report = nodes.shared.nodes[&1].clone();
+    report.note_memory(&config_of(tiered), 101);
+    nodes.submit(1, report, &Order::new());
+    nodes.order((2, 1), TIERING, Some("no"));
+    assert_eq!(tiering_at_plain_node(&nodes), Mode::Yes);
+    nodes.order((2, 2), MAXMEMORY, Some("200"));
+    assert_eq!(tiering_at_plain_node(&nodes), Mode::No);
+}
+
+#[test]
+fn tiering_follows_a_node_of_version_0_4() {
+    let mut nodes = Nodes::found(&[""; 3], false);
+    for (report, mode) in [(r#"{"has_tiering":true}"#, Mode::Yes), ("{}", Mode::No)] {
+        nodes.submit(2, serde_json::from_str(report).unwrap(), &Order::new());
+        assert_eq!(tiering_at_plain_node(&nodes), mode);
+    }
+}

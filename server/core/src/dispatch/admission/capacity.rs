@@ -1,7 +1,9 @@
 //! Checks that memory and the log have room for a command or a transaction.
 
+use engine::command::events::streams;
 use engine::command::spec::flag::{DENYOOM, SYSTEM, WRITE};
 use engine::command::spec::{CommandSpec, Frees};
+use engine::command::table::find_command;
 use engine::error::CommandError;
 
 use crate::connection::Transaction;
@@ -42,7 +44,14 @@ impl Core {
         if !self.replication.leadership.leads() && any_has_flag(WRITE | SYSTEM) {
             return Some(CommandError::new(READ_ONLY));
         }
-        self.context.settings.entry.check_words(transaction.effect_bytes).err()
+        let limits = &self.context.settings.entry;
+        if self.context.config.multicore.event_streams.are_on() {
+            let commands = transaction.commands().iter().map(|it| it.as_args());
+            let event_bytes = commands
+                .filter_map(|args| Some(streams::log_bytes(find_command(args).ok()?, args)));
+            return streams::check_size(limits, transaction.effect_bytes, event_bytes.sum()).err();
+        }
+        limits.check_words(transaction.effect_bytes).err()
     }
 
     /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can

@@ -11,8 +11,6 @@ const BATCH_BYTES_MAX: u64 = 4 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Offload {
     pub is_on: bool,
-    /// Some node of the cluster has tiering.
-    pub is_on_elsewhere: bool,
     /// Memory is short, and this core cannot free any.
     pub is_exhausted: bool,
     /// It has values to move, but its disk fails or its shards are away.
@@ -22,18 +20,10 @@ pub(crate) struct Offload {
 }
 
 impl MemoryAccount {
-    pub(crate) fn set_tiering(&mut self, is_on: bool, is_on_elsewhere: bool) {
+    pub(crate) fn set_tiering(&mut self, is_on: bool) {
         if self.offload.is_on != is_on {
             self.offload = Offload { is_on, ..Offload::default() };
         }
-        self.offload.is_on_elsewhere = is_on_elsewhere;
-    }
-
-    /// Whether the tiering of other nodes has let the data grow well past this node's limit.
-    pub(crate) fn lacks_tiering(&self, cold_bytes: u64) -> bool {
-        !self.offload.is_on
-            && self.offload.is_on_elsewhere
-            && self.overshoot_bytes(cold_bytes) > self.limit_bytes / 8
     }
 
     /// The memory of all cores. They report it only under a limit.
@@ -53,11 +43,10 @@ impl MemoryAccount {
 
     /// No key is evicted while values could move instead, even if the disk is full at present.
     pub(crate) fn forbids_eviction(&self) -> bool {
-        self.lacks_tiering(0)
-            || self.offload.is_on
-                && (self.can_offload()
-                    || self.offload.is_blocked
-                    || self.other_reports.iter().any(|it| it.is_offload_blocked))
+        self.offload.is_on
+            && (self.can_offload()
+                || self.offload.is_blocked
+                || self.other_reports.iter().any(|it| it.is_offload_blocked))
     }
 
     /// The bytes that this core is to free: its share by usage among the cores that can.
@@ -90,7 +79,6 @@ impl MemoryAccount {
             is_exhausted: is_on && is_short && !can_offload,
             is_blocked,
             inherited_bytes: Some(inherited),
-            ..self.offload
         };
         self.can_offload() && excess > inherited + inherited.min(BATCH_BYTES_MAX)
     }

@@ -48,6 +48,8 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("rdb_saves", "checkpoints_total", "Checkpoints, each of one shard"),
     ("checkpoints_failed", "checkpoints_failed_total", "Failed checkpoints"),
     ("checkpoint_bytes_written", "checkpoint_written_bytes_total", "Bytes of checkpoints"),
+    ("event_stream_trimmed_events", "event_stream_trimmed_events_total", "Events trimmed"),
+    ("event_stream_lost_events", "event_stream_lost_events_total", "Events that consumers miss"),
     ("tiering_enabled", "tiering_enabled", "1 if values may move to disk"),
     ("tiered_entries", "tiered_cold_values", "Values that are only on disk"),
     ("tiered_entries_bytes", "tiered_cold_bytes", "Memory that the cold values would take"),

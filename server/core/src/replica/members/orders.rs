@@ -393,6 +393,10 @@ impl Replication {
             return refusal;
         }
         let (address, directory) = (request.address, request.directory);
+        let (capacity, is_spread) = (self.links.joiner_capacity, store.shards.are_spread());
+        if let Some(refusal) = self.settings.check_capacity(context, address, capacity, is_spread) {
+            return refusal;
+        }
         match self.obey_members(context, store, MembershipChange::Add { address, directory }) {
             Ok(NodeId(node)) => join_protocol::Answer::Wait(format!("it becomes node {node}")),
             Err(error) => {

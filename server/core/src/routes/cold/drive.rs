@@ -7,7 +7,6 @@ use engine::tier::{Mode, Task};
 use super::messages::Step;
 use super::{peers, reads, snapshot};
 use crate::core::Core;
-use crate::routes::fan_out::messages::CoreRequest;
 
 const TICK_NS: u64 = 100_000_000;
 const COLLECTION_PERIOD_NS: u64 = 1_000_000_000;
@@ -69,7 +68,7 @@ fn tick(core: &mut Core) -> bool {
     let (now_ns, tiering) = (context.now.mono_ns, &context.settings.tiering);
     let has_work = !cold.pending.is_empty()
         || !cold.is_idle()
-        || context.system.settings.cluster.has_tiering();
+        || crate::core::settings::has_tiering_record(context);
     let Some(files) = tiering
         .store
         .clone()
@@ -95,22 +94,8 @@ fn tick(core: &mut Core) -> bool {
         )));
     }
     peers::send_hot_keys(core);
-    if core.memory.account.lacks_tiering(usage.cold_bytes) {
-        enable_tiering(core);
-    }
+    crate::core::settings::update_tiering_record(core);
     true
-}
-
-/// Otherwise the node would run out of memory, or evict most keys once it leads.
-fn enable_tiering(core: &mut Core) {
-    tracing::warn!(
-        core = core.context.id,
-        "turning tiering on, since the cluster uses it and the data exceeds maxmemory. Add \
-         `tiering yes` to this node's configuration"
-    );
-    let values = vec![("tiering".into(), "yes".into())];
-    crate::core::settings::apply_values(core, &values);
-    core.context.broadcast_to_cores(&CoreRequest::Settings(values));
 }
 
 /// This core's share of the memory that the node is to free.

@@ -39,9 +39,9 @@ const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
 /// Call at the start, and after the settings have changed.
 pub(crate) fn on_settings(Core { context, store, memory, cold, .. }: &mut Core) {
     let tiering = &context.settings.tiering;
-    let is_on_elsewhere = context.system.settings.cluster.has_tiering();
-    memory.account.set_tiering(tiering.mode != engine::tier::Mode::No, is_on_elsewhere);
-    if is_on_elsewhere || tiering.writable_store().is_some() || tiering.usage().files > 0 {
+    let is_recorded = crate::core::settings::has_tiering_record(context);
+    memory.account.set_tiering(tiering.mode != engine::tier::Mode::No);
+    if is_recorded || tiering.writable_store().is_some() || tiering.usage().files > 0 {
         cold.wake_ns = Some(0);
         store.shards.for_each_in_use(|shard| shard.retry_offloading());
     }

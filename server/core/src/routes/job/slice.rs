@@ -12,6 +12,7 @@ use base::limits::{EXEC_COMMANDS_PER_READING, SCRIPT_PUBLISHED_BYTES_MAX};
 use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand, reply_too_long};
+use engine::command::events::streams;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ALLOW_BUSY, DENYOOM, MAY_REPLICATE, NOSCRIPT, PROTECTED, WRITE};
 use engine::command::table::{self, find_command};
@@ -371,6 +372,9 @@ impl<'a> JobSlice<'a> {
         // The size limit of transactions. It also bounds the undo log, which can grow without
         // effects.
         self.job.written_bytes += bytes_of_words(args);
+        if self.core.context.config.multicore.event_streams.are_on() {
+            self.job.written_bytes += streams::log_bytes(spec, args);
+        }
         self.core.context.settings.entry.check_words(self.job.written_bytes).map_err(Halt::Failed)
     }
 

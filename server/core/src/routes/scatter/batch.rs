@@ -5,6 +5,7 @@
 use base::limits::{COMMANDS_AHEAD_MAX, DEEP_ANSWERS_MAX, SCATTER_BYTES_MAX, SCATTER_PARTS_MAX};
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
+use engine::command::events::streams;
 use engine::command::keys::needs_all_shards;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::category::{LIST, SORTEDSET, STREAM};
@@ -183,6 +184,13 @@ impl<'a> BatchPlan<'a> {
         let totals = &mut self.totals;
         totals.parts += key_layout.key_count;
         totals.bytes += bytes_of_words(args);
+        if context.config.multicore.event_streams.are_on() {
+            // Only the stream's shard would refuse its part.
+            if key_layout.key_count > 1 && streams::names_stream(spec, args) {
+                return None;
+            }
+            totals.bytes += streams::log_bytes(spec, args);
+        }
         totals.writes |= spec.has(WRITE);
         let is_brief =
             matches!(key_layout.merge, Merge::Sum | Merge::Ok) || spec.answers_briefly(args);
