@@ -89,6 +89,17 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses over 99 % of maxmemory despite tiering. Writes wait for the disk, or get -OOM."
+      - alert: QuoringMemoryFarOverLimit
+        expr: quoring_memory_dataset_bytes > 1.25 * (quoring_memory_max_bytes > 0)
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} holds far more than maxmemory. As a primary's leader it evicts keys or refuses writes."
+      - alert: QuoringEventsLost
+        expr: increase(quoring_event_stream_lost_events_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has dropped keyspace events before their consumers had them."
       - alert: QuoringTieringUneven
         expr: >-
           quoring_tiering_enabled == 0

@@ -104,6 +104,21 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuoringTieredMemoryFull",job="full"}', value: 1 }
           - { labels: '{alertname="QuoringMemoryNearlyFull",job="plain"}', value: 1 }
+  - name: a node is far over its limit, and events are lost
+    interval: 1m
+    input_series:
+      - { series: 'quoring_memory_dataset_bytes{job="a"}', values: 130x70 }
+      - { series: 'quoring_memory_dataset_bytes{job="well"}', values: 110x70 }
+      - { series: 'quoring_memory_max_bytes{job="a"}', values: 100x70 }
+      - { series: 'quoring_memory_max_bytes{job="well"}', values: 100x70 }
+      - { series: 'quoring_event_stream_lost_events_total{job="a"}', values: 0x65 1x4 }
+      - { series: 'quoring_event_stream_lost_events_total{job="well"}', values: 3x70 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="QuoringMemoryFarOverLimit",job="a"}', value: 1 }
+          - { labels: '{alertname="QuoringEventsLost",job="a"}', value: 1 }
   - name: value files fail, and one node lacks tiering
     interval: 1m
     input_series:

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 mod archives;
+mod capacity;
 mod catchup;
 mod checkpoints;
 mod copies;
@@ -25,6 +26,7 @@ mod moves;
 mod network;
 mod online_splits;
 mod order;
+mod safeguards;
 mod scripts;
 mod search;
 mod sessions;

@@ -23,12 +23,12 @@ const FILL: &[&str] = &[
     "FUNCTION LOAD REPLACE #!lua\tname=a\nredis.register_function('f',function()return(7)end)",
 ];
 
-fn ask(server: &Server, command: &str) -> String {
+pub fn ask(server: &Server, command: &str) -> String {
     server.client().unwrap().run(command).unwrap().flat()
 }
 
 #[track_caller]
-fn wait(server: &Server, command: &str, part: &str) {
+pub fn wait(server: &Server, command: &str, part: &str) {
     server.client().unwrap().await_reply(command, part).unwrap();
 }
 
@@ -45,13 +45,13 @@ fn fill(server: &Server) {
     }
 }
 
-fn archived(site: &Site, name: &str, flags: &str) -> Server {
+pub fn archived(site: &Site, name: &str, flags: &str) -> Server {
     let server = site.start(name, flags).unwrap();
     wait(&server, "INFO archive", "archive_status:ok");
     server
 }
 
-fn pair() -> (Site, Server, Server) {
+pub fn pair() -> (Site, Server, Server) {
     let site = Site::new().unwrap();
     let primary = archived(&site, "east", "--archive @a --shards 3");
     ask(&primary, "MSET k 1 x 2");
@@ -67,7 +67,7 @@ fn leader_of(cluster: &Cluster) -> usize {
     running.find(|place| cluster.ask_at(*place, "ROLE").unwrap().flat().contains("master")).unwrap()
 }
 
-fn switch(site: &Site, standby: &Server, primary: &Server) {
+pub fn switch(site: &Site, standby: &Server, primary: &Server) {
     site.run(standby, &format!("promote --primary {}", primary.address()), true);
 }
 

@@ -203,6 +203,18 @@ fn mirror_recovers_from_disturbances_a_rival_a_gap_and_a_seal() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn mirror_follows_a_split_without_reporting_a_gap() {
+    let (mut source, (redis, _)) = (Source::start(), start_redis());
+    let tool = mirror(&source, redis.address(), "");
+    tool.await_line("following");
+    source.run("SET before 1; NODES SPLIT 12");
+    tool.await_line("Comparing again");
+    source.run("SET after 1");
+    await_equal(&mut source, &redis);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn unsuitable_targets_and_outdated_marks_are_refused() {
     let (mut source, (redis, mut target)) = (Source::start(), start_redis());
     source.run("ARCHIVE MARK early; JSON.SET j $ 1; SET k 1");

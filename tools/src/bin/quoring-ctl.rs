@@ -325,6 +325,9 @@ enum LeadersAction {
         /// Nodes that hold each shard [default: 3, or as before if leaders are spread]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
         replicas: Option<u8>,
+        /// Spread even if that breaks compaction rules of time series
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         wait: WaitFlags,
         #[command(flatten)]
@@ -342,8 +345,12 @@ enum LeadersAction {
 impl ShardAction {
     fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
         match self {
-            Self::Leaders(LeadersAction::Spread { replicas, wait, at }) => {
-                Change::new(&at.server()?, wait, out).spread(replicas)
+            Self::Leaders(LeadersAction::Spread { replicas, yes, wait, at }) => {
+                let server = at.server()?;
+                if !yes {
+                    shards::check_spread(&server)?;
+                }
+                Change::new(&server, wait, out).spread(replicas)
             }
             Self::Leaders(LeadersAction::Together { wait, at }) => {
                 Change::new(&at.server()?, wait, out).together()

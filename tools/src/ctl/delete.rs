@@ -10,9 +10,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use engine::keyspace::event_stream;
 
 use super::client::{self, Link, Server, Value, encode, is_transient};
+use super::event_streams::is_stream_key;
 use super::import::pipeline::{Moved, parse_redirect};
 use super::members::{Addresses, node_of};
 use super::operator::{Interrupt, confirm};
@@ -146,10 +146,7 @@ impl Deletion<'_> {
         let args = [scan, &self.cursor, b"MATCH", pattern, b"COUNT", count.as_bytes()];
         let [next, keys] = link.ask(&args)?.pair()?;
         let mut keys = keys.items()?.into_iter().map(Value::bytes).collect::<Result<Vec<_>>>()?;
-        let is_event_stream = |key: &[u8]| key.starts_with(event_stream::PREFIX.as_bytes());
-        keys.retain(|key| {
-            !is_internal_key(key) && (!is_event_stream(key) || is_event_stream(pattern))
-        });
+        keys.retain(|key| !is_internal_key(key) && (!is_stream_key(key) || is_stream_key(pattern)));
         if !self.options.dry_run {
             // With spread leaders, the keys of one command must share a slot.
             let (mut requests, mut outcome) = (Vec::new(), Ok(()));

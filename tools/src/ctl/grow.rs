@@ -66,6 +66,9 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
             writeln!(out, "the cluster has {voters} voters")?;
             return Ok(true);
         }
+        if let Some(reason) = nodes.lines().find_map(|line| line.strip_prefix("refused: ")) {
+            anyhow::bail!("a machine was not added: {reason}");
+        }
         if began.elapsed().as_secs() >= options.wait {
             writeln!(out, "machines with --join come in by themselves: see quoring-ctl nodes")?;
             return Ok(options.wait == 0);

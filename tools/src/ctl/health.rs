@@ -4,6 +4,7 @@ use archive::limits::LAG_MS_MAX;
 use base::machine::host::RestartObstacle;
 
 use super::cluster;
+use super::members::node_of;
 use super::status::{Info, bytes, duration};
 
 const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
@@ -18,6 +19,8 @@ pub enum Problem {
     ValuesUnreadable,
     ValueWritesFailed,
     TieringUneven,
+    EventsLost,
+    FarOverMemoryLimit,
     NearlyOutOfMemory,
     NearlyOutOfDisk,
     NearlyOutOfConnections,
@@ -57,12 +60,13 @@ impl Problem {
         match self {
             NotServing | WritesRefused | CheckpointsFail | RestartWouldFail | RehearsalFailed
             | ArchiveFails | ArchiveAwaitsBase | ArchiveBehind | StandbyUnhealthy
-            | ValuesUnreadable => Severity::Failure,
+            | FarOverMemoryLimit | ValuesUnreadable => Severity::Failure,
             NearlyOutOfMemory
             | NearlyOutOfDisk
             | NearlyOutOfConnections
             | UnfitToLead
             | TieringUneven
+            | EventsLost
             | CertificateExpires
             | TokenRotationUnfinished
             | SourceIsReplica => Severity::Warning,
@@ -102,10 +106,12 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
         Problem::NearlyOutOfMemory,
         "memory is 90 % full: raise maxmemory, or delete keys",
     );
-    // The next checkpoints need up to as much as the data.
+    // The next checkpoints, and the cleaning of value files, need up to as much as the data.
     let free = info.number("disk_available_bytes").unwrap_or(u64::MAX);
     let detail = format!("only {} of disk are free: enlarge the volume", bytes(free));
-    add(free < number("used_memory_dataset"), Problem::NearlyOutOfDisk, &detail);
+    let needed = info.hot_and_cold_bytes().iter().sum::<u64>();
+    let garbage = number("tiered_garbage_bytes").min(number("tiered_entries_bytes") / 2);
+    add(free < needed - garbage, Problem::NearlyOutOfDisk, &detail);
     let is_full = is_near("connected_clients", "maxclients");
     add(is_full, Problem::NearlyOutOfConnections, "90 % of maxclients are used: raise it");
     let why = text("quoring_unfit_to_lead");
@@ -127,8 +133,29 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
     let has_failed = text("archive_rehearsal_status") == "failed";
     add(has_failed, Problem::RehearsalFailed, text("archive_rehearsal_error"));
     all.extend(cores_without_shards(info));
+    all.extend(far_over_limit(info));
+    all.extend(lost_events(info));
     all.extend(tiering_findings(info));
     all
+}
+
+/// Only a primary's leader evicts, so other nodes can hold much more than their limit.
+fn far_over_limit(info: &Info) -> Option<Finding> {
+    let limit = bytes(info.number("maxmemory").ok().filter(|_| info.is_far_over_limit())?);
+    let used = bytes(info.hot_and_cold_bytes()[0]);
+    let remedy = if info.has_tiering() { "check the disk" } else { "set tiering yes" };
+    let detail = format!("the data takes {used}, and maxmemory is {limit}: raise it, or {remedy}");
+    Some(finding(Problem::FarOverMemoryLimit, detail))
+}
+
+pub fn lost_events(info: &Info) -> Option<Finding> {
+    let count = info.number("event_stream_lost_events").ok().filter(|count| *count > 0)?;
+    let detail = format!(
+        "event streams have lost {count} events at node {}: check their consumers and \
+         event-stream-max-length. CONFIG RESETSTAT there clears this",
+        node_of(info)
+    );
+    Some(finding(Problem::EventsLost, detail))
 }
 
 fn tiering_findings(info: &Info) -> impl Iterator<Item = Finding> {

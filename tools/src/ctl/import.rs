@@ -41,6 +41,7 @@ use support::Support;
 pub use super::client as link;
 use super::client::{self, Server};
 use super::destination::Destination;
+use super::event_streams::{self, MERGE_SCRIPT, is_stream_key};
 use super::masters::{Masters, are_spread};
 use super::status::Info;
 use super::unfinished::RestoreMarker;
@@ -119,6 +120,8 @@ struct Transfer {
     /// Keys before this offset were imported by an earlier run.
     start: u64,
     server_evicts: bool,
+    /// The keys to which the server appends events.
+    event_streams: Vec<String>,
     /// Values that were deleted since the server had evicted their first parts.
     evicted_count: u64,
     existing: Option<Existing>,
@@ -196,6 +199,7 @@ fn load(
         progress,
         start,
         server_evicts: info.evicts(),
+        event_streams: event_streams::live_keys(&info),
         evicted_count: 0,
         existing: options.existing,
         existing_count: 0,
@@ -233,7 +237,7 @@ fn load(
     Ok(true)
 }
 
-/// Refuses the port of a core, which shows only a part of the keys.
+/// Event streams do not count. Refuses the port of a core, which shows only a part of the keys.
 pub(super) fn has_keys(server: &Server) -> Result<bool> {
     ensure!(
         !client::command(server, &["INFO", "cluster"])?.contains("quoring_at_core_port:1"),
@@ -241,7 +245,10 @@ pub(super) fn has_keys(server: &Server) -> Result<bool> {
     );
     let masters = if are_spread(server)? { Masters::ask(server)? } else { Masters::alone(server) };
     masters.servers.iter().try_fold(false, |has_keys, master| {
-        Ok(has_keys || client::command(master, &["INFO", "keyspace"])?.contains("keys="))
+        let mut link = client::Link::open(master)?;
+        let info = Info::parse(&link.ask(&["INFO"])?.text()?);
+        let streams = event_streams::live_keys(&info);
+        Ok(has_keys || info.keys()? > event_streams::count_existing(&mut link, &info, &streams)?)
     })
 }
 
@@ -378,6 +385,9 @@ impl Transfer {
                     let pipeline = routes.begin_key(entry.offset, entry.database, name)?;
                     let key = commands::Key { name, expires_at_ms, encoding, value: entry.value };
                     let arrival = match self.existing {
+                        _ if self.is_event_stream(&key) => {
+                            self.send_event_stream(&key, entry.expanded_bytes, pipeline)?
+                        }
                         None => key.send(entry.expanded_bytes, pipeline)?,
                         Some(existing) => {
                             pipeline.probe(name)?;
@@ -401,6 +411,39 @@ impl Transfer {
             self.progress.advance(routes.done_offset())
         })?;
         routes.finish().map(|()| count)
+    }
+
+    fn is_event_stream(&self, key: &commands::Key<'_>) -> bool {
+        is_stream_key(key.name)
+            && key.encoding.is_stream()
+            && self.event_streams.iter().any(|it| it.as_bytes() == key.name)
+    }
+
+    /// Never removes live events. A restore that overwrites keys leaves a live stream as it is.
+    fn send_event_stream(
+        &mut self,
+        key: &commands::Key<'_>,
+        expanded_bytes: u64,
+        pipeline: &mut Pipeline,
+    ) -> Result<Arrival> {
+        let key = commands::Key { expires_at_ms: None, ..*key };
+        if self.existing == Some(Existing::Overwrite) {
+            return key.send_atomically(expanded_bytes, false, pipeline);
+        }
+        let staged = commands::staging_name(key.name);
+        let arrival = commands::Key { name: &staged, ..key }.send(expanded_bytes, pipeline)?;
+        ensure!(
+            matches!(arrival, Arrival::Complete),
+            "{} was evicted while it arrived",
+            pipeline.describe_key()
+        );
+        let merge = [b"EVAL", MERGE_SCRIPT.as_bytes(), b"2", &staged, key.name];
+        loop {
+            if let outcome @ 1.. = pipeline.query_number(&merge)? {
+                self.existing_count += u64::from(outcome == 2);
+                return Ok(arrival);
+            }
+        }
     }
 
     fn on_arrival(&mut self, arrival: Arrival, name: &[u8], pipeline: &mut Pipeline) -> Result<()> {

@@ -48,6 +48,12 @@ impl Masters {
         Ok(masters)
     }
 
+    /// The servers that answer commands on keys without a redirect.
+    pub(super) fn of(server: &Server, info: &Info) -> Result<Masters> {
+        let redirects = info.is_spread() || info.number("cluster_enabled").ok() == Some(1);
+        if redirects { Masters::ask(server) } else { Ok(Masters::alone(server)) }
+    }
+
     /// One server for all keys.
     pub fn alone(server: &Server) -> Masters {
         Masters { servers: vec![server.clone()], ranges: vec![(0, 0)] }

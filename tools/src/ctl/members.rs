@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::client::{Link, Server};
+use super::client::{Link, Server, command};
 use super::parallel;
 use super::shards::placement::{field, number};
 use super::status::Info;
@@ -68,6 +68,14 @@ impl Addresses {
     pub(super) fn overrides(&self) -> Vec<String> {
         self.node_at.iter().map(|(_, address)| address.clone()).collect()
     }
+}
+
+/// The INFO of `seed`, and of each other member of its cluster that answers.
+pub(super) fn reachable_members(seed: &Server, at_seed: &Info) -> Vec<Info> {
+    let nodes = at_seed.text("quoring_node").and_then(|_| command(seed, &["NODES", "LIST"]));
+    let Ok(nodes) = nodes else { return vec![at_seed.clone()] };
+    let replies = Addresses::default().survey((seed, at_seed), &nodes);
+    replies.into_values().flatten().map(|(_, info)| info).collect()
 }
 
 /// A standalone server counts as node 1.

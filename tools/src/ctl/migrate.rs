@@ -28,6 +28,7 @@ use shard::Shard;
 use survey::require_supported;
 
 use super::client::{self, Link, Server};
+use super::event_streams::count_existing;
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
 use super::import::support::Support;
 use super::import::{has_keys, source::skip_value, stores::spool_file};
@@ -175,8 +176,7 @@ impl<W: Write> Migration<'_, W> {
     fn begin_changes(&self, refused_count: u64, replay: &mut Replay) -> Result<()> {
         require_supported(refused_count)?;
         if self.options.flush_target {
-            replay.run(0, &[b"FLUSHALL"])?;
-            replay.run(0, &[b"FUNCTION", b"FLUSH"])?;
+            replay.clear()?;
         }
         Ok(())
     }
@@ -289,7 +289,9 @@ impl<W: Write> Migration<'_, W> {
         let mut expected = 0;
         for (shard, primary) in self.shards.iter().zip(&mut self.primaries) {
             shard.check_primary(primary).context(shard.name())?;
-            expected += shard::info(primary, "keyspace")?.lasting_keys()?;
+            let info = shard::info(primary, "keyspace")?;
+            let left_out = count_existing(primary, &info, &replay.event_streams)?;
+            expected += info.lasting_keys()?.saturating_sub(left_out);
         }
         let found = replay.await_lasting_keys(|found| found == expected)?;
         ensure!(

@@ -37,7 +37,9 @@ use super::archive::fetcher::Fetcher;
 use super::archive::hold;
 use super::archive::location::Location;
 use super::archive::time::{now_ms, utc};
-use super::changes::source::{Next, POLL, RETRY_PAUSE_MAX, Source, Tail, describe_seal, is_gap};
+use super::changes::source::{
+    Next, POLL, RETRY_PAUSE_MAX, Source, Tail, describe_seal, is_gap, is_split,
+};
 use super::client::{Refusal, Server, is_transient};
 use super::indexes;
 
@@ -94,6 +96,12 @@ fn mirror(options: &Options, server: &Server, out: &mut dyn Write) -> Result<boo
             Ok(Some(is_finished)) => return Ok(is_finished),
             Ok(None) => {
                 mirror.report("the archive was sealed at an earlier cut; going back to it")?
+            }
+            Err(error) if is_split(&error) && retries => {
+                mirror.report(
+                    "the source's shards were split. Comparing again from its next base backup",
+                )?;
+                std::thread::sleep(POLL);
             }
             Err(error) if is_gap(&error) && retries => {
                 mirror.report(&format!("gap: {error}. Copying again from a later base backup"))?;
@@ -270,7 +278,7 @@ impl Mirror<'_> {
         let until = Instant::now() + Duration::from_millis(wait_ms as u64);
         self.report("checking that the source has stopped")?;
         loop {
-            match ahead.peek()? {
+            match ahead.peek_across_splits()? {
                 Next::Cut(cut) => ahead.read(&cut, |it| check_no_writes(&it.effects)).context(
                     "the source is not down: its archive has grown. Stop its clients, and cut \
                      over with a mark",
@@ -301,7 +309,7 @@ impl Mirror<'_> {
             let plan = self.source.plan(&catalogue, &Moment::Mark(name.clone()))?;
             let mut tail = self.source.tail(&catalogue, &plan.cut)?;
             loop {
-                match tail.peek()? {
+                match tail.peek_across_splits()? {
                     Next::Cut(cut) => tail.read(&cut, |entry| check_no_writes(&entry.effects))?,
                     Next::Idle if tail.point.number < plan.cut.point.number + cuts_min => {
                         std::thread::sleep(POLL)

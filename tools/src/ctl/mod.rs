@@ -12,6 +12,7 @@
 //! - [`changes`]: the change feed. [`delete`]: deletes keys by pattern.
 //! - [`archive`], [`restore`]: backups. [`destination`]: a new directory, built in [`parallel`].
 //! - [`memory`]: restores of more data than fits in memory.
+//! - `capacity`: whether data fits a server. `event_streams`, `rules`: keys that need special care.
 //! - [`undo_flush`]: reverts FLUSHALL. `unfinished`: markers of interrupted work.
 //! - [`owner`]: makes root write as the directory's owner. [`tls`]: TLS flags.
 //! - [`rescue`]: a login for an operator who is locked out. `access`: warnings of open servers.
@@ -23,6 +24,7 @@
 mod access;
 pub mod archive;
 pub mod can_stop;
+mod capacity;
 pub mod changes;
 pub mod client;
 pub mod cluster;
@@ -33,6 +35,7 @@ pub mod dev;
 pub mod doctor;
 pub mod effects;
 pub mod encryption;
+mod event_streams;
 pub mod events;
 pub mod export;
 pub mod grow;
@@ -53,6 +56,7 @@ pub mod promote;
 pub mod rescue;
 pub mod restore;
 pub mod rotate;
+mod rules;
 pub mod server_flags;
 pub mod shards;
 pub mod split;

@@ -4,17 +4,30 @@ use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Asks at a terminal. Elsewhere the answer is yes, so that scripts go on working.
 pub fn confirm(question: &str) -> Result<bool> {
-    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+    if !has_terminal() {
         return Ok(true);
     }
     eprint!("{question} [y/N] ");
     let answer = std::io::stdin().lines().next().transpose()?.unwrap_or_default();
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}
+
+/// For a step that does harm unless it is meant. It needs `--yes`, or an answer at a terminal.
+pub fn require_consent(has_yes_flag: bool, harm: &str) -> Result<()> {
+    ensure!(
+        has_yes_flag || has_terminal() && confirm(&format!("warning: {harm}. Continue?"))?,
+        "{harm}; nothing was changed. --yes overrides this check"
+    );
+    Ok(())
+}
+
+fn has_terminal() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
 /// Records SIGINT, SIGTERM and SIGHUP, which then no longer end the process. The default never

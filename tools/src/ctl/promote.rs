@@ -24,7 +24,7 @@ pub use follow::{FollowOptions, follow};
 use super::access::is_open;
 use super::archive::time;
 use super::client::{Server, is_transient};
-use super::operator::{Interrupt, confirm};
+use super::operator::{Interrupt, confirm, require_consent};
 
 const POLL: Duration = Duration::from_millis(20);
 /// Shorter waits are not printed.
@@ -51,6 +51,9 @@ pub struct Options {
     /// With --force: the archive is lost too, so keep what is applied and leave no seal
     #[arg(long, conflicts_with_all = ["primary", "to", "latest"])]
     offline: bool,
+    /// With --force: take over even if many keys would be evicted
+    #[arg(long, conflicts_with = "primary")]
+    yes: bool,
     /// Give up after this time without progress. A planned switch is then undone
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s")]
     timeout: u64,
@@ -80,8 +83,12 @@ fn force(run: &mut Promotion<'_, impl Write>, options: &Options) -> Result<bool>
     let is_set = |name| infos.iter().any(|it| it.number(name).ok() == Some(1));
     let is_standby = infos.iter().any(|it| it.text("standby_role").ok() == Some("standby"));
     if let Some(shortage) = checks::memory_shortage(&infos, &[]).filter(|_| is_standby) {
-        eprintln!("warning: {shortage}");
-        ensure!(confirm("Promote it without raising maxmemory?")?, "nothing was changed");
+        if infos.iter().any(|it| it.evicts() && it.is_far_over_limit()) {
+            require_consent(options.yes, &format!("{shortage}. Raise it, or set tiering yes"))?;
+        } else if !options.yes {
+            eprintln!("warning: {shortage}");
+            ensure!(confirm("Promote it without raising maxmemory?")?, "nothing was changed");
+        }
     }
     let until_ms = options.to.or(options.latest.then_some(i64::MAX));
     let force = Force { until_ms, is_offline: options.offline };

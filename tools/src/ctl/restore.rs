@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::{Error, Result, anyhow, ensure};
 use archive::catalogue::Catalogue;
 use archive::plan::{Plan, Target};
+use archive::standby::role::TIERING_RECORD;
 use archive::store::ObjectStore;
 use delivery::Delivery;
 use engine::checkpoint::packer::Packer;
@@ -69,6 +70,9 @@ pub struct Options {
     rate: Option<NonZeroU32>,
     #[command(flatten)]
     memory: MemoryFlags,
+    /// Send the keys even if they exceed the server's memory or disk
+    #[arg(long)]
+    yes: bool,
     /// Show what would be restored, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -137,10 +141,12 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         let keeps = options.all || options.only_missing;
         let existing = if keeps { Existing::Keep } else { Existing::Overwrite };
         let cut = plan.cut.point.number;
-        let delivery = Delivery { marker, cut, existing, is_encrypted: keys.is_some(), memory };
+        let is_encrypted = keys.is_some();
+        let delivery =
+            Delivery { marker, cut, existing, is_encrypted, memory, ignores_capacity: options.yes };
         return send(options, &shards, &delivery, out);
     };
-    remove_standby_role(&mut shards[0])?;
+    prepare_system(&mut shards[0], out)?;
     let count = options.destination.shards.map_or(shards.len(), usize::from);
     let packers = pack(shards, count, settings.maxmemory_bytes > 0);
     let parent = format!("{} at {}", options.location.archive, time::utc(plan.cut.point.time_ms));
@@ -165,7 +171,10 @@ fn pack(shards: Vec<Box<Shard>>, count: usize, saves_memory: bool) -> Vec<Packer
 }
 
 /// A restored database is a primary, whatever the original was.
-fn remove_standby_role(first: &mut Shard) -> Result<()> {
+fn prepare_system(first: &mut Shard, out: &mut impl Write) -> Result<()> {
+    if first.system.records().get(Section::Settings, TIERING_RECORD).is_some() {
+        writeln!(out, "The original had tiering. With its maxmemory, give --tiering yes too.")?;
+    }
     let removal = vec![(archive::standby::role::RECORD.into(), None)];
     let result = first.edit_system(&Default::default(), Section::Settings, removal);
     result.map_err(|error| anyhow!("{}", error.0.escape_ascii()))

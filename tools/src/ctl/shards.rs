@@ -69,6 +69,18 @@ pub fn print_plan(server: &Server, out: &mut impl Write) -> Result<bool> {
     }
 }
 
+/// Requires consent if spreading the leaders would break compaction rules.
+pub fn check_spread(server: &Server) -> Result<()> {
+    // A user may be allowed NODES but not INFO.
+    let info = Info::parse(&command(server, &["INFO"]).unwrap_or_default());
+    match info.number("shards") {
+        Ok(count) if !info.is_spread() => {
+            super::rules::check_within_shards(server, &info, count as usize)
+        }
+        _ => Ok(()),
+    }
+}
+
 impl<'a, W: Write> Change<'a, W> {
     pub fn new(server: &'a Server, timeout: WaitFlags, out: &'a mut W) -> Self {
         let (timeout, began) = (timeout.duration(), Instant::now());

@@ -4,12 +4,12 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use archive::standby::promotion::Status;
 
 use super::client::{Server, command};
 use super::members::Addresses;
 use super::nodes::tell;
-use super::operator::confirm;
+use super::operator::require_consent;
+use super::rules;
 use super::status::Info;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
@@ -25,6 +25,9 @@ pub struct Options {
     /// Time to wait for every node to finish the split
     #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
     wait: u64,
+    /// Split even a standby, or shards whose compaction rules would then span spread leaders
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     addresses: Addresses,
 }
@@ -40,13 +43,8 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
     let is_member = has_raft && info.text("quoring_link_protection").ok() != Some("none");
     let subject = if is_member { "cluster" } else { "server" };
     if !has_count(&before) {
-        let is_standby = command(server, &["STANDBY", "STATUS"])
-            .ok()
-            .and_then(|it| serde_json::from_str::<Status>(&it).ok())
-            .is_some_and(|it| it.role.standby().is_some());
-        let question = "This is a standby, which needs the shard count of its primary. Split it?";
-        if is_standby && !confirm(question)? {
-            bail!("nothing was changed");
+        if !options.yes {
+            check_harmless(server, &info, count)?;
         }
         let sent = tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink());
         sent.map_err(|why| match format!("{why:#}").contains("closed the connection") {
@@ -96,6 +94,24 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
         }
         std::thread::sleep(POLL_PERIOD);
     }
+}
+
+fn check_harmless(server: &Server, info: &Info, count: u16) -> Result<()> {
+    // After a split with a restart, a standby stops, and its error names the new count.
+    let error = info.text("standby_last_error").unwrap_or_default();
+    let words: Vec<_> = error.split([' ', '.', ',', ':']).collect();
+    let is_awaited =
+        words.windows(2).any(|it| ["into", "has"].contains(&it[0]) && it[1].parse() == Ok(count));
+    if info.text("standby_role").ok() == Some("standby") && !is_awaited {
+        require_consent(
+            false,
+            "this is a standby, which can follow only a primary with as many shards",
+        )?;
+    }
+    if info.is_spread() {
+        rules::check_within_shards(server, info, count.into())?;
+    }
+    Ok(())
 }
 
 fn describe_progress(state: &str) -> Option<String> {

@@ -11,13 +11,13 @@ use super::client::command;
 pub use super::client::{Server, read_reply};
 use super::cluster;
 use super::health::{self, Finding, Problem, Severity};
-use super::members::Addresses;
+use super::members::{node_of, reachable_members};
 
 /// Prints the status. Returns false if there is a failure, or a cluster setting is unmet.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
     let info = fetch_info(server)?;
     let is_healthy = report(&format!("{}:{}", server.host, server.port), &info, out)?;
-    if let Some(finding) = compare_tiering(server, &Info::parse(&info)) {
+    for finding in survey_members(server, &Info::parse(&info)) {
         writeln!(out, "{:<17} {}", "WARNING", finding.detail)?;
     }
     let are_settings_met =
@@ -53,6 +53,7 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
             Problem::TokenRotationUnfinished | Problem::StartedWithOldToken => "token",
             Problem::CoresWithoutShards => "idle cores",
             Problem::ValuesUnreadable | Problem::ValueWritesFailed => "value files",
+            Problem::FarOverMemoryLimit => "OVER LIMIT",
             Problem::UnfitToLead => "UNFIT TO LEAD",
             Problem::RestartWouldFail => "NEXT RESTART",
             _ if problem.severity() == Severity::Warning => "WARNING",
@@ -64,12 +65,15 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     Ok(findings.iter().all(|it| it.problem.severity() != Severity::Failure))
 }
 
-/// Contacts the other members only if this one has cold values. Skips those that do not answer.
-fn compare_tiering(server: &Server, info: &Info) -> Option<Finding> {
-    info.text("quoring_node").ok().filter(|_| info.has_cold_values())?;
-    let nodes = command(server, &["NODES", "LIST"]).ok()?;
-    let all = Addresses::default().survey((server, info), &nodes);
-    health::uneven_tiering(all.iter().filter_map(|(node, it)| Some((*node, &it.as_ref().ok()?.1))))
+/// Contacts the other members only if this one has cold values or event streams.
+fn survey_members(server: &Server, info: &Info) -> Vec<Finding> {
+    if !info.has_cold_values() && !info.has_event_streams() {
+        return Vec::new();
+    }
+    let all = reachable_members(server, info);
+    let losses =
+        all.iter().filter(|it| node_of(it) != node_of(info)).filter_map(health::lost_events);
+    losses.chain(health::uneven_tiering(all.iter().map(|it| (node_of(it), it)))).collect()
 }
 
 fn print_archive(info: &Info, out: &mut impl Write) -> Result<()> {
@@ -223,6 +227,21 @@ impl Info {
 
     pub fn has_cold_values(&self) -> bool {
         self.number("tiered_entries").is_ok_and(|count| count > 0)
+    }
+
+    /// The size of the data in memory, and of the values on disk.
+    pub fn hot_and_cold_bytes(&self) -> [u64; 2] {
+        ["used_memory_dataset", "tiered_entries_bytes"].map(|name| self.number(name).unwrap_or(0))
+    }
+
+    /// Whether the data in memory exceeds `maxmemory` by more than a quarter.
+    pub fn is_far_over_limit(&self) -> bool {
+        let [hot_bytes, _] = self.hot_and_cold_bytes();
+        self.number("maxmemory").is_ok_and(|limit| (1..hot_bytes / 5 * 4).contains(&limit))
+    }
+
+    pub fn has_event_streams(&self) -> bool {
+        self.number("event_streams_enabled").ok() == Some(1)
     }
 
     pub fn evicts(&self) -> bool {

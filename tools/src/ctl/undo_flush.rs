@@ -1,7 +1,7 @@
 //! `quoring-ctl undo-flush`: restores what FLUSHALL or FLUSHDB has removed (ADR 62).
 //!
 //! Invariant: it only creates keys. A key that the archive shows as written since the flush is left
-//! out, and the server refuses any other that exists.
+//! out, and the server refuses any other that exists. Event streams are merged instead.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use archive::plan::{Plan, Target};
 use archive::undo::Undo;
 use engine::keyspace::Shards;
 use engine::settings::Settings;
+use engine::system::Records;
 use storage::archive::random_hasher;
 
 use super::archive::fetcher::Fetcher;
@@ -40,6 +41,9 @@ pub struct Options {
     /// Only the keys of this database, and by default its last flush
     #[arg(long)]
     db: Option<u16>,
+    /// Send the keys even if they exceed the server's memory or disk
+    #[arg(long)]
+    yes: bool,
     /// List the keys by what the archive has so far, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -79,21 +83,9 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Cut(number));
         plan.map_err(Error::msg)?.context("the time of this flush is not restorable")
     });
-    let (before, after, hasher) = (before?, after?, random_hasher());
-    ensure!(
-        before.cut.indexes.len() == catalogue.shards.len(),
-        "the shards were split since. Use restore --to '{}' --all --only-missing",
-        time::utc(before.cut.point.time_ms)
-    );
+    let (before, after) = (before?, after?);
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &before.base));
-    let shards = fetcher.restore_within(settings, &before, &hasher)?;
-    let records = shards[0].system.records().clone();
-    let spans = before.cut.indexes.iter().copied().zip(after.cut.indexes);
-    let begin = |(shard, span)| {
-        Undo::new(Shards::new(before.cut.indexes.len(), hasher.clone()), shard, span)
-    };
-    let mut undos: Vec<Undo> = shards.into_iter().zip(spans).map(begin).collect();
-    replay(&fetcher, settings, first_object_after(&fetcher, &before)?, &catalogue, &mut undos)?;
+    let (mut undos, records) = load(&fetcher, settings, &catalogue, &before, after)?;
     if marked_at.elapsed() > MARK_AGE_MAX {
         await_archive_current(options, server, out)?;
         let previous = std::mem::replace(&mut catalogue, options.location.open()?.1);
@@ -109,7 +101,14 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         return list_keys(lost(), out);
     }
     let (cut, is_encrypted) = (flush.before, keys.is_some());
-    let delivery = Delivery { marker, cut, existing: Existing::Keep, is_encrypted, memory };
+    let delivery = Delivery {
+        marker,
+        cut,
+        existing: Existing::Keep,
+        is_encrypted,
+        memory,
+        ignores_capacity: options.yes,
+    };
     let is_sent = delivery.send(lost, None, out)?;
     if flush.has_database(0) && options.covers(0) {
         super::indexes::restore_except(&records, |name| undos[0].is_redefined(name), server, out)?;
@@ -136,6 +135,42 @@ fn await_archive_current(options: &Options, server: &Server, out: &mut impl Writ
     let is_current = options.dry_run || orders::mark(&options.location, &name, server, out)?;
     ensure!(is_current, "the archive lacks the server's latest writes. Nothing was changed");
     Ok(())
+}
+
+/// Restores the shards and system records from before the flush, and replays all later entries.
+fn load(
+    fetcher: &Fetcher,
+    settings: &Settings,
+    catalogue: &Catalogue,
+    before: &Plan,
+    after: Plan,
+) -> Result<(Vec<Undo>, Records)> {
+    let hasher = random_hasher();
+    // The last cut before the flush may be that of a split.
+    let split = catalogue.split_after(before.cut.point.number);
+    let indexes = split.map_or(before.cut.indexes.clone(), |it| vec![it.index; it.shards.into()]);
+    ensure!(
+        indexes.len() == catalogue.shards.len(),
+        "the shards were split since. Use restore --to '{}' --all --only-missing",
+        time::utc(before.cut.point.time_ms)
+    );
+    let mut shards = fetcher.restore_within(settings, before, &hasher)?;
+    if split.is_some() {
+        let counts = (shards.len(), indexes.len());
+        shards = shards.into_iter().flat_map(|shard| shard.split(counts, 0)).collect();
+    }
+    let records = shards[0].system.records().clone();
+    let spans = indexes.iter().copied().zip(after.cut.indexes);
+    let begin = |(shard, span)| {
+        Undo::new(Shards::new(indexes.len(), hasher.clone()), shard, span).with_event_streams()
+    };
+    let mut undos: Vec<Undo> = shards.into_iter().zip(spans).map(begin).collect();
+    let first_object = match split {
+        Some(split) => split.cursor().entry_object,
+        None => first_object_after(fetcher, before)?,
+    };
+    replay(fetcher, settings, first_object, catalogue, &mut undos)?;
+    Ok((undos, records))
 }
 
 /// Entries after a cut (restore point) may be in earlier objects than the cut itself.

@@ -55,6 +55,11 @@ pub fn is_gap(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(Error::Gap(_)))
 }
 
+/// Whether a reader has stopped at a split.
+pub fn is_split(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(Error::Gap(why)) if why.contains(WERE_SPLIT))
+}
+
 pub fn describe_seal(seal: Seal) -> String {
     format!(
         "the archive is sealed: a standby took over at {} (cut {}), and lacks all later writes",
@@ -175,7 +180,7 @@ impl Tail {
     /// Like [`Tail::peek`], for a caller that keeps no state by shard. Goes on after a split.
     pub fn peek_across_splits(&mut self) -> Result<Next> {
         let error = match self.peek() {
-            Err(error) if is_gap(&error) && error.to_string().contains(WERE_SPLIT) => error,
+            Err(error) if is_split(&error) => error,
             other => return other,
         };
         let (catalogue, last) = (self.source.catalogue()?, self.point.number);

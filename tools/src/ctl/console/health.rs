@@ -198,6 +198,8 @@ impl Health {
                 Problem::RestartWouldFail => ("could not start again", "status"),
                 Problem::ValuesUnreadable => ("cannot read some values", "status"),
                 Problem::ValueWritesFailed => ("has failed to write values", "status"),
+                Problem::FarOverMemoryLimit => ("is far over its memory limit", "status"),
+                Problem::EventsLost => ("has lost keyspace events", "status"),
                 Problem::NearlyOutOfMemory => ("is nearly out of memory", "status"),
                 Problem::NearlyOutOfDisk => ("is nearly out of disk space", "status"),
                 Problem::NearlyOutOfConnections => ("is nearly out of connections", "status"),
@@ -211,7 +213,7 @@ impl Health {
                 _ => continue,
             };
             let level = match finding.problem {
-                Problem::RestartWouldFail => Bad,
+                Problem::RestartWouldFail | Problem::FarOverMemoryLimit => Bad,
                 Problem::WritesRefused | Problem::ValuesUnreadable if leads => Bad,
                 problem if problem.severity() == Severity::Notice => Note,
                 _ => Warn,

@@ -227,7 +227,7 @@ impl Key<'_> {
 }
 
 /// Deterministic, so that a rerun replaces what an interrupted run left.
-fn staging_name(name: &[u8]) -> Vec<u8> {
+pub(super) fn staging_name(name: &[u8]) -> Vec<u8> {
     let slot = slot_of(name);
     let tag = (0..u32::MAX).find(|tag| slot_of(tag.to_string().as_bytes()) == slot);
     [format!("{STAGING}{{{}}}", tag.expect("each slot has a number")).as_bytes(), name].concat()

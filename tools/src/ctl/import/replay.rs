@@ -26,6 +26,7 @@ use super::commands::{Key, Outlet};
 use super::source::{self, Entry, Source};
 use super::support::Support;
 use crate::ctl::client::{self, Server};
+use crate::ctl::event_streams::{self, is_stream_key};
 use crate::ctl::status::Info;
 
 /// While a snapshot is only read, deadlines are deferred after this many records.
@@ -42,6 +43,8 @@ const TIME_OPTIONS: [&str; 4] = ["EX", "PX", "EXAT", "PXAT"];
 pub struct Replay {
     target: Target,
     deadlines: Deadlines,
+    /// The keys to which the target appends events. The source's keys of these names are left out.
+    pub(crate) event_streams: Vec<String>,
     database: usize,
     /// When the current commands came from the source. Redis before 7.0 sends relative times.
     pub received_at: Option<Instant>,
@@ -64,6 +67,7 @@ impl Replay {
             target,
             deadlines: Deadlines::new(hold_ms as i64, now_ms),
             database: 0,
+            event_streams: event_streams::live_keys(&info),
             received_at: None,
         })
     }
@@ -162,6 +166,19 @@ impl Replay {
         self.send(args)
     }
 
+    /// Deletes the target's keys, indexes and libraries. Its event streams stay.
+    pub(crate) fn clear(&mut self) -> Result<()> {
+        if self.event_streams.is_empty() {
+            self.run(0, &[b"FLUSHALL"])?;
+        } else {
+            for index in self.target.query(0, &["FT._LIST"])?.items()? {
+                self.run(0, &[b"FT.DROPINDEX", &index.bytes()?])?;
+            }
+            self.delete_where(|_| true)?;
+        }
+        self.run(0, &[b"FUNCTION", b"FLUSH"])
+    }
+
     pub fn delete_where(&mut self, should_delete: impl Fn(&[u8]) -> bool) -> Result<()> {
         (0..DATABASE_COUNT).try_for_each(|database| self.delete_in(database, &should_delete))
     }
@@ -199,10 +216,16 @@ impl Replay {
         self.deadlines.now_ms()
     }
 
-    /// The target's keys without a deadline, not counting the marker.
+    /// The target's keys without a deadline, not counting the marker and event streams.
     pub fn lasting_keys(&mut self) -> Result<u64> {
         let info = Info::parse(&self.target.query(0, &["INFO", "keyspace"])?.text()?);
-        Ok(info.lasting_keys()?.saturating_sub(1))
+        let mut own_count = 1;
+        for db in info.databases().filter(|_| !self.event_streams.is_empty()) {
+            let keys = self.event_streams.iter().map(String::as_str);
+            let exists: Vec<_> = ["EXISTS"].into_iter().chain(keys).collect();
+            own_count += self.target.query(db.into(), &exists)?.number()? as u64;
+        }
+        Ok(info.lasting_keys()?.saturating_sub(own_count))
     }
 
     /// As `lasting_keys`, but waits a while for an expected count: a follower's may lag.
@@ -314,6 +337,17 @@ impl Replay {
         Ok(())
     }
 
+    fn changes_event_stream(&self, name: &[u8], arguments: &[&[u8]]) -> bool {
+        match (name, arguments) {
+            (b"xgroup", [_, key, ..])
+            | (b"del" | b"unlink", [key])
+            | (b"restore" | [b'x', ..], [key, ..]) => {
+                is_stream_key(key) && self.event_streams.iter().any(|it| it.as_bytes() == *key)
+            }
+            _ => false,
+        }
+    }
+
     fn forward(&mut self, args: &[&[u8]]) -> Result<()> {
         self.target.send(self.database, args)
     }
@@ -328,6 +362,7 @@ impl Outlet for Replay {
         }
         let name = &args[0].to_ascii_lowercase()[..];
         match (name, &args[1..]) {
+            _ if self.changes_event_stream(name, &args[1..]) => Ok(()),
             (b"set", [key, ..]) => self.send_with_option(args, 3, &[key]),
             (b"getex", [key, ..]) => self.send_with_option(args, 2, &[key]),
             (b"msetex", _) => {

@@ -104,8 +104,7 @@ impl Shard {
         if !self.has_all_keys() {
             return replay.delete_where(|key| self.owns(key));
         }
-        replay.run(0, &[b"FLUSHALL"])?;
-        replay.run(0, &[b"FUNCTION", b"FLUSH"])
+        replay.clear()
     }
 
     /// Connects to the current primary.

@@ -10,8 +10,13 @@ use base::config::settings::{PASSWORD, cluster_rows};
 
 use super::database::Database;
 use crate::ctl::access::is_open;
+use crate::ctl::capacity::{database_bytes, disk_shortage, share_of};
 use crate::ctl::client::{Link, Server, command, escape_controls};
+use crate::ctl::members::reachable_members;
 use crate::ctl::status::{Info, bytes};
+
+/// The least memory that a key with a cold value takes.
+const COLD_KEY_BYTES: u64 = 50;
 
 /// What the checks of a planned switch have learned.
 #[derive(Default)]
@@ -37,7 +42,19 @@ pub fn check_switch(
         writeln!(out, "warning: the primary requires a password, and the standby does not")?;
     }
     if let Some(shortage) = memory_shortage(&at_standby, &at_primary) {
-        bail!("{shortage}. Raise maxmemory at the standby; nothing was changed");
+        bail!(
+            "{shortage}. Raise maxmemory at the standby, or set tiering yes; nothing was changed"
+        );
+    }
+    let total_bytes = at_primary.iter().map(database_bytes).min().unwrap_or(0);
+    for node in
+        reachable_members(&standby.server, &Info::parse(&command(&standby.server, &["INFO"])?))
+    {
+        if let Some(shortage) = disk_shortage(&node, share_of(&node, total_bytes)) {
+            bail!("at the standby, {shortage}; nothing was changed");
+        } else if node.text("writes_refused").ok() == Some("disk_full") {
+            bail!("a disk of the standby is full; nothing was changed");
+        }
     }
     let encrypts =
         |infos: &[Info]| infos.iter().any(|it| it.number("encryption_at_rest").ok() == Some(1));
@@ -80,7 +97,20 @@ pub fn memory_shortage(standby: &[Info], primary: &[Info]) -> Option<String> {
         false => ["used_memory_dataset", "maxmemory"].map(|it| info.number(it).unwrap_or(0)),
     };
     let total = |infos: &[Info], at: usize| infos.iter().map(|it| usage(it)[at]).sum::<u64>();
-    let [here, there] = [standby, primary].map(|it| MemoryUse::new(total(it, 0), total(it, 1)));
+    let [here, mut there] = [standby, primary].map(|it| MemoryUse::new(total(it, 0), total(it, 1)));
+    if standby.iter().all(Info::has_tiering) {
+        // The primary's hot values need not stay in memory here, but its keys do.
+        there.used_bytes = COLD_KEY_BYTES * primary.iter().flat_map(Info::keys).sum::<u64>();
+    } else if primary.iter().any(|it| it.has_tiering() && it.has_cold_values()) {
+        there = MemoryUse::new(
+            primary.iter().map(database_bytes).sum::<u64>() / primary.len() as u64,
+            0,
+        );
+    }
+    if standby.iter().any(Info::is_far_over_limit) {
+        // An equal limit excuses only a cache that is at its limit.
+        there.limit_bytes = 0;
+    }
     let (needed, limit) = (bytes(here.shortage(there)?), bytes(here.limit_bytes));
     let outcome = if standby.iter().any(Info::evicts) { "evict keys" } else { "refuse writes" };
     Some(format!(

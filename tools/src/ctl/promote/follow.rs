@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use archive::seal::Seal;
 use archive::standby::promotion::{self, Status, Step};
-use archive::standby::role::{Mode, Source, Standby};
+use archive::standby::role::{Mode, Source, Standby, history};
 
 use super::Promotion;
 use super::database::Database;
 use crate::ctl::archive::location::Location;
 use crate::ctl::client::Server;
 use crate::ctl::encryption::KeyFlags;
-use crate::ctl::operator::confirm;
+use crate::ctl::operator::require_consent;
 use crate::ctl::{archive as archive_command, changes};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,6 +37,9 @@ pub struct FollowOptions {
     /// At a sealed primary: first write the changes that its successor lacks to this new file
     #[arg(long, value_name = "FILE", requires = "archive")]
     save_surplus: Option<PathBuf>,
+    /// Follow the archive even if it belongs to another database, or cannot be read from here
+    #[arg(long, requires = "archive")]
+    yes: bool,
     #[command(flatten)]
     key: KeyFlags,
 }
@@ -114,11 +118,46 @@ impl FollowOptions {
             run.out.flush()?;
         }
         let (old, new) = (&before.source.location, &source.location);
-        let question = format!(
-            "The standby follows {old}. Unless {new} continues that data, it replaces it. Continue?"
-        );
-        ensure!(old == new || confirm(&question)?, "nothing was changed");
+        let has_keys =
+            || run.standby.infos().map(|all| all.iter().any(|it| it.databases().count() > 0));
+        if old != new && has_keys()? {
+            let positions = status.shards.iter().map(|(_, it)| it);
+            let histories =
+                positions.flat_map(|it| [Some(it.history), it.token.map(|it| it.history)]);
+            let successor = status.source_seal.map(|seal| seal.by);
+            // A standby that was split with a restart has no positions.
+            let of_old_source = std::iter::once_with(|| self.history_of(&before.source).ok());
+            self.check_related(
+                &source,
+                histories.chain([successor]).chain(of_old_source).flatten(),
+            )
+            .with_context(|| format!("the source stays {old}"))?;
+        }
         Ok(Standby { source, epoch: revision + 1, ..standby })
+    }
+
+    /// Requires consent unless the archive has one of these histories, with any number of shards.
+    fn check_related(
+        &self,
+        source: &Source,
+        mut histories: impl Iterator<Item = u64>,
+    ) -> Result<()> {
+        if self.yes {
+            return Ok(());
+        }
+        let new = &source.location;
+        let harm = match self.history_of(source) {
+            Ok(id) if histories.any(|known| u16::try_from(known ^ id).is_ok()) => return Ok(()),
+            Ok(_) => {
+                format!("{new} belongs to another database, whose data would replace this one's")
+            }
+            Err(error) => format!("cannot check that {new} continues this data: {error:#}"),
+        };
+        require_consent(false, &harm)
+    }
+
+    fn history_of(&self, source: &Source) -> Result<u64> {
+        Ok(history(&Location::of(source, &self.key).open()?.1.cluster, 0))
     }
 
     /// Saves the surplus of a sealed primary, and returns its role as a standby.
@@ -135,6 +174,9 @@ impl FollowOptions {
             "the server no longer has its sealed --archive. Start it with that"
         );
         let archive = Location::of(&status.archive, &self.key);
+        let seal = Seal::fetch(&*archive.open()?.0).map_err(anyhow::Error::msg)?;
+        self.check_related(&source, seal.iter().map(|seal| seal.by))
+            .context("the server stays sealed with its data")?;
         let count = save_surplus(&archive, &run.standby.server, path)
             .context("the surplus is not saved, and nothing was changed")?;
         writeln!(run.out, "saved {count} surplus changes in {}", path.display())?;

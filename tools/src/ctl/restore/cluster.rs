@@ -4,11 +4,12 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use archive::standby::role::TIERING_RECORD;
 use base::acl::password::Passwords;
 use base::acl::record::Record;
 use base::acl::user::sets_passwords;
 use base::config::settings::PASSWORD;
-use base::config::shared::{ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, RECORD};
+use base::config::shared::{ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, RECORD, TIERING};
 use engine::system::{Records, Section};
 
 use crate::ctl::access::is_open;
@@ -47,7 +48,11 @@ pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) 
     let mut link = Link::open(server)?;
     let record = records.get(Section::Settings, RECORD).map(|it| serde_json::from_slice(it));
     let settings: ClusterSettings = record.transpose()?.unwrap_or_default();
-    for (name, value) in settings.config_set_values() {
+    // Tiering goes with the data even if only the old nodes' files named it.
+    let had_tiering =
+        settings.has_tiering() || records.get(Section::Settings, TIERING_RECORD).is_some();
+    let others = settings.config_set_values().filter(|(name, _)| *name != TIERING);
+    for (name, value) in had_tiering.then_some((TIERING, "yes")).into_iter().chain(others) {
         if KEPT_SETTINGS.contains(&name) || ARCHIVE_CONNECTION.contains(&name) {
             writeln!(out, "setting     {name} stays as the new nodes have it")?;
             continue;

@@ -6,16 +6,18 @@ use anyhow::{Context, Error, Result, anyhow};
 use engine::checkpoint::Contents;
 use engine::checkpoint::record::Head;
 use engine::keyspace::Entry;
-use engine::keyspace::event_stream;
 use engine::rdb::Format;
 use engine::rdb::writer::FileWriter;
 use engine::system::Records;
 
 use crate::ctl::archive::time;
+use crate::ctl::event_streams::is_stream_key;
 use crate::ctl::import::source::Source;
 use crate::ctl::import::{self, Existing};
 use crate::ctl::memory::MemoryFlags;
+use crate::ctl::operator::require_consent;
 use crate::ctl::unfinished::{self, is_internal_key};
+use crate::ctl::{capacity, rules};
 
 pub(in crate::ctl) struct Delivery<'a> {
     pub marker: unfinished::RestoreMarker<'a>,
@@ -25,6 +27,7 @@ pub(in crate::ctl) struct Delivery<'a> {
     /// The archive is encrypted, so no plaintext may reach a disk.
     pub is_encrypted: bool,
     pub memory: &'a MemoryFlags,
+    pub ignores_capacity: bool,
 }
 
 impl Delivery<'_> {
@@ -35,12 +38,16 @@ impl Delivery<'_> {
         libraries: Option<&Records>,
         out: &mut impl Write,
     ) -> Result<bool> {
+        let now_ms = time::now_ms();
+        let alive = || keys().filter(|it| it.1.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms));
+        if let Some(shortage) = capacity::shortage(alive().map(|it| it.1), self.marker.server)? {
+            require_consent(self.ignores_capacity, &shortage)?;
+        }
         let mut file = self.memory.temporary_file(self.is_encrypted)?;
         // Event streams go first, since the events of other keys would create them.
-        let is_stream =
-            |it: &(u16, &Entry)| it.1.key().starts_with(event_stream::PREFIX.as_bytes());
-        let keys = keys().filter(is_stream).chain(keys().filter(|it| !is_stream(it)));
-        write_rdb(keys, libraries, BufWriter::new(file.writer()))
+        let is_stream = |it: &(u16, &Entry)| is_stream_key(it.1.key());
+        let ordered = keys().filter(is_stream).chain(keys().filter(|it| !is_stream(it)));
+        write_rdb(ordered, libraries, BufWriter::new(file.writer()))
             .context("cannot write the keys to a temporary file")?;
         let progress_dir = tempfile::tempdir()?;
         // Large values are normally built under a staging key and then renamed. A user who may not
@@ -61,7 +68,8 @@ impl Delivery<'_> {
         libraries.into_iter().try_for_each(|records| {
             crate::ctl::indexes::restore(records, self.marker.server, out)
         })?;
-        self.marker.finish().map(|()| is_sent)
+        self.marker.finish()?;
+        rules::report_missing(alive(), self.marker.server, out).map(|()| is_sent)
     }
 }
 
