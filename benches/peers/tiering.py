@@ -8,6 +8,7 @@ cold        device reads and latency of a cold GET; needs fio and an otherwise i
 slow        latency of hot GETs while the block layer delays reads; needs root
 ycsb        YCSB C, B and A with a string as the record, and 50 clients; needs Kvrocks
 space       memory and disk after three times as many random overwrites as there are keys
+base        bytes that a base backup uploads after a change of `--changed-percent` of the keys
 
 Kvrocks has no setting for direct reads. It gets the memory as block cache and write buffers, and
 its tables are dropped from the page cache ten times a second. To install it:
@@ -23,6 +24,7 @@ import os
 import random
 import shutil
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -32,13 +34,13 @@ from functools import partial
 from math import nan
 from pathlib import Path
 from statistics import median, quantiles
-from subprocess import CalledProcessError
 from typing import NamedTuple
 
 from measuring import expect_count
 from page import Figures, number
 from servers import Server
 from tiering_rig import (
+    TIMEOUT_S,
     Rig,
     await_zero,
     counter,
@@ -52,7 +54,7 @@ from tiering_rig import (
     throttled,
 )
 
-ROWS = ["cpu", "checkpoint", "restart", "cold", "slow", "ycsb", "space"]
+ROWS = ["cpu", "checkpoint", "restart", "cold", "slow", "ycsb", "space", "base"]
 ROUNDS = 5
 CPU_ROUNDS = 41
 # Small values show a fixed cost per command best.
@@ -89,7 +91,9 @@ def main() -> None:
     plan = []
     if "cpu" in options.rows:
         plan += [(cpu, it) for it in sorted({SMALL_VALUE_BYTES, *options.value_bytes})]
-    if set(options.rows) != {"cpu"}:
+    if "base" in options.rows:
+        plan += [(base_backup, it) for it in options.value_bytes]
+    if set(options.rows) - {"cpu", "base"}:
         plan += [(large_data, it) for it in options.value_bytes]
     for measure, value_bytes in plan:
         for result in measure(Rig(options, value_bytes)):
@@ -107,6 +111,7 @@ def parse_options() -> argparse.Namespace:
     add("--megabytes", type=int, default=10_000, help="of values; maxmemory is a tenth")
     add("--value-bytes", type=int, nargs="+", default=[1000, 4000])
     add("--seconds", type=float, default=10, help="duration of a load")
+    add("--changed-percent", type=int, default=2, help="for `base`")
     add("--rows", nargs="+", choices=ROWS, default=ROWS)
     add("--older", type=Path, help="server for `cpu` to compare with; default: tiering off")
     add("--kvrocks", default="kvrocks", help="the peer's program")
@@ -140,7 +145,7 @@ def cpu(rig: Rig) -> Iterator[Result]:
         load = partial(rig.bench, server, rig.hot_count)
         try:
             load(seconds, "-c 2 -P 128", read_percent)
-        except CalledProcessError:
+        except subprocess.CalledProcessError:
             # A load without any reply fails, and one slow sync can outlast a round.
             load(2, "-c 2 -P 128", read_percent)
         done = counter(server, "total_commands_processed") - count
@@ -336,6 +341,35 @@ def space(rig: Rig, server: Server, folder: Path, fill_peak_bytes: int) -> Itera
     details += f"; {number(time.monotonic() - began)} s"
     figure = "disk after three overwrites, over the data"
     yield Result(figure, 2.2, sizes[-1] / rig.data_bytes, details)
+
+
+def base_backup(rig: Rig) -> Iterator[Result]:
+    def uploaded_mb(base_count: int) -> float:
+        deadline = time.monotonic() + TIMEOUT_S
+        while not counter(server, "archive_bases") >= base_count:
+            if time.monotonic() > deadline:
+                raise SystemExit(f"the archive has no base after {TIMEOUT_S} s")
+            # An idle server makes only one cut a minute.
+            server.client.run("INCR", "clock")
+            time.sleep(0.2)
+        return disk_bytes(archive / "base") / 1e6
+
+    percent = rig.options.changed_percent
+    with rig.folder() as folder, rig.folder() as archive:
+        with rig.serve(tiered(rig), folder) as server:
+            rig.write(server, range(rig.key_count))
+            save(server)
+        with rig.serve([*tiered(rig), "--archive", archive], folder) as server:
+            first_mb = uploaded_mb(1)
+            rig.write(server, random.sample(range(rig.key_count), rig.key_count * percent // 100))
+            ctl = [rig.options.programs / "quoring-ctl", "archive"]
+            at = ["--at", f"127.0.0.1:{server.port}"]
+            subprocess.check_output([*ctl, "mark", archive, "changed", *at], timeout=TIMEOUT_S)
+            server.client.run("CONFIG", "SET", "archive-base-every", "1s")
+            second_mb = uploaded_mb(2) - first_mb
+            subprocess.check_output([*ctl, "rehearse", *at], timeout=TIMEOUT_S)
+    figure = f"base backup after {percent} % has changed, over the first"
+    yield ratio(figure, 0.025 * percent, second_mb, first_mb, "MB")
 
 
 def ratio(figure: str, goal: float, own: float, base: float, unit: str) -> Result:

@@ -165,7 +165,7 @@ def expect_ok(server: Server, count: int) -> None:
 
 def counter(server: Server, name: str) -> float:
     """A field of INFO, or NaN if the server lacks it."""
-    for section in ("stats", "server", "tiering", "persistence", "rocksdb"):
+    for section in ("stats", "server", "tiering", "persistence", "archive", "rocksdb"):
         for line in server.client.run("INFO", section).decode().splitlines():
             if line.startswith(f"{name}:"):
                 return float(line.split(":")[1])

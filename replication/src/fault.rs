@@ -322,7 +322,8 @@ pub enum Fault {
     SwitchIgnoresMemory,
     /// The archiver reads each shard only from the log of its current core.
     EarlierLogsUnread,
-    /// A new node votes before the archive has the entries that its log lacks.
+    /// A new node votes before the archive has the entries that its log lacks, and as the leader
+    /// it requests no backfill.
     VotesUnarchived,
     /// A torn write to the journal is replayed.
     JournalUnchecked,

@@ -16,6 +16,7 @@ use tests::harness::cases::check;
 use tests::harness::client::encode;
 use tests::harness::cluster::STEADY_MS;
 use tests::harness::server::{binary, ctl};
+use tests::harness::site::Site;
 use tests::harness::volume::{Kind, Volume};
 use tests::harness::{Client, Cluster, Server, Value};
 
@@ -490,4 +491,28 @@ fn deleting_scattered_keys_frees_a_volume_full_of_value_files() {
     server.kill().unwrap();
     let server = Server::start(&volume.mounted.join("data"), &more).unwrap();
     check(&mut server.client().unwrap(), "GET key:77", Value::bulk(&value(77, 0)));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn store_outage_with_many_shards_leaves_a_gap_only_on_a_low_disk() {
+    let (volume, site) = (Volume::mount(Kind::Tmpfs, 64).unwrap(), Site::new().unwrap());
+    let data = volume.mounted.join("data");
+    let flags = "--cores 1 --shards 16 --archive @archive";
+    let server = site.start(data.to_str().unwrap(), flags).unwrap();
+    let mut client = server.client().unwrap();
+    client.await_reply("INFO archive", "archive_status:ok").unwrap();
+    for (megabytes, gaps) in [(30, "archive_gaps:0"), (80, "archive_gaps:1")] {
+        std::fs::rename(site.path("archive"), site.path("away")).unwrap();
+        for round in 0..megabytes {
+            assert_eq!(set(&mut client, 0, 1000, round), 1000);
+            check(&mut client, "SAVE", Value::ok());
+        }
+        client.await_reply("INFO archive", "archive_status:failing").unwrap();
+        std::fs::rename(site.path("away"), site.path("archive")).unwrap();
+        client.await_reply("INFO archive", gaps).unwrap();
+        client.await_reply("INFO archive", "archive_status:ok").unwrap();
+        site.run(&server, &format!("archive mark @archive after-{megabytes}"), true);
+        assert!(run(&mut client, "INFO archive").flat().contains(gaps), "{megabytes} MB");
+    }
 }

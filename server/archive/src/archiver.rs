@@ -8,6 +8,7 @@
 
 use replication::fault::{Fault, is_injected};
 
+use crate::backfill::{Donor, Peers};
 pub use crate::base::Need;
 use crate::catalogue::{Catalogue, log_name};
 use crate::draft::Draft;
@@ -39,6 +40,8 @@ pub struct Archiver {
     pub is_sealed: bool,
     /// The number of the node's current start. With 0, each shard is read only from its own log.
     pub incarnation: u64,
+    pub peers: Peers,
+    donor: Donor,
     /// `stored` was fetched since the last leadership change.
     pub(crate) is_current: bool,
     pub(crate) draft: Option<Draft>,
@@ -80,6 +83,8 @@ impl Archiver {
             last_conflict: self.last_conflict,
             is_sealed: self.is_sealed,
             incarnation: self.incarnation,
+            peers: std::mem::take(&mut self.peers),
+            donor: std::mem::take(&mut self.donor),
             wants_base: self.wants_base,
             cuts: std::mem::take(&mut self.cuts),
             split_positions: std::mem::take(&mut self.split_positions),
@@ -94,11 +99,20 @@ impl Archiver {
         files: &mut dyn NodeFiles,
         input: &StepInput,
     ) -> Result<(Need, bool)> {
-        match self.stored.as_ref().filter(|_| self.is_current).and_then(|it| input.before_split(it))
-        {
+        // A follower's steps are as rare as a leader's inspections.
+        self.donor.is_due |=
+            input.cores.is_empty() || input.share.is_some() && self.inspection.is_due;
+        let current = self.stored.as_ref().filter(|_| self.is_current);
+        let (need, mut has_more) = match current.and_then(|it| input.before_split(it)) {
             Some(old) => self.step_to_split(store, files, &old),
             None => self.step_current_shards(store, files, input),
+        }?;
+        // A cluster with another history must not supply entries.
+        if let Some(stored) = self.stored.as_ref().filter(|_| input.is_confirmed) {
+            let peers = &mut self.peers;
+            has_more |= self.donor.step(store, files, (stored, input), peers, self.incarnation)?;
         }
+        Ok((need, has_more))
     }
 
     pub(crate) fn step_current_shards(
@@ -123,7 +137,8 @@ impl Archiver {
         let draft = self
             .draft
             .get_or_insert_with(|| self.split_positions.new_draft(self.stored.as_ref(), input));
-        let name = log_name(draft.head.catalogue.object);
+        let number = draft.head.catalogue.object;
+        let name = log_name(number);
         let mut has_more = self.unsent.is_some();
         if !has_more {
             if self.inspection.record_findings(&mut draft.head.catalogue) {
@@ -133,7 +148,8 @@ impl Archiver {
             // After a split the base goes first, so that it serves the very next cut.
             let awaits_base = draft.head.catalogue.is_at_split() && input.ending_split().is_none();
             if !awaits_base || draft.bases.is_uploaded() {
-                draft.fill(files, input, self.incarnation)?;
+                let peers = self.peers.to_ask(self.stored.as_ref());
+                draft.fill(store, files, input, self.incarnation, peers)?;
             }
             has_more = draft.is_full(input);
             draft.head.catalogue.window_ms = input.policy.window_ms;
@@ -143,7 +159,6 @@ impl Archiver {
         }
         if let Some(bytes) = &self.unsent {
             if !object::create(store, &name, bytes)? {
-                let number = draft.head.catalogue.object;
                 self.on_name_conflict(store, number)?;
                 self.reset();
                 return Ok((Need::Nothing, true));
@@ -151,8 +166,7 @@ impl Archiver {
             self.last_written = Some((name, bytes[..FINGERPRINT_BYTES].to_vec()));
             self.written.record(&std::mem::take(&mut draft.body), bytes);
             let before = self.stored.replace(draft.head.catalogue.clone());
-            self.is_swept &=
-                before.is_some_and(|before| before.bases == draft.head.catalogue.bases);
+            self.is_swept &= before.is_some_and(|it| it.bases == draft.head.catalogue.bases);
             (self.unsent, draft.is_catalogue_dirty) = (None, false);
             draft.head.cuts.clear();
             draft.head.catalogue.object += 1;

@@ -10,7 +10,7 @@ use replication::fault::{Fault, is_injected};
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Cut, Image, Point, base_name};
 use crate::image::ImageReader;
-use crate::limits::{INCREMENTS_BYTES_MAX, INCREMENTS_MAX, OBJECT_BYTES};
+use crate::increments::{Increment, Increments};
 use crate::node::{NodeFiles, StepInput};
 use crate::object::{self, Record};
 use crate::store::ObjectStore;
@@ -21,8 +21,7 @@ pub struct Bases {
     is_requested: bool,
     /// The images of the last base of this archiver.
     last_images: Vec<Image>,
-    /// Per shard, the entries since the last upload began. `None` if over the size limit.
-    increments: Vec<Option<Vec<u8>>>,
+    increments: Increments,
 }
 
 /// What a base upload needs to make progress.
@@ -39,7 +38,7 @@ pub enum Need {
 struct Upload {
     base: Base,
     /// By shard: the index that its image must reach, and its entries since the last base.
-    targets: Vec<(u64, Option<Vec<u8>>)>,
+    targets: Vec<(u64, Option<Increment>)>,
     images: Vec<Image>,
     /// The checkpoint being uploaded.
     reader: Option<ImageReader>,
@@ -56,10 +55,7 @@ impl Bases {
 
     /// Keeps an archived entry for the next incremental base.
     pub fn record_entry(&mut self, record: Record<'_>) {
-        let bytes_max = INCREMENTS_BYTES_MAX / self.increments.len().max(1);
-        let Some(increment) = self.increments.get_mut(usize::from(record.shard)) else { return };
-        increment.take_if(|body| body.len() + record.bytes.len() > bytes_max);
-        increment.iter_mut().for_each(|body| record.put(body));
+        self.increments.add(record);
     }
 
     pub fn is_uploaded(&self) -> bool {
@@ -93,10 +89,11 @@ impl Bases {
     ) -> Result<Need> {
         let is_due = next.is_base_due(input.policy.base_every_ms);
         if std::mem::take(&mut self.is_requested) || self.upload.is_none() && is_due {
-            let new = vec![Some(Vec::new()); input.shard_count];
-            self.upload =
-                Some(Upload::new(next, input.nonce, std::mem::replace(&mut self.increments, new)));
+            let last = std::mem::replace(&mut self.increments, Increments::new(input.shard_count));
+            self.upload = Some(Upload::new(next, input.nonce, last.by_shard));
         }
+        let images = self.upload.as_ref().map_or(&self.last_images[..], Upload::finished_images);
+        self.increments.spill(store, images, next.object, input)?;
         let Some(upload) = &mut self.upload else { return Ok(Need::Nothing) };
         if upload.unsent.is_none()
             && !upload.has_manifest
@@ -118,7 +115,7 @@ impl Bases {
 }
 
 impl Upload {
-    fn new(next: &Catalogue, nonce: u64, mut increments: Vec<Option<Vec<u8>>>) -> Upload {
+    fn new(next: &Catalogue, nonce: u64, mut increments: Vec<Option<Increment>>) -> Upload {
         let name = base_name(next.object, nonce);
         increments.resize(next.shards.len(), None);
         Upload {
@@ -132,6 +129,10 @@ impl Upload {
         }
     }
 
+    fn finished_images(&self) -> &[Image] {
+        &self.images[..self.images.len() - usize::from(self.reader.is_some())]
+    }
+
     /// Makes the next object, or names the shard that needs a newer checkpoint.
     fn prepare(
         &mut self,
@@ -139,22 +140,26 @@ impl Upload {
         last_images: &[Image],
         input: &StepInput,
     ) -> Result<Option<u16>> {
-        let (shard, mut body) =
-            (self.images.len() - usize::from(self.reader.is_some()), Vec::new());
+        let (shard, mut body) = (self.finished_images().len(), Vec::new());
         let Some((min_index, increment)) = self.targets.get_mut(shard) else {
             let name = self.base.manifest_name();
             let bytes = object::seal(&name, &self.images, &[]);
             (self.unsent, self.has_manifest) = (Some((name, bytes)), true);
             return Ok(None);
         };
-        if let Some((image, entries)) = last_images
+        if let Some((last, increment)) = last_images
             .get(shard)
             .zip(increment.take())
-            .filter(|(image, entries)| is_increment_worthwhile(image, entries))
+            .filter(|(image, increment)| increment.is_worthwhile(image))
         {
-            let increment_bytes = image.increment_bytes + entries.len() as u64;
-            self.images.push(Image { index: *min_index, increment_bytes, ..image.clone() });
-            body = entries;
+            self.images.push(Image {
+                parts: [&last.parts[..], &increment.parts].concat(),
+                payload_bytes: last.payload_bytes,
+                increment_bytes: last.increment_bytes + increment.bytes,
+                index: *min_index,
+            });
+            self.base.bytes += increment.stored_bytes;
+            body = increment.body;
         } else if !self
             .read_checkpoint(files, shard as u16, &mut body, input)
             .inspect_err(|_| self.images.truncate(shard))?
@@ -189,13 +194,7 @@ impl Upload {
                 reader
             }
         };
-        self.reader = reader.read(body, input)?;
+        self.reader = reader.read(&mut self.images[usize::from(shard)], body, input)?;
         Ok(true)
     }
-}
-
-/// Entries are slower to restore than a checkpoint, so they may add half of its size.
-fn is_increment_worthwhile(image: &Image, entries: &[u8]) -> bool {
-    image.increment_bytes + entries.len() as u64 <= image.payload_bytes / 2
-        && image.parts.len() <= image.payload_bytes as usize / OBJECT_BYTES + INCREMENTS_MAX
 }

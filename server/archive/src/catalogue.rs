@@ -3,6 +3,8 @@
 //! Each header holds the catalogue: the archive's list of bases (snapshots) and restorable ranges.
 //! A cut is a consistent restore point across all shards, and a mark is a named cut.
 
+use std::cmp::Ordering;
+
 use engine::effect::cut::CutEffect;
 use replication::fault::{Fault, is_injected};
 use serde::{Deserialize, Serialize};
@@ -259,8 +261,7 @@ impl Catalogue {
     }
 
     pub fn check_owner(&self, owner: &Owner) -> Result<()> {
-        let expected = (&format!("{:032x}", owner.cluster), owner.shard_count);
-        if (&self.cluster, self.shards.len()) != expected {
+        if self.cluster != format!("{:032x}", owner.cluster) {
             return Err("the archive belongs to other data. Give --archive a new prefix".into());
         }
         let is_of_original = !owner.copy_id.is_empty() && owner.copy_id != self.copy_id;
@@ -270,7 +271,18 @@ impl Catalogue {
                         server and run quoring-ctl moved"
                 .into());
         }
-        Ok(())
+        let (archived, own) = (self.shards.len(), owner.shard_count);
+        match archived.cmp(&own) {
+            Ordering::Equal => Ok(()),
+            Ordering::Greater => Err(format!(
+                "the archive has {archived} shards, and this node has not completed that split. A \
+                 cluster node does so by itself: leave --archive as it is"
+            )),
+            Ordering::Less => Err(format!(
+                "the archive has {archived} shards, and lacks the split into {own}. Wait if that \
+                 has just run. If it ran without this archive, give --archive a new prefix"
+            )),
+        }
     }
 
     pub(crate) fn is_base_due(&self, every_ms: u64) -> bool {

@@ -73,6 +73,10 @@ impl Entries {
         Ok(())
     }
 
+    pub fn is_undecided(&self, index: u64) -> bool {
+        self.undecided.iter().any(|entry| entry.index == index)
+    }
+
     /// A void record cancels earlier entries only once it is decided itself.
     pub fn decide(&mut self, through: u64) {
         if self.undecided.back().is_none_or(|last| last.index < through) {

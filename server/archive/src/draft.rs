@@ -5,11 +5,14 @@
 //! Only decided entries are added: those that no failover or aborted transaction can undo. With a
 //! single leader, a cut is an entry of shard 0 that names one log index per shard.
 
+use std::collections::BTreeSet;
+
 use crc32c::crc32c;
 use engine::effect::cut::CutEffect;
 use replication::fault::{Fault, is_injected};
 
 use crate::Result;
+use crate::backfill::{Answer, Backfill, Peers};
 use crate::base::Bases;
 use crate::catalogue::{Catalogue, End, Head, Position};
 use crate::decided::Entries;
@@ -18,6 +21,7 @@ use crate::limits::OBJECT_CUTS_MAX;
 use crate::node::{CoreView, NodeFiles, StepInput};
 use crate::object::{Kind, Record};
 use crate::split::FIRST_INDEX;
+use crate::store::ObjectStore;
 use crate::tail::Tail;
 
 /// The error of a node whose log contradicts the archive.
@@ -39,6 +43,9 @@ pub struct Draft {
     /// The next cut in shard 0, waiting for the other shards' entries up to it.
     pending_cut: Option<CutEffect>,
     has_diverged: bool,
+    /// Shards whose next entry is in no local log. Reading stops until they are resolved.
+    holes: BTreeSet<usize>,
+    backfill: Option<Backfill>,
 }
 
 impl Draft {
@@ -69,6 +76,8 @@ impl Draft {
             earlier: None,
             entries: (0..input.shard_count).map(|_| Entries::default()).collect(),
             pending_cut: None,
+            holes: BTreeSet::new(),
+            backfill: None,
         };
         if stored.is_none() {
             draft.skip_to_present(input);
@@ -85,17 +94,72 @@ impl Draft {
         self.head.catalogue.advance_to(stored);
     }
 
-    /// Reads until the object is full or the logs end. Logs that the next cut needs come first.
-    /// `incarnation` numbers the node's current start.
+    /// Reads until the object is full, the logs end, or an entry is awaited from `peers`. Without
+    /// them, a missing entry is a gap. `incarnation` numbers the node's current start.
     pub fn fill(
+        &mut self,
+        store: &dyn ObjectStore,
+        files: &mut dyn NodeFiles,
+        input: &StepInput,
+        incarnation: u64,
+        mut peers: Option<&Peers>,
+    ) -> Result<()> {
+        for (tail, view) in self.tails.iter_mut().zip(&input.cores) {
+            tail.refresh(files, view)?;
+        }
+        loop {
+            self.retry_holes(input);
+            self.read_logs(files, input, incarnation)?;
+            let Some(&shard) = self.holes.first().filter(|_| !self.is_full(input)) else {
+                return Ok(());
+            };
+            let next = &self.head.catalogue;
+            let missing = (shard as u16, next.shards[shard].index + 1);
+            let answer = match (peers, &mut self.backfill) {
+                (None, _) => Answer::Unavailable,
+                (Some(peers), Some(backfill)) => backfill.poll(store, missing, peers)?,
+                (Some(peers), None) => {
+                    self.backfill = Some(Backfill::request(store, next, missing.0, input, peers)?);
+                    Answer::Pending
+                }
+            };
+            match answer {
+                Answer::Pending => return Ok(()),
+                Answer::Obsolete => self.backfill = None,
+                Answer::Entries(entries) => {
+                    let queue = &mut self.entries[shard].decided;
+                    entries.into_iter().rev().for_each(|entry| queue.push_front(entry));
+                }
+                Answer::Unavailable => {
+                    (peers, self.backfill) = (None, None);
+                    self.skip_to_present(input);
+                }
+            }
+        }
+    }
+
+    /// Adds the entries that waited behind holes. A hole that remains is found again.
+    fn retry_holes(&mut self, input: &StepInput) {
+        for shard in std::mem::take(&mut self.holes) {
+            if input.decided_indexes().all(|(led, _)| led != shard) {
+                self.entries[shard] = Entries::default();
+            }
+            self.add_decided(shard, input);
+            self.add_cut_if_covered(input);
+        }
+    }
+
+    fn can_read(&self, input: &StepInput) -> bool {
+        !self.is_full(input) && !self.has_diverged && self.holes.is_empty()
+    }
+
+    /// Logs that the next cut needs come first.
+    fn read_logs(
         &mut self,
         files: &mut dyn NodeFiles,
         input: &StepInput,
         incarnation: u64,
     ) -> Result<()> {
-        for (tail, view) in self.tails.iter_mut().zip(&input.cores) {
-            tail.refresh(files, view)?;
-        }
         let mut earlier = match self.earlier.take() {
             Some(earlier) => earlier,
             None => EarlierStarts::new(files, input, incarnation)?,
@@ -105,7 +169,7 @@ impl Draft {
         result?;
         let mut unread: Vec<&CoreView> =
             input.cores.iter().filter(|it| !it.points.is_empty()).collect();
-        while !self.is_full(input) && !self.has_diverged {
+        while self.can_read(input) {
             let is_wanted = |view: &&CoreView| {
                 let lags = |&(shard, _): &(u16, u64)| self.is_behind_cut(shard.into());
                 self.pending_cut.is_none() || view.points.iter().any(lags)
@@ -125,7 +189,7 @@ impl Draft {
         files: &mut dyn NodeFiles,
         input: &StepInput,
     ) -> Result<()> {
-        while !self.is_full(input) && !self.has_diverged {
+        while self.can_read(input) {
             let awaited = (0..input.shard_count).filter(|shard| match self.pending_cut {
                 Some(_) => *shard > 0 && self.is_behind_cut(*shard),
                 None => *shard == 0,
@@ -174,7 +238,7 @@ impl Draft {
                 if self.entries[shard].decided.is_empty()
                     && self.head.catalogue.shards[shard].index < decided_index
                 {
-                    self.skip_to_present(input);
+                    self.holes.insert(shard);
                 }
             }
             return Ok(false);
@@ -196,7 +260,8 @@ impl Draft {
             && let Some((index, effects)) = self.entries[shard].decided.pop_front()
         {
             if index > self.head.catalogue.shards[shard].index + 1 {
-                self.skip_to_present(input);
+                self.holes.insert(shard);
+                return self.entries[shard].decided.push_front((index, effects));
             }
             if index <= self.head.catalogue.shards[shard].index {
                 self.has_diverged |= self.contradicts(shard, index, &effects);
@@ -251,11 +316,12 @@ impl Draft {
         (self.pending_cut, self.is_catalogue_dirty) = (None, true);
     }
 
-    /// Skips entries that no local log has. Later cuts are restorable only with a new base.
+    /// Skips entries that no node supplies. Later cuts are restorable only with a new base.
     fn skip_to_present(&mut self, input: &StepInput) {
         for (shard, decided_index) in input.decided_indexes() {
             let position = &mut self.head.catalogue.shards[shard];
-            position.index = position.index.max(decided_index);
+            let queued = self.entries[shard].decided.front().map_or(0, |(index, _)| index - 1);
+            position.index = position.index.max(decided_index).max(queued);
         }
         if !is_injected(Fault::GapUnrecorded) {
             self.head.catalogue.end_range(End::Gap);

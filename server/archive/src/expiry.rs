@@ -76,6 +76,7 @@ pub fn sweep(store: &dyn ObjectStore, stored: &Catalogue, unix_ms: i64) -> Resul
                 Err(_) => obsolete.retain(|name| first_object_of(name) > Some(base.first_object)),
             }
         }
+        obsolete.extend(store.list(crate::backfill::PREFIX, "", usize::MAX)?);
         // Keep uploads in progress, which began after the newest base.
         let is_upload_finished =
             |name: &str| first_object_of(name).is_some_and(|first| first <= newest.first_object);
@@ -91,6 +92,6 @@ fn parse_hold(name: &str) -> Option<(i64, u64)> {
 }
 
 fn first_object_of(part: &str) -> Option<u64> {
-    let (digits, _) = part.strip_prefix("base/")?.split_once('-')?;
+    let (digits, _) = part.split_once('/')?.1.split_once('-')?;
     u64::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 16)
 }

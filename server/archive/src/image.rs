@@ -37,19 +37,26 @@ impl ImageReader {
             return Ok(None);
         }
         Record { kind: Kind::Contents, shard, index, bytes: &summary.contents }.put(body);
-        let image = Image { index, payload_bytes: summary.payload_bytes, ..Image::default() };
+        let image = Image { index, ..Image::default() };
         let reader = ResolvingReader::new(reader, input.values.as_ref())?;
         Ok(Some((ImageReader { shard, reader }, image)))
     }
 
-    /// Fills the body of a part. `None` at the checkpoint's end.
-    pub fn read(mut self, body: &mut Vec<u8>, input: &StepInput) -> Result<Option<ImageReader>> {
+    /// Fills the body of a part. `None` at the checkpoint's end. The image's size counts values,
+    /// where the file may have only references to them.
+    pub fn read(
+        mut self,
+        image: &mut Image,
+        body: &mut Vec<u8>,
+        input: &StepInput,
+    ) -> Result<Option<ImageReader>> {
         let (shard, Index(index)) = (self.shard, self.reader.summary().identity.index);
         while body.len() < input.policy.object_bytes {
-            match self.reader.next_block().map_err(|it| damage(shard, it))? {
-                Some(bytes) => Record { kind: Kind::Block, shard, index, bytes }.put(body),
-                None => return Ok(None),
-            }
+            let Some(bytes) = self.reader.next_block().map_err(|it| damage(shard, it))? else {
+                return Ok(None);
+            };
+            image.payload_bytes += bytes.len() as u64;
+            Record { kind: Kind::Block, shard, index, bytes }.put(body);
         }
         Ok(Some(self))
     }

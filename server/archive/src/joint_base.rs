@@ -92,7 +92,7 @@ impl JointBase {
         input: &StepInput,
     ) -> Result<()> {
         let shard = reader.shard;
-        let rest = reader.read(&mut body, input)?;
+        let rest = reader.read(&mut upload.image, &mut body, input)?;
         if !body.is_empty() {
             let (base, number) = (self.request.base_name(), upload.image.parts.len());
             let name = format!("{base}/{shard:05}-{:016x}-{number:06}", upload.nonce);

@@ -21,11 +21,19 @@ pub const WAITING_CUTS_MAX: usize = 3600;
 /// Log read size, small enough not to delay log writes.
 pub const LOG_PIECE_BYTES: usize = 128 << 10;
 
-/// Memory for the entries since the last base, kept for an incremental base.
+/// Memory for the entries since the last base, kept for an incremental base. The rest is stored.
 pub const INCREMENTS_BYTES_MAX: usize = 64 << 20;
 
 /// Parts that a shard may have beside those of its checkpoint.
 pub const INCREMENTS_MAX: usize = 30;
+
+/// A shard may have a further part for each this many bytes of its checkpoint.
+pub(crate) const IMAGE_BYTES_PER_PART: u64 = OBJECT_BYTES as u64 / 8;
+
+/// How long a leader waits for a node that does not answer a backfill request: three polls of a
+/// follower, and at least the time for a restart.
+pub(crate) const BACKFILL_WAIT_PERIODS: u64 = 36;
+pub(crate) const BACKFILL_WAIT_MS_MIN: u64 = 45_000;
 
 /// Cap on the age added between two cuts, so that a clock jump expires nothing.
 pub const AGE_STEP_MS_MAX: i64 = 300_000;

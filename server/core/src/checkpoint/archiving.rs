@@ -4,9 +4,9 @@
 //! A cut is a consistent point across all shards, and a mark is a named cut. A step is one
 //! background run of the archiver. A rehearsal is a test restore.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use archive::archiver::{Need, OTHER_HISTORY};
+use archive::archiver::{Archiver, Need, OTHER_HISTORY};
 use archive::catalogue::Catalogue;
 use archive::limits::{
     CUTS_AFTER_MARK, FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX, OBJECTION_CUTS,
@@ -58,6 +58,9 @@ pub struct Archiving {
     pub has_peers: bool,
     /// The number of the node's current start.
     pub(crate) incarnation: u64,
+    pub(crate) other_nodes: Vec<u64>,
+    /// The positions of the cores' logs, for answering a backfill request.
+    logs: BTreeMap<u16, CoreView>,
 
     /// The archive that all state here refers to.
     location: String,
@@ -170,6 +173,18 @@ impl Archiving {
     pub fn set_leader(&mut self, context: &Context, leader: Option<NodeId>) {
         if self.leader.map(|(node, _)| node) != leader {
             self.leader = leader.map(|node| (node, divergence_deadline_ns(context)));
+            self.step_when_confirmed(context.now.mono_ns);
+        }
+    }
+
+    pub(crate) fn on_log_view(&mut self, context: &Context, mut view: CoreView) {
+        // The other core may have switched to the shards of a split first.
+        view.points.retain(|(shard, _)| usize::from(*shard) < context.shard_count());
+        self.logs.insert(view.log.core, view);
+        if self.logs.len() == context.config.cores {
+            // The pause lets the records that the views count reach the disk.
+            let due_ns = context.now.mono_ns + short_pause_ns(context);
+            (self.next_step_ns, self.due_ns) = (self.next_step_ns.min(due_ns), 0);
         }
     }
 
@@ -203,6 +218,7 @@ impl Archiving {
     /// Drops the poll of the old shards, and archives their last entries at once.
     pub(super) fn on_split(&mut self) {
         (self.poll, self.due_ns, self.next_step_ns, self.next_object_ns) = (None, 0, 0, 0);
+        self.logs.clear();
         self.force_cut();
     }
 
@@ -304,6 +320,32 @@ impl Archiving {
             && self.leader.is_some_and(|(_, from_ns)| now_ns >= from_ns.max(self.diverged_until_ns))
     }
 
+    /// A new leader may wait for a backfill, which this node answers only once it is confirmed.
+    fn step_when_confirmed(&mut self, now_ns: u64) {
+        if let Some((_, from_ns)) =
+            self.leader.filter(|it| it.1 > now_ns && !self.figures.is_leader)
+        {
+            self.next_step_ns = self.next_step_ns.min(from_ns);
+        }
+    }
+
+    fn describe_node(&mut self, context: &Context, archiver: &mut Archiver) {
+        if !is_injected(Fault::EarlierLogsUnread) {
+            archiver.incarnation = self.incarnation;
+        }
+        let peers = &mut archiver.peers;
+        peers.local_node = context.node.node;
+        if !is_injected(Fault::VotesUnarchived) {
+            peers.other_nodes.clone_from(&self.other_nodes);
+        }
+        peers.now_ms = context.now.mono_ns / 1_000_000;
+        peers.period_ms = context.config.archive.every_ms;
+        peers.logs.clear();
+        if self.logs.len() == context.config.cores {
+            peers.logs.extend(std::mem::take(&mut self.logs).into_values());
+        }
+    }
+
     /// Starts one background run of the archiver.
     pub fn start_step(
         &mut self,
@@ -324,9 +366,7 @@ impl Archiving {
             archiver.reset();
             self.force_cut();
         }
-        if !is_injected(Fault::EarlierLogsUnread) {
-            archiver.incarnation = self.incarnation;
-        }
+        self.describe_node(context, &mut archiver);
         archiver.wants_base |= std::mem::take(&mut self.wants_base);
         let (settings, directory) = (context.config.archive.clone(), context.config.dir.clone());
         archiver.cuts.take_from(&mut self.cuts);
@@ -359,6 +399,7 @@ impl Archiving {
         let pause_ns = (settings.every_ms * 1_000_000).saturating_mul(steps);
         let after_pause_ns = context.now.mono_ns.saturating_add(pause_ns);
         self.next_step_ns = if share.is_some() { self.next_object_ns } else { after_pause_ns };
+        self.step_when_confirmed(context.now.mono_ns);
         if has_split {
             archiver.on_split(&input);
         }

@@ -31,6 +31,9 @@ const WARNING_INTERVAL_NS: u64 = 1_000_000_000;
 /// A core reports its usage when that has changed by this part of its share of the volume.
 const REPORT_STEPS: u64 = 128;
 
+/// Retained log may take nine tenths of the spare space, so it is freed before clients must wait.
+const RETAINED_PER_SPARE_BYTE: u64 = 9;
+
 /// A core's view of disk space.
 #[derive(Default)]
 pub struct DiskSpace {
@@ -39,6 +42,10 @@ pub struct DiskSpace {
     /// Caps the log volume that triggers a shard's checkpoint, and the log retained for other
     /// nodes. `None` before the first check.
     threshold_bytes_max: Option<u64>,
+    /// The shards that share this core's log.
+    shard_count: u64,
+    /// The free space beyond the point at which it is low.
+    spare_bytes: Option<u64>,
     /// A checkpoint being verified, so that its predecessor can be deleted.
     verifying: Option<(ShardId, Index)>,
     /// When the last checkpoint failed, if it ran out of space.
@@ -72,8 +79,12 @@ impl DiskUsage {
 
     /// Whether free space is too low for each core's next checkpoint and two segments.
     pub fn is_short(&self, available_bytes: u64) -> bool {
+        self.spare_bytes(available_bytes).is_none()
+    }
+
+    fn spare_bytes(&self, available_bytes: u64) -> Option<u64> {
         let needed = self.cores * (self.next_bytes + 2 * self.segment_bytes);
-        available_bytes.saturating_add(self.written_bytes) < needed
+        available_bytes.saturating_add(self.written_bytes).checked_sub(needed)
     }
 
     /// Whether the data and the next checkpoint would not fit even after all cleanup. With more
@@ -155,11 +166,15 @@ impl DiskSpace {
         bytes.min(self.threshold_bytes_max.unwrap_or(u64::MAX))
     }
 
-    /// Caps the log bytes retained for other nodes.
+    /// Caps the log bytes retained for other nodes, at about a quarter of this core's share.
     pub(crate) fn cap_retained(&self, bytes: u64) -> u64 {
-        let max_bytes =
-            self.threshold_bytes_max.map_or(u64::MAX, |threshold| threshold.saturating_mul(2));
-        if self.is_low { 0 } else { bytes.min(max_bytes) }
+        let threshold_bytes = self.threshold_bytes_max.unwrap_or(u64::MAX);
+        self.cap_unarchived(bytes.min(threshold_bytes.saturating_mul(2 * self.shard_count.max(1))))
+    }
+
+    /// Caps the log bytes retained for the archive.
+    pub(crate) fn cap_unarchived(&self, bytes: u64) -> u64 {
+        bytes.min(self.spare_bytes.unwrap_or(u64::MAX).saturating_mul(RETAINED_PER_SPARE_BYTE))
     }
 }
 
@@ -208,6 +223,8 @@ impl Checkpoints {
         }
         space.threshold_bytes_max =
             Some(usage.threshold_bytes_max_for(own.newest_bytes, usable_bytes));
+        space.shard_count = own.shards;
+        space.spare_bytes = Some(usage.spare_bytes(usable_bytes).unwrap_or(0));
         log.spare_volume(space.is_low);
         let now_ns = context.now.mono_ns;
         let failed_ns = space.out_of_space_ns.filter(|at_ns| now_ns >= at_ns + SEGMENT_RETRY_NS);

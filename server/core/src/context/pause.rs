@@ -7,6 +7,8 @@ pub struct Pause {
     pub(crate) until_ns: u64,
     /// All commands are paused, not only writes.
     pub(crate) pauses_all: bool,
+    /// Writes wait for the archive's final cut until then, whatever clients ask for.
+    cut_until_ns: u64,
     is_read_only: bool,
     /// Paused or read-only. Cached so that a read tests one flag.
     is_data_frozen: bool,
@@ -41,7 +43,22 @@ impl Pause {
         self.is_data_frozen |= self.is_on();
     }
 
+    pub(crate) fn extend_for_cut(&mut self, until_ns: u64) {
+        self.cut_until_ns = until_ns;
+        self.extend(until_ns, false);
+    }
+
+    /// CLIENT UNPAUSE ends only what CLIENT PAUSE has begun.
+    pub(crate) fn unpause(&mut self, now_ns: u64) {
+        let cut_until_ns = self.cut_until_ns;
+        self.end();
+        if now_ns < cut_until_ns {
+            self.extend_for_cut(cut_until_ns);
+        }
+    }
+
     pub(crate) fn end(&mut self) {
+        self.cut_until_ns = 0;
         (self.until_ns, self.pauses_all, self.is_data_frozen) = (0, false, self.is_read_only);
     }
 

@@ -16,11 +16,12 @@ use replication::ids::ShardId;
 use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
-use crate::mesh::archive::{ArchiveCommand, ArchiveMessage, Polled};
+use crate::mesh::archive::{ArchiveCommand, ArchiveMessage, BackfillMessage, Polled};
 use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::events::EventKind;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
+use crate::routes::cold::messages as cold;
 use crate::routes::fan_out::messages::{CoreResponse, Requester};
 use crate::routes::trip::messages::Gather;
 use crate::routes::trip::state::Purpose;
@@ -58,7 +59,8 @@ fn schedule(core: &mut Core) {
     }
     archiving.incarnation = checkpoints.incarnation.0;
     replication.membership.pass_upload_requests(archiving);
-    archiving.has_peers = replication.membership.other_nodes().next().is_some();
+    archiving.other_nodes = replication.membership.other_nodes().map(|(node, _)| node.0).collect();
+    archiving.has_peers = !archiving.other_nodes.is_empty();
     let leader_epoch =
         (!replication.leadership.has_lost_leadership()).then_some(replication.leadership.epoch());
     let (is_for_step, is_for_cut) = archiving.take_due(context, leader_epoch);
@@ -146,13 +148,18 @@ pub(super) fn on_message(core: &mut Core, message: ArchiveMessage) {
         }
         ArchiveMessage::CheckpointWanted(shard) => checkpoints.request_checkpoint(shard),
         ArchiveMessage::UploadWanted => checkpoints.archiving.upload_soon(),
-        ArchiveMessage::PauseWrites(until_ns) => context.pause.extend(until_ns, false),
+        ArchiveMessage::PauseWrites(until_ns) => context.pause.extend_for_cut(until_ns),
         ArchiveMessage::AllowShutdown => final_cut::on_shutdown_allowed(core),
     }
 }
 
 #[cold]
-pub(super) fn on_step_done(core: &mut Core, step: Box<ArchiveStep>) {
+pub(super) fn on_step_done(core: &mut Core, mut step: Box<ArchiveStep>) {
+    if std::mem::take(&mut step.archiver.peers.wants_logs) {
+        for to in 0..core.context.config.cores as u16 {
+            core.deliver(to, backfill_message(BackfillMessage::LogViewWanted));
+        }
+    }
     if let Need::Checkpoint(shard) = core.checkpoints.archiving.on_step(&core.context, step) {
         send_to_core(core, core.context.owner_of(shard), ArchiveMessage::CheckpointWanted(shard));
     }
@@ -167,6 +174,21 @@ pub(super) fn on_step_done(core: &mut Core, step: Box<ArchiveStep>) {
     let is_on = core.context.config.archive.is_on();
     if is_on && core.checkpoints.archiving.is_rehearsal_due(&core.context) {
         start_restore_rehearsal(core);
+    }
+}
+
+#[cold]
+pub(crate) fn on_backfill_message(core: &mut Core, message: BackfillMessage) {
+    match message {
+        BackfillMessage::LogViewWanted => {
+            core.store.scheduler.request_flush();
+            if let Some(view) = log_view(core, core.context.local_shards()) {
+                core.deliver(COORDINATOR, backfill_message(BackfillMessage::LogView(view)));
+            }
+        }
+        BackfillMessage::LogView(view) => {
+            core.checkpoints.archiving.on_log_view(&core.context, view)
+        }
     }
 }
 
@@ -221,20 +243,28 @@ pub(crate) fn on_cut_shards(core: &mut Core, loan: Loan, gather: &Gather) {
     requester.into_iter().for_each(|requester| core.send_response(requester, CoreResponse::Done));
 }
 
-fn poll_response(Core { context, store, replication, .. }: &Core) -> Option<Polled> {
-    let log = store.log.as_ref().filter(|_| replication.may_expire_and_evict(context))?;
-    // Report only shards led here: a deposed leader may lack entries that are already archived.
-    let led_shards = replication.led_shards(context)?.into_iter();
-    let view = CoreView {
+fn log_view(
+    Core { context, store, .. }: &Core,
+    shards: impl Iterator<Item = u16>,
+) -> Option<CoreView> {
+    let log = store.log.as_ref()?;
+    Some(CoreView {
         log: replication::log::LogIdentity { core: context.id, ..context.node },
         segment: log.current_segment().unwrap_or(0),
         durable: log.written(),
         appended: log.appended(),
-        points: led_shards
-            .clone()
-            .map(|shard| (shard, store.release.point(ShardId(shard)).0))
-            .collect(),
-    };
+        points: shards.map(|shard| (shard, store.release.point(ShardId(shard)).0)).collect(),
+    })
+}
+
+fn poll_response(core: &Core) -> Option<Polled> {
+    let Core { context, store, replication, .. } = core;
+    if !replication.may_expire_and_evict(context) {
+        return None;
+    }
+    // Report only shards led here: a deposed leader may lack entries that are already archived.
+    let led_shards = replication.led_shards(context)?.into_iter();
+    let view = log_view(core, led_shards.clone())?;
     let changes = led_shards.map(|shard| Some(store.shards.get(shard.into())?.stats.changes)).sum();
     Some(Polled {
         view,
@@ -292,4 +322,8 @@ pub(super) fn broadcast(core: &mut Core, message: &ArchiveMessage) {
 
 fn send_to_core(core: &mut Core, to: u16, message: ArchiveMessage) {
     core.deliver(to, Message::Archive(Box::new(message)));
+}
+
+fn backfill_message(message: BackfillMessage) -> Message {
+    Message::Cold(Box::new(cold::ColdMessage(cold::Step::Backfill(message))))
 }

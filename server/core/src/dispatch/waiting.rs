@@ -249,6 +249,11 @@ impl Core {
         }
     }
 
+    pub(crate) fn unpause(&mut self) {
+        self.context.pause.unpause(self.context.now.mono_ns);
+        self.readmit_waiting();
+    }
+
     /// The pause is over: its clients resume in the order in which they came.
     pub(crate) fn end_pause(&mut self) {
         self.context.pause.end();

@@ -22,6 +22,13 @@ pub enum ArchiveMessage {
     UploadWanted,
 }
 
+/// Collects the positions of all logs, so that this node can supply entries that a leader lacks.
+#[derive(Debug)]
+pub(crate) enum BackfillMessage {
+    LogViewWanted,
+    LogView(CoreView),
+}
+
 #[derive(Clone, Debug)]
 pub struct Polled {
     pub view: CoreView,

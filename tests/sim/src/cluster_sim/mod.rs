@@ -16,6 +16,7 @@
 //! - `chains`: the order of a connection's writes and reads. `feature_probes`: clients for
 //!   eviction and event streams.
 //! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
+//!   `gaps`: the cause of each of its gaps.
 //! - [`standby`]: two clusters, and the switches between them.
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
@@ -36,6 +37,7 @@ pub mod ending;
 pub mod events;
 pub mod faults;
 mod feature_probes;
+mod gaps;
 pub mod graph;
 pub mod growth;
 pub mod healing;

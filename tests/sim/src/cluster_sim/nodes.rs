@@ -190,6 +190,7 @@ impl World {
         self.check_invariants(machine)?;
         self.look_at_growth(machine)?;
         self.look_at_split(machine);
+        self.note_gap_causes(machine);
         if stopped {
             self.history.note(self.now_ns, || format!("node {} has stopped", machine + 1));
             self.outcome.stops += 1;
@@ -291,7 +292,11 @@ impl World {
             let State::Up(node) = &mut self.machines[machine].state else { return Ok(()) };
             node.fail_disk(core, operation, errno, &mut self.rng);
         } else if let State::Up(node) = &mut self.machines[machine].state {
+            let is_archiving = node.disk.is_archiving(core, operation);
             node.finish_disk(core, operation);
+            if is_archiving {
+                self.check_gaps()?;
+            }
         }
         self.schedule_soon(machine, core);
         Ok(())

@@ -86,8 +86,9 @@ planted! {
     EventRepeated 5 "was recorded twice"
     WritesUnleased 63 "a write ran with"
     TokenOutlivesExpiry 2 "has expired, and it is served"
+    VotesUnarchived 12 "has a gap"
     GapUnrecorded 8 "and the leader had"
-    BaseTooEarly 0 "is missing"
+    BaseTooEarly 2 "is missing"
     TimeGoesBack 5 "the time of Cut"
     ArchivesUndecided 0 "restored with other data"
     MembershipResetsSettings 3 "the founder's setting"
@@ -108,8 +109,8 @@ planted! {
     SplitTailUnarchived 0 "and the leader had|restored with other data"
     SplitLogUnchecked 18 "was split at entry|another had|Register(|Pair(|Counter(|List("
     SplitSettledEarly 8 "has no valid checkpoint"
-    StandbyRepeats 1 "differs from"
-    PromotesEarly 0 "is there without"
+    StandbyRepeats 12 "differs from"
+    PromotesEarly 1 "is there without"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
     SealUnchecked 1 "a replaced primary takes a write"
     SwitchIgnoresMemory 3 "OOM command|differs from|Register(|Pair(|Counter(|List("
@@ -335,6 +336,7 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
         }
         Fault::TimeGoesBack => Plan { archives: true, only: Some(Trouble::WallClock), ..killed },
         Fault::BaseTooEarly => Plan { archives: true, only: Some(Trouble::Partition), ..killed },
+        Fault::VotesUnarchived => Plan { archives: true, ..killed },
         Fault::GapUnrecorded => {
             let only = Some(Trouble::Partition);
             Plan { archives: true, only, shards: 1, operations: 600, ..killed }

@@ -179,6 +179,7 @@ pub struct World {
     /// The first digest seen for each shard and log index.
     pub digests: BTreeMap<(u16, u64), Digest>,
     pub(super) digests_before_split: BTreeMap<(u16, u64), Digest>,
+    pub(super) gaps: super::gaps::Gaps,
     /// The leader by shard and term.
     pub leaders: BTreeMap<(u16, u64), usize>,
     /// The error of a node that failed without a disk fault.
@@ -254,6 +255,7 @@ impl World {
             calm_since_ns: 0,
             digests: BTreeMap::new(),
             digests_before_split: BTreeMap::new(),
+            gaps: Default::default(),
             leaders: BTreeMap::new(),
             unexplained: None,
             outcome: Outcome::default(),

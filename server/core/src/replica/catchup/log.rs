@@ -55,14 +55,13 @@ impl Replication {
         };
         let retention = FollowerRetention { needed_behind: &needed_after, bytes_max };
         let archive = &context.config.archive;
+        let checkpointed = |shard| checkpoints.covered_index(shard);
+        let archived = |shard| checkpointed(shard).min(checkpoints.archiving.archived(shard));
         let awaits_archive = archive.is_on()
             && log.lack() != Some(Shortage::Space)
-            && log.covered_bytes(&|shard| checkpoints.covered_index(shard))
-                <= checkpoints.space.cap_retained(archive.log_bytes);
-        let covered = |shard| match awaits_archive {
-            true => checkpoints.covered_index(shard).min(checkpoints.archiving.archived(shard)),
-            false => checkpoints.covered_index(shard),
-        };
+            && log.covered_bytes(&checkpointed) - log.covered_bytes(&archived)
+                <= checkpoints.space.cap_unarchived(archive.log_bytes);
+        let covered = |shard| if awaits_archive { archived(shard) } else { checkpointed(shard) };
         if log.release_segments(&covered, &retention) {
             self.for_each_replica(|_, shard, replica| {
                 mark_entries_unavailable(context, store, shard, replica)

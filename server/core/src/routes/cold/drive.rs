@@ -44,6 +44,7 @@ pub(crate) fn run(core: &mut Core) {
 
 pub(crate) fn on_message(core: &mut Core, step: Step) {
     match step {
+        Step::Backfill(message) => crate::core::archive::on_backfill_message(core, message),
         Step::Loaded(read) => reads::install(core, read),
         Step::Peer { from, body } => peers::on_message(core, from, &body),
     }

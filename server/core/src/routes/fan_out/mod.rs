@@ -294,7 +294,7 @@ impl Core {
             }
             CoreRequest::Failover(request) => replication.obey_failover(context, *request),
             CoreRequest::ResetStats => self.reset_stats(),
-            CoreRequest::Unpause => self.end_pause(),
+            CoreRequest::Unpause => self.unpause(),
             CoreRequest::Refused(refusal) => record_denial(context, refusal),
             CoreRequest::ResetAclLog => context.auth.acl_log.reset(),
             CoreRequest::ResetSizeLog(log) => context.measures.size_logs[*log].reset(),

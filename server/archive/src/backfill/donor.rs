@@ -1,0 +1,178 @@
+//! Answers a backfill request from this node's logs. It never writes a log object.
+
+use std::collections::BTreeMap;
+
+use super::{PREFIX, Peers, REQUEST, Request, marker_name, part_name};
+use crate::Result;
+use crate::catalogue::Catalogue;
+use crate::decided::Entries;
+use crate::earlier::EarlierStarts;
+use crate::node::{NodeFiles, StepInput};
+use crate::object::{self, Kind, Record};
+use crate::store::ObjectStore;
+use crate::tail::Tail;
+
+#[derive(Default)]
+pub struct Donor {
+    /// The store is to be checked for requests.
+    pub is_due: bool,
+    scan: Option<Scan>,
+}
+
+/// One pass over the logs, as they were when it began.
+struct Scan {
+    folder: String,
+    /// Its ranges shrink as entries are found.
+    request: Request,
+    input: StepInput,
+    starts: EarlierStarts,
+    tails: Vec<Tail>,
+    entries: Vec<Entries>,
+    /// By shard: the first index and the body of its next part.
+    parts: BTreeMap<u16, (u64, Vec<u8>)>,
+    unsent_bytes: usize,
+}
+
+impl Donor {
+    /// Uploads about one object's worth of entries. Returns whether more work is ready.
+    pub fn step(
+        &mut self,
+        store: &dyn ObjectStore,
+        files: &mut dyn NodeFiles,
+        (stored, input): (&Catalogue, &StepInput),
+        peers: &mut Peers,
+        incarnation: u64,
+    ) -> Result<bool> {
+        if self.is_due && self.scan.is_none() {
+            let cores = std::mem::take(&mut peers.logs);
+            match next_request(store, stored, peers.local_node)? {
+                None => self.is_due = false,
+                Some(_) if cores.is_empty() => peers.wants_logs = true,
+                Some(request) => {
+                    let input = StepInput { cores, ..input.clone() };
+                    let input = input.before_split(stored).unwrap_or(input);
+                    self.scan = Some(Scan::new(files, request, input, incarnation)?);
+                }
+            }
+        }
+        // After a failed read, the next scan begins with newer positions of the logs.
+        let Some(mut scan) = self.scan.take() else { return Ok(false) };
+        let has_more = scan.read(files)?;
+        let scan = self.scan.insert(scan);
+        scan.upload(store)?;
+        if !has_more {
+            self.is_due = !scan.awaits_decision();
+            if self.is_due {
+                store.create(&marker_name(&scan.folder, peers.local_node), b"")?;
+            }
+            self.scan = None;
+        }
+        Ok(self.is_due)
+    }
+}
+
+/// The newest request that this node has yet to answer, and its folder.
+fn next_request(
+    store: &dyn ObjectStore,
+    stored: &Catalogue,
+    node: u64,
+) -> Result<Option<(String, Request)>> {
+    let names = store.list(PREFIX, "", usize::MAX)?;
+    for name in names.iter().rev() {
+        let Some(folder) = name.strip_suffix(REQUEST) else { continue };
+        let marker = marker_name(folder, node);
+        if names.binary_search(&marker).is_ok() {
+            continue;
+        }
+        let mut request: Request = object::fetch_head(store, name)?;
+        request.wanted.retain(|shard, wanted| {
+            let Some(archived) = stored.shards.get(usize::from(*shard)) else { return false };
+            *wanted = (archived.index + 1).max(*wanted.start())..=*wanted.end();
+            wanted.start() <= wanted.end()
+        });
+        if !request.wanted.is_empty() {
+            return Ok(Some((folder.into(), request)));
+        }
+        store.create(&marker, b"")?;
+    }
+    Ok(None)
+}
+
+impl Scan {
+    fn new(
+        files: &mut dyn NodeFiles,
+        (folder, request): (String, Request),
+        input: StepInput,
+        incarnation: u64,
+    ) -> Result<Scan> {
+        Ok(Scan {
+            folder,
+            request,
+            // The current start is read like the earlier ones.
+            starts: EarlierStarts::new(files, &input, incarnation + 1)?,
+            tails: input.cores.iter().map(|view| Tail::new(view, &input.keyring)).collect(),
+            entries: (0..input.shard_count).map(|_| Entries::default()).collect(),
+            parts: BTreeMap::new(),
+            unsent_bytes: 0,
+            input,
+        })
+    }
+
+    /// Returns false at the end of the logs.
+    fn read(&mut self, files: &mut dyn NodeFiles) -> Result<bool> {
+        for (tail, view) in self.tails.iter_mut().zip(&self.input.cores) {
+            tail.refresh(files, view)?;
+        }
+        while let Some(log) = self.starts.next_log(std::iter::empty()) {
+            if self.unsent_bytes >= self.input.policy.object_bytes {
+                return Ok(true);
+            }
+            let log = (log, &mut self.tails[..]);
+            let shard = self.starts.read_record(files, &self.input, log, &mut self.entries)?;
+            shard.into_iter().for_each(|shard| self.collect(shard));
+        }
+        // A decided index says nothing about entries that an unread record may have replaced.
+        let logs = self.tails.iter().zip(&self.input.cores);
+        let complete = logs.filter(|(tail, view)| tail.lsn() >= view.appended);
+        for (shard, index) in Vec::from_iter(complete.flat_map(|(_, view)| view.points.clone())) {
+            self.entries[usize::from(shard)].decide(index);
+            self.collect(shard.into());
+        }
+        Ok(false)
+    }
+
+    /// Adds the decided entries that continue the shard's part, and drops the others.
+    fn collect(&mut self, shard: usize) {
+        let decided = self.entries[shard].decided.drain(..);
+        let shard = shard as u16;
+        let Some(wanted) = self.request.wanted.get_mut(&shard) else { return };
+        for (index, effects) in decided {
+            if index == *wanted.start() && index <= *wanted.end() {
+                *wanted = index + 1..=*wanted.end();
+                let (_, body) = self.parts.entry(shard).or_insert((index, Vec::new()));
+                let before = body.len();
+                Record { kind: Kind::Entry, shard, index, bytes: &effects }.put(body);
+                self.unsent_bytes += body.len() - before;
+            }
+        }
+    }
+
+    fn upload(&mut self, store: &dyn ObjectStore) -> Result<()> {
+        while let Some((shard, (first, body))) = self.parts.first_key_value() {
+            let last = self.request.wanted[shard].start() - 1;
+            let name = part_name(&self.folder, *shard, *first, last);
+            store.create(&name, &object::seal(&name, &(), body))?;
+            self.unsent_bytes -= body.len();
+            self.parts.pop_first();
+        }
+        Ok(())
+    }
+
+    /// Whether this node has the next missing entry, but does not know yet that it is decided.
+    fn awaits_decision(&self) -> bool {
+        let Request { shard, wanted } = &self.request;
+        let wanted = wanted.get(shard).filter(|it| !it.is_empty());
+        let entries = self.entries.get(usize::from(*shard));
+        wanted.zip(entries).is_some_and(|(wanted, entries)| entries.is_undecided(*wanted.start()))
+    }
+}

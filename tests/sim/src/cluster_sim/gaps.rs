@@ -1,0 +1,81 @@
+//! Accepts a gap in the archive only if the simulator has itself seen a documented cause.
+//!
+//! Each gap is judged in the step that records it. A cause counts only at a node that had entries
+//! after the last restorable cut at the time.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use archive::catalogue::{Catalogue, End, Head};
+
+use super::machine::Machine;
+use super::world::World;
+
+#[derive(Default)]
+pub(super) struct Gaps {
+    /// The last log object that was checked.
+    checked: Option<Catalogue>,
+    /// By shard: the last entry that some node was allowed to discard before its upload.
+    expendable: BTreeMap<u16, u64>,
+}
+
+impl World {
+    /// Call after each turn of the machine.
+    pub(super) fn note_gap_causes(&mut self, machine: usize) {
+        let host = &self.machines[machine];
+        let Some(node) = host.node().filter(|_| self.plan.archives) else { return };
+        let config = &host.config;
+        let segments = (0..node.cores()).filter_map(|core| node.core(core).see().log_segment());
+        // The last two segments stay in any case.
+        let older_bytes = segments.max().unwrap_or(0).saturating_sub(2) * config.log_segment_bytes;
+        if older_bytes <= config.archive.log_bytes && !is_disk_low(host) {
+            return;
+        }
+        for shard in 0..host.shards() {
+            let replica = node.core(host.home_of(shard)).see().replica(shard);
+            let last = self.gaps.expendable.entry(shard).or_default();
+            *last = replica.map_or(u64::MAX, |it| it.last.0).max(*last);
+        }
+    }
+
+    /// Call after each step of an archiver.
+    pub(super) fn check_gaps(&mut self) -> Result<(), String> {
+        let store = &self.hosts.store().inner;
+        let Some(newest) = Catalogue::newest_number(store)? else { return Ok(()) };
+        if self.gaps.checked.as_ref().is_some_and(|it| it.object == newest) {
+            return Ok(());
+        }
+        let new = Head::fetch(store, newest)?.catalogue;
+        let Some(old) = self.gaps.checked.replace(new.clone()) else { return Ok(()) };
+        // Missing cuts of spread leaders begin the next range at once, since no entry is lost.
+        let end = |catalogue: &Catalogue| catalogue.ranges.last().map(|range| range.end);
+        let has_lost_entries = (end(&old), end(&new)) == (Some(End::Open), Some(End::Gap));
+        let is_offline_split = old.shards.len() != new.shards.len() && new.splits.is_empty();
+        let Some(cut) = old.last_cut.filter(|_| has_lost_entries && !is_offline_split) else {
+            return Ok(());
+        };
+        let members = self.members();
+        let is_gone = |it: &&Machine| it.is_rotten || it.is_lost || !members.contains(&it.number);
+        let is_explained = (0..).zip(&cut.indexes).any(|(shard, index)| {
+            let had_more = |it: &Machine| {
+                it.compared.get(usize::from(shard)).is_some_and(|(_, applied)| applied > index)
+            };
+            self.gaps.expendable.get(&shard) > Some(index)
+                || self.machines.iter().filter(is_gone).any(had_more)
+        });
+        match is_explained {
+            true => Ok(()),
+            false => Err(format!(
+                "the archive has a gap without a full log, a low disk or a lost node: {cut:?}{}",
+                self.sight()
+            )),
+        }
+    }
+}
+
+/// Whether less is free than a quarter of the disk, plus two segments for each core.
+fn is_disk_low(host: &Machine) -> bool {
+    let log_bytes = 2 * u64::from(host.cores()) * host.config.log_segment_bytes;
+    let needed_bytes = log_bytes + host.capacity_bytes.unwrap_or(0) / 4;
+    host.node().is_some_and(|node| node.disk.available.load(Ordering::Relaxed) < needed_bytes)
+}
