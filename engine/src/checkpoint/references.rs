@@ -114,8 +114,17 @@ impl Resolver {
 
 /// Passes the ID of the file of each reference in a block to `visit`.
 pub fn referenced_files(block: &[u8], mut visit: impl FnMut(u64)) -> Result<(), String> {
+    referenced_records(block, |id, _| visit(id))
+}
+
+/// The same with each record's place in its file.
+pub fn referenced_records(
+    block: &[u8],
+    mut visit: impl FnMut(u64, std::ops::Range<u32>),
+) -> Result<(), String> {
     for_each_record(block, |_, reference| {
-        reference.and_then(Reference::file_id).into_iter().for_each(&mut visit);
+        let record = reference.and_then(|it| Reference::file_id(it).zip(Reference::extent(it)));
+        record.into_iter().for_each(|(id, extent)| visit(id, extent));
         Ok(())
     })
 }

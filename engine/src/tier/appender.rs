@@ -67,6 +67,11 @@ impl Appender {
         summary: Summary,
         write_content: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Reference, String> {
+        if self.buffer.is_empty()
+            && self.file.as_ref().is_some_and(|it| self.store.has_outdated_key(&it.name))
+        {
+            self.close();
+        }
         let file = match &self.file {
             Some(file) => file,
             None => self.file.insert(self.store.create(self.store.next_id())?),

@@ -50,6 +50,9 @@ pub const UNREADABLE: &str =
 /// The cluster version from which checkpoints may refer to value files.
 pub(crate) const REFERENCES_VERSION: u16 = 9;
 
+/// Enough for the files of a shard's first 64 GiB.
+const SPARE_DESCRIPTORS_PER_SHARD: usize = 256;
+
 #[cfg(any(test, feature = "testing"))]
 thread_local! {
     /// A deliberate bug for the simulator: a value that changes in place keeps its reference.
@@ -131,6 +134,20 @@ impl Tiering {
     /// Whether any shard of the node may have a cold value.
     pub fn may_have_cold_values(&self) -> bool {
         self.store.as_ref().is_some_and(|store| store.may_have_cold_values())
+    }
+
+    /// How many of `total` file descriptors are kept for present and future value files.
+    fn reserved_descriptors(&self, total: usize, shard_count: usize) -> usize {
+        let future = self.writable_store().map_or(0, |_| shard_count * SPARE_DESCRIPTORS_PER_SHARD);
+        self.store.as_ref().map_or(0, |store| store.file_count()) + future.min(total / 4)
+    }
+
+    /// The number of clients that this leaves room for.
+    pub fn clients_max(&self, shard_count: usize) -> usize {
+        let total = self.store.as_ref().and_then(|store| store.shared_descriptors());
+        total.map_or(usize::MAX, |it| {
+            it.saturating_sub(self.reserved_descriptors(it, shard_count)).max(1)
+        })
     }
 
     /// The store, if values are to be written to it.

@@ -1,6 +1,7 @@
 //! Encodes and decodes the records of `FORMAT.md`. Must never panic on corrupt input.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
@@ -105,13 +106,36 @@ pub(super) fn reseal_all(from: &ValueFile, to: &ValueFile, bytes: &mut [u8]) {
     }
 }
 
+/// The same for an encrypted file, whose records cannot be recognized. `records` is ascending.
+pub(super) fn reseal_listed(
+    from: &ValueFile,
+    to: &ValueFile,
+    records: &[Range<u32>],
+    bytes: &mut [u8],
+) {
+    let (mut done, mut sealed) = (0, Vec::new());
+    for record in records {
+        let (start, end) = (record.start as usize, record.end as usize);
+        let stored = bytes.get(start..end).filter(|_| start >= done);
+        let Some(content) = stored.and_then(|it| unseal(from, record.start, it)) else { continue };
+        sealed.clear();
+        seal(to, record.start, &mut sealed, |out| out.extend_from_slice(&content));
+        bytes[done..start].fill(0);
+        bytes[start..end].copy_from_slice(&sealed);
+        done = end;
+    }
+    bytes[done..].fill(0);
+}
+
 pub(super) fn image_of(content: &[u8]) -> Option<Cow<'_, [u8]>> {
     let (form, stored) = content.split_first()?;
     if form & COMPRESSED == 0 {
         return Some(Cow::Borrowed(stored));
     }
+    // LZ4 expands at most 255 times.
+    let bytes_max = BYTES_MAX.min(255 * stored.len());
     let (len, block) =
-        lz4_flex::block::uncompressed_size(stored).ok().filter(|it| it.0 <= BYTES_MAX)?;
+        lz4_flex::block::uncompressed_size(stored).ok().filter(|it| it.0 <= bytes_max)?;
     lz4_flex::decompress(block, len).ok().map(Cow::Owned)
 }
 

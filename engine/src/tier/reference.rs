@@ -4,10 +4,11 @@
 //! a deletion, an undo log, a split or a discarded shard.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::store::{ValueFile, file_name};
+use super::store::ValueFile;
 use crate::image;
 use crate::keyspace::ValueRef;
 use crate::types::ValueType;
@@ -121,6 +122,13 @@ impl Reference {
         bytes.get(7..)?.first_chunk().copied().map(u64::from_be_bytes)
     }
 
+    /// The record's place in that file. It is empty for a value that was given up.
+    pub(crate) fn extent(bytes: &[u8]) -> Option<Range<u32>> {
+        let field = |at| bytes.get(at..)?.first_chunk().copied().map(u32::from_le_bytes);
+        let (len, offset) = (field(3)?, field(15)?);
+        Some(if len == 1 { 0..0 } else { offset..offset.saturating_add(len) })
+    }
+
     pub(crate) fn decode(
         bytes: &[u8],
         find: impl FnOnce(u64) -> Option<Arc<ValueFile>>,
@@ -137,7 +145,10 @@ impl Reference {
             .filter(|_| (1..=super::record::BYTES_MAX).contains(&(len as usize)))
             .ok_or(MALFORMED)?;
         let file =
-            find(id).ok_or_else(|| format!("the value file {} is missing", file_name(id, None)))?;
+            find(id).ok_or_else(|| format!("the value file {id:016x}*.values is missing"))?;
+        if Reference::extent(bytes).is_some_and(|it| file.is_truncated_before(it.end)) {
+            return Err(format!("the value file {} is truncated", file.name));
+        }
         Ok(Reference { file, offset, len, summary })
     }
 }

@@ -3,10 +3,13 @@
 //! Invariant: a file is removed only while nothing in memory holds it. No lock is held during I/O.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fmt, io};
+
+use super::record;
 
 /// The unit of all reads and writes.
 pub const PAGE_BYTES: usize = 4096;
@@ -36,6 +39,10 @@ pub trait RawFile: Send + Sync {
     fn descriptor(&self) -> Option<i32> {
         None
     }
+    /// Whether its name still leads to this file, with all that was written to it. Blocks.
+    fn is_in_place(&self) -> bool {
+        true
+    }
 }
 
 /// The keys of encryption at rest. A file's name has the label of its key.
@@ -48,6 +55,10 @@ pub trait Ciphers: Send + Sync {
         file: u64,
         label: Option<&str>,
     ) -> Result<Option<Box<dyn RecordCipher>>, String>;
+    /// Whether a rotation has replaced the key of this label.
+    fn is_outdated(&self, _label: &str) -> bool {
+        false
+    }
 }
 
 pub trait RecordCipher: Send + Sync {
@@ -65,7 +76,7 @@ pub struct ValueFile {
     pub(super) size_bytes: AtomicU64,
     /// An appender may still write to it.
     pub(super) is_open: AtomicBool,
-    /// Its name has left the directory. Only this process can still read it.
+    /// It was removed, replaced or truncated, so the next start could not use it.
     pub(super) is_missing: AtomicBool,
     /// Reads that have failed outside a shard. Each makes a scrub of the file due.
     pub(super) damage_reports: AtomicU64,
@@ -95,10 +106,17 @@ pub struct ValueStore {
     ciphers: Box<dyn Ciphers>,
     files: Mutex<BTreeMap<u64, Arc<ValueFile>>>,
     next_id: AtomicU64,
+    descriptors: OnceLock<Descriptors>,
     /// Each shard that may have a cold value holds a clone.
     pub(super) cold_token: Arc<()>,
     /// So does each shard that is cleaning.
     pub(super) cleaning_token: Arc<()>,
+}
+
+/// The file descriptors that value files share with clients. Every file stays open.
+struct Descriptors {
+    total: usize,
+    client_count: Box<dyn Fn() -> usize + Send + Sync>,
 }
 
 impl ValueStore {
@@ -110,20 +128,47 @@ impl ValueStore {
     ) -> Result<Arc<ValueStore>, String> {
         let names =
             volume.list().map_err(|error| format!("cannot list the value files: {error}"))?;
-        let (files, cold_token, cleaning_token) = Default::default();
-        let store =
-            ValueStore { volume, ciphers, files, next_id: seed.into(), cold_token, cleaning_token };
+        let (files, descriptors, cold_token, cleaning_token) = Default::default();
+        let store = ValueStore {
+            volume,
+            ciphers,
+            files,
+            next_id: seed.into(),
+            descriptors,
+            cold_token,
+            cleaning_token,
+        };
         for (name, size_bytes) in names {
             let Some((id, _)) = parse_name(&name) else { continue };
             match store.volume.open(&name) {
                 // A running server has removed it since.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                // The lost file has been put back beside its stand-in.
+                Ok(_) if size_bytes == 0 && store.file(id).is_some() => {}
                 // It may stand in for a lost file, whose key is unknown.
                 Ok(_) if size_bytes == 0 => _ = store.insert(id, name, Box::new(EmptyFile), None),
                 raw => store.add(id, name, raw)?.size_bytes.store(size_bytes, Relaxed),
             }
         }
         Ok(Arc::new(store))
+    }
+
+    /// From now on, no file is created while files and clients take `total` descriptors.
+    pub fn share_descriptors(
+        &self,
+        total: usize,
+        client_count: impl Fn() -> usize + Send + Sync + 'static,
+    ) {
+        self.descriptors
+            .get_or_init(|| Descriptors { total, client_count: Box::new(client_count) });
+    }
+
+    pub(super) fn shared_descriptors(&self) -> Option<usize> {
+        self.descriptors.get().map(|it| it.total)
+    }
+
+    pub(super) fn file_count(&self) -> usize {
+        self.files().len()
     }
 
     pub fn usage(&self) -> Usage {
@@ -145,22 +190,23 @@ impl ValueStore {
             .collect()
     }
 
-    /// Marks the files that someone else has removed, so that their values are written again.
+    /// Marks the files that are no longer in place, so that their values are written again.
     /// Blocks, and must not run beside [`ValueStore::remove`].
     pub fn find_missing(&self) -> Result<(), String> {
         let files = Vec::from_iter(self.files().values().cloned());
         let listed =
             self.volume.list().map_err(|error| format!("cannot list the value files: {error}"))?;
         let names = BTreeMap::from_iter(listed);
-        files
-            .iter()
-            .for_each(|file| file.is_missing.store(!names.contains_key(&file.name), Relaxed));
+        for file in &files {
+            let is_in_place = names.contains_key(&file.name) && file.raw.is_in_place();
+            file.is_missing.store(!is_in_place, Relaxed);
+        }
         let Some(file) = files.iter().find(|file| file.is_missing.load(Relaxed)) else {
             return Ok(());
         };
         Err(format!(
-            "the value file {} was removed, so its values are being written again. DO NOT STOP \
-             the server until INFO has tiered_missing_files:0",
+            "the value file {} was removed, replaced or truncated, so its values are being written \
+             again. DO NOT STOP the server until INFO has tiered_missing_files:0",
             file.name
         ))
     }
@@ -171,10 +217,11 @@ impl ValueStore {
         let is_unheld = files.get(&id).is_some_and(|file| Arc::strong_count(file) == 1);
         let Some(file) = is_unheld.then(|| files.remove(&id)).flatten() else { return Ok(()) };
         drop(files);
+        let removed = self.volume.remove(&file.name);
         if file.is_missing.load(Relaxed) {
             return Ok(());
         }
-        self.volume.remove(&file.name).map_err(|error| {
+        removed.map_err(|error| {
             self.files().insert(id, Arc::clone(&file));
             format!("cannot remove the value file {}: {error}", file.name)
         })
@@ -191,9 +238,19 @@ impl ValueStore {
 
     /// Blocks.
     pub(super) fn create(&self, id: u64) -> Result<Arc<ValueFile>, String> {
+        let is_exhausted = |it: &Descriptors| self.file_count() + (it.client_count)() >= it.total;
+        if self.descriptors.get().is_some_and(is_exhausted) {
+            return Err("cannot create a value file: the remaining descriptors are for the log. \
+                        Raise the limit of open files (ulimit -n), or disconnect clients"
+                .into());
+        }
         let name = file_name(id, self.ciphers.new_label().as_deref());
         let raw = self.volume.create(&name);
         self.add(id, name, raw)
+    }
+
+    pub(super) fn has_outdated_key(&self, name: &str) -> bool {
+        parse_name(name).and_then(|it| it.1).is_some_and(|label| self.ciphers.is_outdated(label))
     }
 
     fn add(
@@ -242,21 +299,39 @@ impl ValueStore {
     /// Replaces each plain file by an encrypted one with the same offsets. Blocks. After an
     /// interruption it starts again with the files that are still plain.
     pub fn encrypt_files(&self) -> Result<(), String> {
+        self.replace_files(|name| matches!(parse_name(name), Some((_, None))), record::reseal_all)
+    }
+
+    /// The same for the files of earlier keys. Only the `records` of each file are kept.
+    pub fn reencrypt_files(&self, records: &BTreeMap<u64, Vec<Range<u32>>>) -> Result<(), String> {
+        self.replace_files(
+            |name| self.has_outdated_key(name),
+            |from, to, bytes| {
+                record::reseal_listed(from, to, records.get(&from.id).map_or(&[], |it| it), bytes)
+            },
+        )
+    }
+
+    fn replace_files(
+        &self,
+        is_due: impl Fn(&str) -> bool,
+        convert: impl Fn(&ValueFile, &ValueFile, &mut [u8]),
+    ) -> Result<(), String> {
         let explain = |error: io::Error| format!("cannot encrypt the value files: {error}");
         let names = self.volume.list().map_err(explain)?;
         for (name, size_bytes) in &names {
-            let Some((id, None)) = parse_name(name) else { continue };
+            let Some((id, _)) = parse_name(name).filter(|_| is_due(name) && *size_bytes > 0) else {
+                continue;
+            };
             let mut unfinished = names
                 .iter()
-                .filter(|it| matches!(parse_name(&it.0), Some((other, Some(_))) if other == id));
+                .filter(|it| !is_due(&it.0) && parse_name(&it.0).is_some_and(|it| it.0 == id));
             unfinished.try_for_each(|it| self.volume.remove(&it.0)).map_err(explain)?;
-            let plain = self.add(id, name.clone(), self.volume.open(name))?;
-            let mut bytes = plain
-                .raw
-                .read(0, *size_bytes as usize / PAGE_BYTES * PAGE_BYTES)
-                .map_err(explain)?;
+            let old = self.add(id, name.clone(), self.volume.open(name))?;
+            let mut bytes =
+                old.raw.read(0, *size_bytes as usize / PAGE_BYTES * PAGE_BYTES).map_err(explain)?;
             let encrypted = self.create(id)?;
-            super::record::reseal_all(&plain, &encrypted, &mut bytes);
+            convert(&old, &encrypted, &mut bytes);
             encrypted
                 .raw
                 .write(0, &bytes)
@@ -280,6 +355,17 @@ impl RawFile for EmptyFile {
 }
 
 impl ValueFile {
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether it lacks a page of the record that ends at `end`. An empty file stands in for a lost
+    /// one, and does not count.
+    pub fn is_truncated_before(&self, end: u32) -> bool {
+        let needed_bytes = u64::from(end).next_multiple_of(PAGE_BYTES as u64);
+        (1..needed_bytes).contains(&self.size_bytes.load(Relaxed))
+    }
+
     pub(crate) fn report_damage(&self) {
         self.damage_reports.fetch_add(1, Relaxed);
     }
@@ -314,7 +400,7 @@ impl fmt::Debug for ValueStore {
     }
 }
 
-pub(super) fn file_name(id: u64, label: Option<&str>) -> String {
+fn file_name(id: u64, label: Option<&str>) -> String {
     format!("{id:016x}{}{}{SUFFIX}", if label.is_some() { "-" } else { "" }, label.unwrap_or(""))
 }
 

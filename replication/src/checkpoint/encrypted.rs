@@ -94,6 +94,10 @@ impl<S: CheckpointSource> PlainFile<S> {
         self.cipher.is_some()
     }
 
+    pub fn has_newest_key(&self, keyring: &Keyring) -> bool {
+        self.cipher.as_ref().is_some_and(|cipher| keyring.is_newest(cipher.label().key))
+    }
+
     /// The plain file's size. It is whole pages, so rounding down removes the last chunk's padding.
     pub fn size_bytes(&self) -> u64 {
         match self.cipher {

@@ -27,6 +27,10 @@ pub fn protect_memory(config: &Config) -> Result<(), StartError> {
 /// Gives `config` the data keys, and the cluster's keys that they protect.
 pub fn unlock_directory(config: &mut Config, identity: &mut Identity) -> Result<(), StartError> {
     let keyring = open(&config.dir, identity, &config.encryption)?;
+    if identity.encrypted_keys.is_some() {
+        // A conversion may have encrypted them anew.
+        identity.encrypted_keys = Identity::load(&config.dir)?.encrypted_keys;
+    }
     identity.unlock(keyring.clone()).map_err(|why| format!("{}: {why}", config.dir.display()))?;
     config.encryption.keyring = keyring;
     config.cluster.iter_mut().for_each(|cluster| cluster.keys = identity.keys);

@@ -44,7 +44,6 @@ use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::limits::DATABASE_COUNT;
 use reception::{Reception, ReceptionThread};
-use replication::ids::{Index, ShardId};
 use replication::log::Tail;
 use replication::log::device::Device;
 use replication::log::limits::BLOCK_BYTES;
@@ -58,7 +57,7 @@ use crate::core::{Core, CoreStart};
 use crate::endpoint::Endpoint;
 use crate::glue::DrivenCore;
 use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
-use crate::machine::host::Host;
+use crate::machine::host::{ClientCounts, Host};
 use crate::runtime::config::LogSync;
 use crate::runtime::disk::{DataLock, is_copied, list_segments, remove_file};
 use crate::runtime::host::ExitState;
@@ -79,7 +78,7 @@ use crate::storage::segments::{core_directories, create_first_segment};
 use crate::storage::split::disk::RealDisk;
 #[doc(hidden)] // Version 0.1 defined these here.
 pub use crate::storage::{checkpoint_files, error::StartError, identity, recovery, replay};
-use crate::storage::{journal, keys, origin};
+use crate::storage::{journal, keys, origin, values};
 
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
 /// For a split of its cluster's shards the process starts again instead.
@@ -120,13 +119,14 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     lock.iter_mut().try_for_each(|it| adopt_copy(it, &config.dir, &prepared.recovered.tails))?;
     let descriptors = provide_descriptors(config.cores, config.is_member())? as usize;
     let descriptors = descriptors.saturating_sub(endpoint.as_ref().map_or(0, |it| it.descriptors));
-    config.limit_clients(tls.reserve(tiering::reserve(&config, descriptors), config.cores));
+    let descriptors = tls.reserve(descriptors, config.cores);
+    let client_counts = tiering::share_descriptors(&mut config, descriptors);
     config.keys_loaded = prepared.recovered.shards.held().map(count_keys).sum();
     let banner = Banner::new(io, &prepared.recovered);
     let listening = responder.map(ReceptionThread::end).transpose()?.unwrap_or_default();
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals.clone()) };
     let exit_state = Arc::new(ExitState::default());
-    let starts = prepared.into_starts(&config, seeds, &exit_state, &access, &tls);
+    let starts = prepared.into_starts(&config, seeds, &exit_state, &access, &tls, &client_counts);
     // A failed start must not leave a journal, which earlier releases refuse.
     let remove_journal = || {
         let cores = lock.as_ref().and_then(|_| core_directories(&config.dir).ok());
@@ -177,6 +177,8 @@ fn open_directory(
     tls: &TlsStart,
 ) -> Result<OpenedDirectory, StartError> {
     let lock = DataLock::acquire(&config.dir)?;
+    values::owner::check(&config.dir)?;
+    values::owner::claim(&config.dir)?;
     recovery::sync_directories(&config.dir)?;
     crate::storage::split::resume(&mut RealDisk::default(), &config.dir)?;
     config.archive.policy.parent = parent_of(&config.dir)?;
@@ -415,7 +417,7 @@ impl InitialState {
             (identity, recovered) = split::run(config, &identity, recovered, shard_count)?;
             config.archive.policy.parent = parent_of(&config.dir)?;
         }
-        let retired = retire_logs(config, &identity, &mut recovered);
+        let retired = starts::retire_logs(config, &identity, &mut recovered);
         make_first_segments(config, &identity, &mut recovered.tails)?;
         let covered: Vec<_> = recovered.files.iter().map(Files::newest).collect();
         let covered = Some(&covered[..]).filter(|_| !identity.is_member());
@@ -436,6 +438,7 @@ impl InitialState {
         exit_state: &Arc<ExitState>,
         access: &AccessStart,
         tls: &TlsStart,
+        client_counts: &Arc<ClientCounts>,
     ) -> Vec<CoreStart> {
         let mut peers =
             PersistedPeers::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
@@ -446,11 +449,10 @@ impl InitialState {
         let shared_log = log.filter(|_| config.cores > 1);
         let journal = shared_log.and_then(|log| journal::create(&config.dir, log, seeds[2]));
         let device = Arc::new(Device::new(config.cores, journal));
-        let client_counts = Arc::default();
         let host = || -> Box<dyn Host> {
             let machine = runtime::host::Machine::new(known_peers.clone(), Arc::clone(exit_state));
             let machine = machine.with_log_device(Arc::clone(&device));
-            let machine = machine.with_client_counts(Arc::clone(&client_counts));
+            let machine = machine.with_client_counts(Arc::clone(client_counts));
             Box::new(
                 access.attach_to_host(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()),
             )
@@ -494,35 +496,6 @@ fn warn_of_idle_cores(config: &Config, shards: usize) {
             cores.next_multiple_of(shards)
         );
     }
-}
-
-/// Returns the cores that no longer exist and whose logs can be removed, because checkpoints cover
-/// them.
-fn retire_logs(config: &Config, identity: &Identity, recovered: &mut Recovered) -> Vec<usize> {
-    let covered = |shard: ShardId| {
-        recovered.files.get(usize::from(shard.0)).map_or(Index(0), |files| files.covered(false))
-    };
-    let cores = recovered.tails.len().min(config.cores);
-    let last_start = recovered.tails.iter().map(|tail| tail.incarnation).max();
-    let (kept, others) = recovered.tails.split_at_mut(cores);
-    let votes = starts::votes_of(kept);
-    let mut retired = Vec::new();
-    for (core, tail) in (config.cores..).zip(others) {
-        // A remaining log must have each vote: those rewritten at this startup are not durable yet.
-        let mut tail_votes = tail.votes.iter();
-        let covered_votes =
-            tail_votes.all(|(shard, vote)| votes.get(shard).is_some_and(|v| v.covers(vote)));
-        let may_be_unarchived = config.archive.is_on() && Some(tail.incarnation) == last_start;
-        if covered_votes
-            && !identity.online_splits.needs_parents
-            && !may_be_unarchived
-            && tail.uses.iter().all(|segment| segment.is_covered(&covered))
-        {
-            tail.newest = 0;
-            retired.push(core);
-        }
-    }
-    retired
 }
 
 /// Creates each core's first log segment, so that the first write need not wait for it.

@@ -14,6 +14,7 @@ use crate::config::cluster::Cluster;
 use crate::core::CoreStart;
 use crate::machine::host::Host;
 use crate::placement::home_of;
+use crate::storage::identity::Identity;
 use crate::storage::newest::next_incarnation;
 use crate::storage::recovery::Recovered;
 
@@ -100,6 +101,47 @@ pub fn deal_out(
             }
         })
         .collect()
+}
+
+/// Returns the cores that no longer exist and whose logs can be removed, because checkpoints and
+/// the archive cover them.
+pub(super) fn retire_logs(
+    config: &Config,
+    identity: &Identity,
+    recovered: &mut Recovered,
+) -> Vec<usize> {
+    let covered = |shard: ShardId| {
+        recovered.files.get(usize::from(shard.0)).map_or(Index(0), |files| files.covered(false))
+    };
+    let cores = recovered.tails.len().min(config.cores);
+    let (kept, others) = recovered.tails.split_at_mut(cores);
+    let votes = votes_of(kept);
+    // A running core releases a segment only once the archive has it, or has to do without it.
+    let archived = |shard: ShardId| match recovered.replayed.groups.get(usize::from(shard.0)) {
+        Some(group) if group.base.members.is_vacant => Index(u64::MAX),
+        _ => {
+            let released = kept.iter().flat_map(|tail| &tail.released);
+            released.filter(|it| it.0 == shard).map(|it| it.1).max().unwrap_or(Index(0))
+        }
+    };
+    let mut retired = Vec::new();
+    for (core, tail) in (config.cores..).zip(others) {
+        // A remaining log must have each vote: those rewritten at this startup are not durable yet.
+        let mut tail_votes = tail.votes.iter();
+        let covered_votes =
+            tail_votes.all(|(shard, vote)| votes.get(shard).is_some_and(|v| v.covers(vote)));
+        let may_be_unarchived =
+            config.archive.is_on() && !tail.uses.iter().all(|it| it.is_covered(&archived));
+        if covered_votes
+            && !identity.online_splits.needs_parents
+            && !may_be_unarchived
+            && tail.uses.iter().all(|segment| segment.is_covered(&covered))
+        {
+            tail.newest = 0;
+            retired.push(core);
+        }
+    }
+    retired
 }
 
 /// Whether the survivor of a forced quorum has no replica of this shard, and so must not lead it.

@@ -1,8 +1,12 @@
 //! Opens the value files at startup, and checks that the settings fit them.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
 use base::config::Config;
 use base::config::shared::TIERING;
 use base::config::shared::node::NodeSettings;
+use base::machine::host::ClientCounts;
 use engine::hash::Hasher64;
 use engine::keyspace::Shards;
 use engine::tier::Mode;
@@ -12,9 +16,6 @@ use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
 use crate::storage::recovery::{Recovered, recover_directory};
 use crate::storage::values::check::require_files;
-
-/// A shard with a terabyte has more files, each of which stays open.
-const DESCRIPTORS_PER_SHARD: usize = 256;
 
 /// Recovers the directory. Values in value files stay cold for now.
 pub(super) fn recover(
@@ -88,10 +89,15 @@ fn shares_tiering(config: &Config) -> bool {
     config.has_port_for_nodes() && !config.is_local(TIERING)
 }
 
-/// The file descriptors that remain for clients.
-pub(super) fn reserve(config: &Config, descriptors: usize) -> usize {
-    let open = config.tiering.usage().files as usize;
-    let expected =
-        config.tiering.writable_store().and(config.shards).unwrap_or(0) * DESCRIPTORS_PER_SHARD;
-    descriptors.saturating_sub(open + expected.min(descriptors / 4))
+/// Divides file descriptors between clients and value files. The cores update the result.
+pub(super) fn share_descriptors(config: &mut Config, total: usize) -> Arc<ClientCounts> {
+    let counts = Arc::<ClientCounts>::default();
+    if let Some(store) = &config.tiering.store {
+        let counts = Arc::clone(&counts);
+        store.share_descriptors(total, move || {
+            counts.served.load(Relaxed) + counts.tunnelled.load(Relaxed)
+        });
+    }
+    config.limit_clients(total.min(config.tiering.clients_max(config.shards.unwrap_or(0))));
+    counts
 }

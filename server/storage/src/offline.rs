@@ -16,6 +16,7 @@ use super::archive::copies;
 use super::error::StartError;
 use super::identity::{Identity, new_directory_id};
 use super::origin::Origin;
+use super::values::owner;
 
 /// Excludes all other nodes, and returns the new identity. The server must be stopped.
 pub fn force_quorum(directory: &Path) -> Result<Identity, StartError> {
@@ -73,7 +74,8 @@ pub fn detach(directory: &Path) -> Result<Identity, StartError> {
 pub fn adopt_moved(directory: &Path) -> Result<Identity, StartError> {
     let mut lock = DataLock::acquire(directory)?;
     let identity = Identity::load(directory)?;
-    if !identity.is_member() && !lock.is_copy() && copies::id_of(directory)?.is_empty() {
+    let is_copy = lock.is_copy() || !copies::id_of(directory)?.is_empty();
+    if !identity.is_member() && !is_copy && owner::check(directory).is_ok() {
         return Err("the directory belongs to a standalone server, which starts anywhere".into());
     }
     if identity.origin.outdated {
@@ -85,6 +87,7 @@ pub fn adopt_moved(directory: &Path) -> Result<Identity, StartError> {
     if identity.is_member() {
         identity.create(directory)?;
     }
+    owner::claim(directory)?;
     copies::unmark(directory)?;
     lock.adopt()?;
     Ok(identity)

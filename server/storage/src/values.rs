@@ -2,18 +2,20 @@
 //! stays the only cache. Everything here blocks.
 //!
 //! - [`check`]: finds missing and damaged files. [`scratch`]: temporary files for tools.
+//! - [`owner`]: keeps two data directories from sharing the folder.
 
 pub mod check;
+pub mod owner;
 pub mod scratch;
 pub(crate) mod validation;
 
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use archive::values::ValueCiphers;
 use base::directory::identity::random;
@@ -34,6 +36,15 @@ const WRITE_BYTES: usize = 512 << 10;
 struct Folder(PathBuf);
 
 struct DirectFile(File);
+
+/// A file that the next start must find under its name.
+struct NamedFile {
+    file: DirectFile,
+    path: PathBuf,
+    /// Device and inode.
+    id: (u64, u64),
+    durable_bytes: AtomicU64,
+}
 
 /// Opens the value files of a data directory.
 pub fn open(directory: &Path, keyring: &Keyring) -> Result<Arc<ValueStore>, String> {
@@ -75,7 +86,14 @@ impl Folder {
                 .custom_flags(flags)
                 .open(self.0.join(name))
         };
-        Ok(Box::new(DirectFile(open(libc::O_DIRECT).or_else(|_| open(0))?)))
+        let file = open(libc::O_DIRECT).or_else(|_| open(0))?;
+        let metadata = file.metadata()?;
+        Ok(Box::new(NamedFile {
+            file: DirectFile(file),
+            path: self.0.join(name),
+            id: (metadata.dev(), metadata.ino()),
+            durable_bytes: metadata.len().into(),
+        }))
     }
 }
 
@@ -117,6 +135,32 @@ impl Volume for Folder {
                 .for_each(|_| _ = std::thread::Builder::new().spawn_scoped(scope, work));
             work();
         });
+    }
+}
+
+impl RawFile for NamedFile {
+    fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        self.file.read(offset, len)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        // A write would hide a truncation, by filling the lost part with zeros.
+        if !self.is_in_place() {
+            return Err(io::Error::other("it was removed, replaced or truncated"));
+        }
+        self.file.write(offset, bytes)?;
+        self.durable_bytes.store(offset + bytes.len() as u64, Ordering::Release);
+        Ok(())
+    }
+
+    fn descriptor(&self) -> Option<i32> {
+        self.file.descriptor()
+    }
+
+    fn is_in_place(&self) -> bool {
+        let durable_bytes = self.durable_bytes.load(Ordering::Acquire);
+        fs::metadata(&self.path)
+            .is_ok_and(|it| (it.dev(), it.ino()) == self.id && it.len() >= durable_bytes)
     }
 }
 

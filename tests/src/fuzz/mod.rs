@@ -10,6 +10,7 @@
 //! - [`tokens`]: JWTs, key sets, IAM tokens and the issuers' file.
 //! - [`links`]: peer input. [`http`]: the metrics port. [`replies`]: of other servers.
 //! - [`certificates`]: X.509 and PEM. [`identity`]: `node.toml`. [`encryption`]: keys and files.
+//! - [`values`]: records of value files.
 //! - `damage`: mutations. [`memory`]: allocation limits.
 
 pub mod acl;
@@ -33,6 +34,7 @@ pub mod search;
 pub mod sketches;
 pub mod streams;
 pub mod tokens;
+pub mod values;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -74,6 +76,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "rdb-file", case: rdb::file_case },
     Fuzzer { name: "streams", case: streams::case },
     Fuzzer { name: "tokens", case: tokens::case },
+    Fuzzer { name: "values", case: values::case },
 ];
 
 /// How much to run.

@@ -8,7 +8,7 @@ use server::storage::identity::Identity;
 use tests::harness::cluster::TOKEN;
 use tests::harness::encryption::exempt;
 use tests::harness::files::holders_of;
-use tests::harness::server::binary;
+use tests::harness::server::{binary, ctl};
 use tests::harness::{Cluster, Value};
 
 const CANARY: &str = "canary-4d8e2b6a0c";
@@ -64,6 +64,9 @@ fn new_nodes_with_a_key_encrypt_the_key_of_the_cluster_and_link_after_a_restart(
     cluster.kill(0).unwrap();
     let stored = Identity::load(cluster.directory(0)).unwrap();
     assert!(stored.keys.is_none() && stored.encrypted_keys.is_some());
+    let directory = cluster.directory(0).to_str().unwrap();
+    let retire = ["encryption", "retire", directory, flags[0], flags[1]];
+    assert!(ctl(&retire.map(AsRef::as_ref)).unwrap().0);
     cluster.start_node(0).unwrap();
     cluster.await_links(0).unwrap();
     assert_eq!(cluster.ask("SET a b").unwrap(), Value::ok());

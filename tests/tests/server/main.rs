@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 mod admin;
+mod archive_continuity;
 mod audit;
 mod backups;
 mod blocking;
@@ -48,4 +49,5 @@ mod transcripts;
 mod turns;
 mod upgrades;
 mod users;
+mod value_files;
 mod values;

@@ -116,9 +116,9 @@ enum Action {
     /// List, verify, mark or expire an archive
     #[command(subcommand)]
     Archive(ArchiveAction),
-    /// Rotate or rewrap a running node's encryption keys
+    /// Rotate, rewrap or retire a node's encryption keys
     #[command(subcommand)]
-    Encryption(EncryptionAction),
+    Encryption(encryption::Action),
     /// Show the health of a running server
     Status {
         #[command(flatten)]
@@ -371,14 +371,6 @@ impl ShardAction {
 }
 
 #[derive(Subcommand)]
-enum EncryptionAction {
-    /// Create a new data key for future writes
-    Rotate(ServerFlags),
-    /// Rewrap the data keys of the node and its archive with the current --encryption-key
-    Rewrap(ServerFlags),
-}
-
-#[derive(Subcommand)]
 enum ArchiveAction {
     /// Show the restorable ranges, their gaps, and the marks
     List(Location),
@@ -519,12 +511,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::RotateToken { options, at } => rotate::token(&options, &at.server()?, out),
         Action::RotateKey { options, at } => rotate::key(&options, &at.server()?, out),
         Action::Archive(action) => action.run(out),
-        Action::Encryption(EncryptionAction::Rotate(at)) => {
-            encryption::order(&at.server()?, "ROTATE", out)
-        }
-        Action::Encryption(EncryptionAction::Rewrap(at)) => {
-            encryption::order(&at.server()?, "REWRAP", out)
-        }
+        Action::Encryption(action) => action.run(out),
         Action::Log { paths, full, key } => {
             log::print(&paths, &key, if full { usize::MAX } else { SHOWN_BYTES_MAX }, out)
         }

@@ -1,15 +1,46 @@
 //! The flags that name a key-encrypting key, and `quoring-ctl encryption`.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Error, Result};
+use anyhow::{Context, Error, Result, anyhow};
 use base::config::archive::parse_instance_metadata;
 use base::config::encryption::{Encryption, KeySource};
 use replication::cipher::Keyring;
 use runtime::secrets::forbid_core_dumps;
 
 use super::client::{Server, command};
+use super::owner::write_as_owner_of;
+use super::server_flags::ServerFlags;
+
+#[derive(clap::Subcommand)]
+#[non_exhaustive]
+pub enum Action {
+    /// Create a new data key for future writes
+    #[non_exhaustive]
+    Rotate(ServerFlags),
+    /// Rewrap the data keys of the node and its archive with the current --encryption-key
+    #[non_exhaustive]
+    Rewrap(ServerFlags),
+    /// Rewrite all files of a stopped node with a new data key, and drop the earlier keys
+    #[non_exhaustive]
+    Retire {
+        /// The node's --dir
+        directory: PathBuf,
+        #[command(flatten)]
+        key: KeyFlags,
+    },
+}
+
+impl Action {
+    pub fn run(self, out: &mut impl Write) -> Result<bool> {
+        match self {
+            Action::Rotate(at) => order(&at.server()?, "ROTATE", out),
+            Action::Rewrap(at) => order(&at.server()?, "REWRAP", out),
+            Action::Retire { directory, key } => retire(&directory, &key, out),
+        }
+    }
+}
 
 #[derive(clap::Args, Clone, Default)]
 pub struct KeyFlags {
@@ -53,5 +84,12 @@ impl KeyFlags {
 pub fn order(server: &Server, order: &str, out: &mut impl Write) -> Result<bool> {
     command(server, &["ENCRYPTION", order])?;
     writeln!(out, "OK. This was done at this node alone; its log names the keys.")?;
+    Ok(true)
+}
+
+fn retire(directory: &Path, key: &KeyFlags, out: &mut impl Write) -> Result<bool> {
+    write_as_owner_of(directory)?;
+    let id = storage::keys::retire(directory, &key.settings()?).map_err(|it| anyhow!("{it}"))?;
+    writeln!(out, "Done. All files have the data key {id}. Archives and copies keep their keys.")?;
     Ok(true)
 }

@@ -302,8 +302,14 @@ fn fetch_info(server: &Server) -> Result<String> {
 
 /// Older releases have none of these fields.
 fn encryption(info: &Info) -> String {
+    let oldest = info.number("encryption_oldest_data_key_age_seconds");
+    let oldest = oldest.map(|age_s| format!("; the oldest is of {} ago", duration(age_s)));
     match (info.text("encryption_data_key"), info.number("encryption_data_key_age_seconds")) {
-        (Ok(key), Ok(age_s)) => format!("at rest, by data key {key} of {} ago", duration(age_s)),
+        (Ok(key), Ok(age_s)) => format!(
+            "at rest, by data key {key} of {} ago{}",
+            duration(age_s),
+            oldest.unwrap_or_default()
+        ),
         _ => "none at rest".into(),
     }
 }

@@ -22,16 +22,22 @@ impl Ciphers for ValueCiphers {
         let Some(digits) = label else {
             return self.0.check_plain().map(|()| None).map_err(|error| error.to_string());
         };
-        let bytes = Vec::from_iter(
-            (0..).map_while(|at| u8::from_str_radix(digits.get(2 * at..2 * at + 2)?, 16).ok()),
-        );
-        let (label, _) = Label::split(&bytes).ok_or("its name is malformed")?;
+        let label = parse_label(digits).ok_or("its name is malformed")?;
         let cipher = self
             .0
             .cipher(label, &[PURPOSE, &file.to_le_bytes()])
             .map_err(|error| error.to_string())?;
         Ok(Some(Box::new(FileCipher(cipher))))
     }
+
+    fn is_outdated(&self, label: &str) -> bool {
+        parse_label(label).is_some_and(|label| !self.0.is_newest(label.key))
+    }
+}
+
+fn parse_label(digits: &str) -> Option<Label> {
+    let byte = |at: usize| u8::from_str_radix(digits.get(2 * at..2 * at + 2)?, 16).ok();
+    Some(Label::split(&Vec::from_iter((0..).map_while(byte)))?.0)
 }
 
 impl RecordCipher for FileCipher {

@@ -46,15 +46,15 @@ impl Encryption {
 
     /// The lines of INFO.
     pub fn info(&self, unix_ms: i64) -> String {
-        match self.keyring.newest() {
-            None => "encryption_at_rest:0\r\n".into(),
-            Some(key) => format!(
-                "encryption_at_rest:1\r\nencryption_data_key:{}\r\n\
-                 encryption_data_key_age_seconds:{}\r\n",
-                key.id,
-                (unix_ms / 1000).saturating_sub(key.made_s).max(0)
-            ),
+        let keys = self.keyring.keys();
+        let mut lines = format!("encryption_at_rest:{}\r\n", u8::from(!keys.is_empty()));
+        for (name, key) in [("data_key", keys.last()), ("oldest_data_key", keys.first())] {
+            let Some(key) = key else { continue };
+            let age_s = (unix_ms / 1000).saturating_sub(key.made_s).max(0);
+            lines += &format!("encryption_{name}:{}\r\n", key.id);
+            lines += &format!("encryption_{name}_age_seconds:{age_s}\r\n");
         }
+        lines
     }
 }
 

@@ -240,7 +240,7 @@ fn info_clients(context: &Context, totals: &Snapshot) -> String {
          client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n\
          clients_in_timeout_table:{}\r\n",
         totals.clients,
-        context.config.maxclients,
+        context.clients_max(),
         totals.blocked,
         totals.blocking_keys[0],
         totals.blocking_keys[1],

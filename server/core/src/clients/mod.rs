@@ -128,7 +128,7 @@ impl Clients {
         }
         connection.login.is_proven |=
             connection.is_sentinel && !context.config.discovery.sentinel_auth;
-        let is_full = !self.connections.try_admit(context.config.maxclients);
+        let is_full = !self.connections.try_admit(context.clients_max());
         let is_protected = context.config.is_closed_to(&context.auth.users, peer.ip());
         let is_barred = is_protected || context.lifecycle.is_draining();
         if is_full && !is_barred && !connection.is_sentinel && self.make_room_in_reserve(context) {

@@ -105,6 +105,11 @@ pub struct Context {
 pub const COORDINATOR: u16 = 0;
 
 impl Context {
+    /// `maxclients`, or fewer if value files need the descriptors.
+    pub(crate) fn clients_max(&self) -> usize {
+        self.config.maxclients.min(self.settings.tiering.clients_max(self.shard_count()))
+    }
+
     #[expect(deprecated)]
     pub fn new(
         id: u16,

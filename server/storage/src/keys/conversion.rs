@@ -1,16 +1,16 @@
-//! Encrypts a plaintext directory at startup: each checkpoint separately, and each core's log as a
-//! whole. Records keep their numbers and segments. Any step may be interrupted, and is then
-//! repeated.
+//! Encrypts a directory with its newest key, whether its files are plain or have earlier keys: each
+//! checkpoint separately, and each core's log as a whole. Records keep their numbers and segments.
+//! Any step may be interrupted, and is then repeated.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use replication::checkpoint::FileError;
 use replication::checkpoint::catalogue::{is_temporary, parse_name};
 use replication::checkpoint::encrypted::{FileEncryptor, PlainFile};
 use replication::checkpoint::writer::WRITE_BYTES;
+use replication::checkpoint::{CheckpointReader, FileError};
 use replication::cipher::Keyring;
 use replication::ids::{Index, Lsn, ShardId, Term};
 use replication::log::envelope::{Decryptor, Encryptor};
@@ -27,6 +27,7 @@ use crate::checkpoint_files::{DIRECTORY, FileSource};
 use crate::error::StartError;
 use crate::identity::Identity;
 use crate::segments::{SegmentFiles, core_directories};
+use crate::values::check::{list_records, require_files};
 
 /// Suffix of a segment's encrypted replacement.
 const SUFFIX: &str = ".encrypted";
@@ -45,11 +46,32 @@ pub fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartErr
             return Err(format!("{}: {error}", path.display()).into());
         }
     }
+    check_logs(directory, identity, &no_keys)
+}
+
+/// Refuses an encrypted directory whose conversion could not end.
+pub fn check_readable(
+    directory: &Path,
+    identity: &Identity,
+    keyring: &Keyring,
+) -> Result<(), StartError> {
+    let folder = directory.join(DIRECTORY);
+    for (name, _) in list_files(&folder)?.iter().filter(|(name, _)| parse_name(name).is_some()) {
+        let explain = |error| format!("{DIRECTORY}/{name}: {error}");
+        let file = FileSource::open(&folder.join(name))?;
+        let mut reader = CheckpointReader::open(file, keyring).map_err(explain)?;
+        while reader.next_payload().map_err(explain)?.is_some() {}
+    }
+    require_files(directory, keyring)?;
+    check_logs(directory, identity, keyring)
+}
+
+fn check_logs(directory: &Path, identity: &Identity, keyring: &Keyring) -> Result<(), StartError> {
     let cores = core_directories(directory)?;
     await_writes(&cores)?;
     (0..)
         .zip(&cores)
-        .try_for_each(|(core, path)| read_log(path, identity.log(core), &no_keys).map(drop))
+        .try_for_each(|(core, path)| read_log(path, identity.log(core), keyring).map(drop))
 }
 
 /// Checks free space first, since the conversion is irreversible.
@@ -86,7 +108,10 @@ pub fn encrypt_directory(
     identity: &Identity,
     keyring: &Keyring,
 ) -> Result<(), StartError> {
-    let (keyring, cores) = (keyring.taking_plain(), core_directories(directory)?);
+    // Only the first conversion accepts plain files.
+    let is_first = keyring.keys().len() == 1;
+    let keyring = if is_first { keyring.taking_plain() } else { keyring.clone() };
+    let cores = core_directories(directory)?;
     if !cores.is_empty() {
         tracing::info!("encrypting the data directory before startup");
     }
@@ -106,21 +131,38 @@ pub fn encrypt_directory(
         let path = folder.join(name);
         encrypt_checkpoint(&path, &keyring).map_err(|error| interrupted(&path, error))?;
     }
-    crate::values::open(directory, &keyring)?.encrypt_files()?;
+    let values = crate::values::open(directory, &keyring)?;
+    match is_first {
+        true => values.encrypt_files()?,
+        false => values.reencrypt_files(&list_records(directory, &keyring)?)?,
+    }
+    if identity.encrypted_keys.is_some() {
+        let mut identity = identity.clone();
+        identity.unlock(keyring)?;
+        identity.create(directory)?;
+    }
     Ok(if folder.exists() { sync(&folder) } else { Ok(()) }?)
 }
 
-/// Encrypts the raw bytes, preserving any corruption.
+/// Of a plain file it encrypts the raw bytes, preserving any corruption.
 fn encrypt_checkpoint(path: &Path, keyring: &Keyring) -> Result<(), StartError> {
-    if PlainFile::open(FileSource::open(path)?, keyring).is_ok_and(|file| file.is_encrypted()) {
+    let mut encrypted = match PlainFile::open(FileSource::open(path)?, keyring) {
+        Err(error @ FileError::Read { .. }) => return Err(error.to_string().into()),
+        opened => opened.ok().filter(PlainFile::is_encrypted),
+    };
+    if encrypted.as_ref().is_some_and(|file| file.has_newest_key(keyring)) {
         return Ok(());
     }
     let (reader, replacement) = (FileReader::open(path)?, with_suffix(path, ".new"));
     let (mut file, mut encryptor) = (create(&replacement)?, FileEncryptor::new(keyring));
-    for offset in (0..reader.size_bytes()).step_by(WRITE_BYTES) {
-        let remaining = reader.size_bytes() - offset;
+    let size_bytes = encrypted.as_ref().map_or(reader.size_bytes(), PlainFile::size_bytes);
+    for offset in (0..size_bytes).step_by(WRITE_BYTES) {
+        let remaining = size_bytes - offset;
         let mut pages = vec![0; remaining.min(WRITE_BYTES as u64) as usize];
-        reader.read_at(offset, &mut pages)?;
+        match &mut encrypted {
+            Some(source) => source.read(offset, &mut pages).map_err(|it| it.to_string())?,
+            None => reader.read_at(offset, &mut pages)?,
+        }
         pages.resize(pages.len().next_multiple_of(BLOCK_BYTES), 0);
         file.write_all(encryptor.write(&pages, remaining <= WRITE_BYTES as u64).1.bytes())?;
     }

@@ -16,6 +16,8 @@ use crate::origin::write_whole;
 /// Two copies, since losing this file loses all data.
 const NAMES: [&str; 2] = ["keys.toml", "keys.copy.toml"];
 const FORMAT: u32 = 1;
+/// Earlier releases cannot complete a retirement of keys.
+const FORMAT_WHILE_RETIRING: u32 = 2;
 const PURPOSE: &[&[u8]] = &[b"keys"];
 
 /// Some 500 years of a key a day.
@@ -36,7 +38,7 @@ pub struct KeysFile {
 
 pub struct Opened {
     pub keys: Vec<DataKey>,
-    /// Every file of the directory is encrypted.
+    /// No conversion is in progress, so every file of the directory is encrypted.
     pub is_whole: bool,
     /// The newest key is wrapped by the current key-encrypting key.
     pub is_current: bool,
@@ -53,12 +55,14 @@ impl KeysFile {
         }
         let newest = wrapper.wrap(keys.last().ok_or("there is no data key")?)?;
         let list = encrypt_list(keys, fully_encrypted)?;
-        Ok(KeysFile { format: FORMAT, serial: 0, list, check: String::new(), newest })
+        let is_retiring = !fully_encrypted && keys.len() > 1;
+        let format = if is_retiring { FORMAT_WHILE_RETIRING } else { FORMAT };
+        Ok(KeysFile { format, serial: 0, list, check: String::new(), newest })
     }
 
     /// Records that every file of the directory is encrypted.
     pub fn mark_whole(&mut self, keys: &[DataKey]) -> Result<(), String> {
-        encrypt_list(keys, true).map(|list| self.list = list)
+        encrypt_list(keys, true).map(|list| (self.format, self.list) = (FORMAT, list))
     }
 
     pub fn open(&self, wrapper: &Wrapper) -> Result<Opened, String> {
@@ -92,7 +96,7 @@ impl KeysFile {
         const DAMAGED: &str = "is corrupt: restore it from a backup";
         let table: toml::Table = toml::from_slice(bytes).map_err(|_| DAMAGED)?;
         let format = table.get("format").and_then(toml::Value::as_integer);
-        if let Some(format) = format.filter(|format| *format > FORMAT.into()) {
+        if let Some(format) = format.filter(|format| *format > FORMAT_WHILE_RETIRING.into()) {
             return Err(format!("has format {format}: start a newer binary"));
         }
         let file = table.try_into::<KeysFile>().ok().filter(|file| file.check == file.check());

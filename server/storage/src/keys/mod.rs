@@ -1,10 +1,10 @@
 //! Creates, unwraps, rotates and rewraps a directory's data keys. Calls block (ADR 50).
 //!
-//! Invariant: a key is on stable storage before it encrypts anything, and is never dropped.
+//! Invariant: a key is on stable storage before it encrypts anything, and until no file needs it.
 //!
 //! - [`file`]: `keys.toml`. [`wrapper`]: the key-encrypting key, from a `provider`: [`local`],
 //!   `vault` or `kms`.
-//! - `conversion`: a plain directory becomes an encrypted one.
+//! - `conversion`: rewrites all files with the newest key.
 
 mod conversion;
 pub mod file;
@@ -22,6 +22,7 @@ use base::config::encryption::{Encryption, KeySource};
 use file::KeysFile;
 use replication::cipher::{DataKey, KeyId, Keyring};
 use replication::link::hello::DirectoryId;
+use runtime::disk::DataLock;
 use runtime::secrets::random_bytes;
 use wrapper::Wrapper;
 
@@ -29,6 +30,8 @@ use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
 use super::identity::Identity;
 use super::orders::KeysOrder;
+use super::segments::core_directories;
+use super::split::disk::RealDisk;
 
 /// Interval between checks of the key files and the newest key's age.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +42,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// The directory of the running server, and its `keys.toml`. Locked while that is replaced.
 static ACTIVE_KEYS: Mutex<Option<(DirectoryId, KeysFile)>> = Mutex::new(None);
 
-/// Opens a locked directory's keys at startup, and encrypts any plaintext files.
+/// Opens a locked directory's keys at startup, and completes a conversion that is due.
 pub fn open(
     directory: &Path,
     identity: &Identity,
@@ -50,7 +53,7 @@ pub fn open(
         return Ok(Keyring::default());
     };
     wrapper.warn_of_place(directory);
-    let (keyring, fully_encrypted) = match existing {
+    let (mut keyring, fully_encrypted) = match existing {
         Some(existing) => reopen(directory, &existing, &wrapper)?,
         None => {
             // A lost `keys.toml` is not replaced by a new one.
@@ -62,11 +65,39 @@ pub fn open(
     let mut file = KeysFile::load(directory)?.ok_or("keys.toml is missing")?;
     if !fully_encrypted {
         conversion::encrypt_directory(directory, identity, &keyring)?;
+        keyring = Keyring::new(random_bytes()?, keyring.newest());
         file.mark_whole(&keyring.keys())?;
         file.store(directory)?;
     }
     *lock_active_keys() = Some((identity.directory, file));
     Ok(keyring)
+}
+
+/// Rewrites the files of a stopped server with a new data key, and drops all others. After an
+/// interruption, this function or the next start completes the work. Returns the new key.
+pub fn retire(directory: &Path, settings: &Encryption) -> Result<KeyId, StartError> {
+    Identity::load(directory)?;
+    let _lock = DataLock::acquire(directory)?;
+    crate::recovery::sync_directories(directory)?;
+    crate::split::resume(&mut RealDisk::default(), directory)?;
+    let identity = Identity::load(directory)?;
+    // Once rewritten, a copy would pass for the original.
+    identity.check_origin(directory)?;
+    crate::values::owner::check(directory)?;
+    let existing = KeysFile::load(directory)?;
+    let wrapper = wrapper_for(directory, existing.as_ref(), settings)?;
+    let (existing, wrapper) = existing.zip(wrapper).ok_or("the directory is not encrypted")?;
+    if let (keyring, true) = reopen(directory, &existing, &wrapper)? {
+        crate::journal::replay(directory, &core_directories(directory)?)?;
+        if crate::journal::path_of(directory).exists() {
+            return Err("the journal does not fit the logs. Start and stop the server first".into());
+        }
+        conversion::check_readable(directory, &identity, &keyring)?;
+        conversion::check_space(directory)?;
+        keyring.add(new_key()?);
+        KeysFile::new(&keyring.keys(), &wrapper, false)?.store(directory)?;
+    }
+    Ok(open(directory, &identity, settings)?.newest().ok_or("there is no data key")?.id)
 }
 
 /// Creates the keys of an empty directory.

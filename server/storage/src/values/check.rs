@@ -1,13 +1,14 @@
 //! Checks a directory's value files against its checkpoints. It blocks, and writes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
-use engine::checkpoint::references::referenced_files;
+use engine::checkpoint::references::referenced_records;
 use engine::checkpoint::{Contents, Loader};
 use engine::settings::Settings;
-use engine::tier::read_sorted;
+use engine::tier::{PAGE_BYTES, read_sorted};
 use replication::checkpoint::CheckpointReader;
 use replication::checkpoint::catalogue::parse_name;
 use replication::cipher::Keyring;
@@ -22,31 +23,76 @@ use crate::identity::Identity;
 /// The records that begin in one such part of a file are read together.
 const READ_BYTES: u32 = 2 << 20;
 
-/// Fails with the names of the missing files that a checkpoint refers to, or of one that cannot be
-/// opened. Damage to the checkpoints themselves is left to the caller.
+/// Fails with the names of the missing or truncated files that a checkpoint refers to, or of one
+/// that cannot be opened. Damage to the checkpoints themselves is left to the caller.
 pub fn require_files(directory: &Path, keyring: &Keyring) -> Result<(), StartError> {
-    let (folder, mut ids) = (directory.join(checkpoint_files::DIRECTORY), BTreeSet::new());
-    for (name, _) in list_files(&folder)?.iter().filter(|it| parse_name(&it.0).is_some()) {
-        let Ok(file) = FileSource::open(&folder.join(name)) else { continue };
-        let Ok(mut reader) = CheckpointReader::open(file, keyring) else { continue };
-        while reader.summary().has_references()
-            && let Ok(Some(block)) = reader.next_payload()
-        {
-            _ = referenced_files(block, |id| _ = ids.insert(id));
-        }
+    super::owner::check(directory)?;
+    let mut ends = BTreeMap::new();
+    for path in checkpoint_paths(directory)? {
+        _ = visit_records(&path, keyring, |id, record| {
+            let end = ends.entry(id).or_default();
+            *end = record.end.max(*end);
+        });
     }
     let store = open(directory, keyring)?;
-    ids.retain(|id| store.file(*id).is_none());
-    if ids.is_empty() {
+    // References lack the label in the name of an encrypted file.
+    let label = if keyring.is_on() { "-*" } else { "" };
+    let describe = |(id, end)| match store.file(id) {
+        None => {
+            let stem = format!("{DIRECTORY}/{id:016x}");
+            Some((format!("{stem}{label}.values"), format!("touch {stem}.values")))
+        }
+        Some(file) => file.is_truncated_before(end).then(|| {
+            let name = format!("{DIRECTORY}/{}", file.name());
+            let size = (end as usize).next_multiple_of(PAGE_BYTES);
+            (name.clone(), format!("truncate -s {size} {name}"))
+        }),
+    };
+    let (names, remedies): (Vec<_>, Vec<_>) = ends.into_iter().filter_map(describe).unzip();
+    if names.is_empty() {
         return Ok(());
     }
-    let names = Vec::from_iter(ids.iter().map(|id| format!("{DIRECTORY}/{id:016x}.values")));
     Err(format!(
-        "value files are missing: {}. Put them back. Failing that, create empty files of these \
-         names: the keys whose values they held then return errors",
-        names.join(", ")
+        "value files are missing or truncated: {}. Put them back. Failing that, run `{}` in the \
+         data directory: the keys whose values are lost then return errors",
+        names.join(", "),
+        remedies.join("; ")
     )
     .into())
+}
+
+/// By file, and ascending: the records that checkpoints refer to. Fails if one is unreadable.
+pub(crate) fn list_records(
+    directory: &Path,
+    keyring: &Keyring,
+) -> Result<BTreeMap<u64, Vec<Range<u32>>>, StartError> {
+    let mut records = BTreeMap::<_, Vec<_>>::new();
+    for path in checkpoint_paths(directory)? {
+        visit_records(&path, keyring, |id, record| records.entry(id).or_default().push(record))
+            .map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    records.values_mut().for_each(|list| list.sort_unstable_by_key(|it| it.start));
+    Ok(records)
+}
+
+fn checkpoint_paths(directory: &Path) -> Result<Vec<PathBuf>, StartError> {
+    let folder = directory.join(checkpoint_files::DIRECTORY);
+    let names = list_files(&folder)?.into_iter().filter(|it| parse_name(&it.0).is_some());
+    Ok(names.map(|(name, _)| folder.join(name)).collect())
+}
+
+fn visit_records(
+    checkpoint: &Path,
+    keyring: &Keyring,
+    mut visit: impl FnMut(u64, Range<u32>),
+) -> Result<(), Box<dyn Error>> {
+    let mut reader = CheckpointReader::open(FileSource::open(checkpoint)?, keyring)?;
+    while reader.summary().has_references()
+        && let Some(block) = reader.next_payload()?
+    {
+        referenced_records(block, &mut visit)?;
+    }
+    Ok(())
 }
 
 /// Reads every value that the named checkpoint refers to. Describes each damaged file.
