@@ -148,7 +148,7 @@ impl Archiver {
             // After a split the base goes first, so that it serves the very next cut.
             let awaits_base = draft.head.catalogue.is_at_split() && input.ending_split().is_none();
             if !awaits_base || draft.bases.is_uploaded() {
-                let peers = self.peers.to_ask(self.stored.as_ref());
+                let peers = self.peers.to_ask(self.stored.as_ref(), input);
                 draft.fill(store, files, input, self.incarnation, peers)?;
             }
             has_more = draft.is_full(input);

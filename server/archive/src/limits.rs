@@ -35,6 +35,9 @@ pub(crate) const IMAGE_BYTES_PER_PART: u64 = OBJECT_BYTES as u64 / 8;
 pub(crate) const BACKFILL_WAIT_PERIODS: u64 = 36;
 pub(crate) const BACKFILL_WAIT_MS_MIN: u64 = 45_000;
 
+/// More entries than a log holds. The index of a restored shard jumps further (ADR 79).
+pub(crate) const BACKFILL_ENTRIES_MAX: u64 = 1 << 30;
+
 /// Cap on the age added between two cuts, so that a clock jump expires nothing.
 pub const AGE_STEP_MS_MAX: i64 = 300_000;
 

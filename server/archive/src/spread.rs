@@ -108,7 +108,7 @@ impl Archiver {
         self.refresh(store, input)?;
         let Some(draft) = &mut self.draft else { return Ok((Need::Nothing, true)) };
         self.stored.iter().for_each(|stored| draft.skip_stored(stored));
-        let peers = self.peers.to_ask(self.stored.as_ref());
+        let peers = self.peers.to_ask(self.stored.as_ref(), input);
         draft.fill(store, files, input, self.incarnation, peers)?;
         let is_full = draft.is_full(input);
         self.spread.is_due |= is_full || draft.has_gap || self.wants_base;

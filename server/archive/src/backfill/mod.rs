@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Result;
 use crate::catalogue::Catalogue;
-use crate::limits::{BACKFILL_WAIT_MS_MIN, BACKFILL_WAIT_PERIODS};
+use crate::limits::{BACKFILL_ENTRIES_MAX, BACKFILL_WAIT_MS_MIN, BACKFILL_WAIT_PERIODS};
 use crate::node::{CoreView, StepInput};
 use crate::object::{self, Record};
 use crate::store::ObjectStore;
@@ -66,9 +66,12 @@ pub(crate) enum Answer {
 }
 
 impl Peers {
-    /// `None` if there is nobody to ask, or if the archive awaits a new base anyway.
-    pub(crate) fn to_ask(&self, stored: Option<&Catalogue>) -> Option<&Peers> {
-        (!self.other_nodes.is_empty() && stored?.is_whole()).then_some(self)
+    /// `None` if there is nobody to ask, or if the archive needs a new base anyway.
+    pub(crate) fn to_ask(&self, stored: Option<&Catalogue>, input: &StepInput) -> Option<&Peers> {
+        let stored = stored.filter(|it| it.is_whole() && !self.other_nodes.is_empty())?;
+        let is_near =
+            |(shard, last): (usize, u64)| last <= stored.shards[shard].index + BACKFILL_ENTRIES_MAX;
+        input.decided_indexes().all(is_near).then_some(self)
     }
 }
 
