@@ -21,7 +21,7 @@ pub fn confirm(question: &str) -> Result<bool> {
 pub fn require_consent(has_yes_flag: bool, harm: &str) -> Result<()> {
     ensure!(
         has_yes_flag || has_terminal() && confirm(&format!("warning: {harm}. Continue?"))?,
-        "{harm}; nothing was changed. --yes overrides this check"
+        "{harm}. The command is refused; --yes overrides that"
     );
     Ok(())
 }
