@@ -91,6 +91,7 @@ SCRIPTS = {
     "Helm chart": "tests/helm/run",
     "outside services": "tests/keys/run",
     "console": "tests/console/run",
+    "life of a tiered database": "tests/lifecycle/run",
     "minimum Rust version": ".ci/minimum-rust",
 }
 ENCRYPTED_EPOLL = "QUORING_IO=epoll QUORING_TEST_ENCRYPTION=1"
@@ -215,6 +216,7 @@ SOAK = [
     scripted("Helm chart", f"{SERVER} {CTL}", 900),
     scripted("outside services", f"{SERVER} {CTL}", 600),
     scripted("console", CTL, 600),
+    scripted("life of a tiered database", f"{SERVER} {CTL}", 1800),
     scripted("reader of the formats", SERVER, 300, ", release server"),
     Job(
         "tutorial, release server",
