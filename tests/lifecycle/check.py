@@ -132,8 +132,13 @@ class Node:
             self.longest_ping_s = max(self.longest_ping_s, time.monotonic() - began)
             time.sleep(0.1)
 
+    def check_alive(self) -> None:
+        status = self.process.poll()
+        assert status != -signal.SIGKILL, f"{self.name} was killed, probably at its memory limit"
+        assert status is None, f"{self.name} ended with {status}"
+
     def info(self) -> dict[str, str]:
-        assert self.process.poll() is None, f"{self.name} ended with {self.process.returncode}"
+        self.check_alive()
         lines = ask(self.port, [[b"INFO"]])[0].decode().splitlines()
         return dict(line.split(":", 1) for line in lines if ":" in line)
 
@@ -182,6 +187,7 @@ class Data:
             try:
                 replies = ask(port, commands)
             except ConnectionError as failure:
+                node.check_alive()
                 replies = [f"-TRYAGAIN {failure}".encode()]
             transient = (b"-MOVED ", b"-TRYAGAIN ", b"-CLUSTERDOWN ")
             if not (error := next((it for it in replies if it.startswith(transient)), None)):
