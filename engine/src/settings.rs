@@ -47,6 +47,17 @@ impl Settings {
         self
     }
 
+    /// For a command that a thread runs as one step of a transaction or script.
+    pub fn in_transaction(mut self, is_in_transaction: bool) -> Settings {
+        self.tiering.is_in_transaction = is_in_transaction;
+        self
+    }
+
+    /// Whether a blocking command on a thread must reply at once.
+    pub fn is_in_transaction(&self) -> bool {
+        self.tiering.is_in_transaction
+    }
+
     /// Parses a search query of a client of database `db`.
     pub fn search_request(
         &self,

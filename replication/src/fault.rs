@@ -7,6 +7,10 @@
 //! earlier entries. Effects are logged changes. A gathering or trip borrows shards for one
 //! operation.
 
+mod extra;
+
+pub use extra::ExtraFault;
+
 /// A deliberate bug. Each variant describes the wrong behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {

@@ -8,11 +8,12 @@
 //! - [`walker`]: the walk; [`text`]: long strings in it; [`output`]: records become blocks.
 //! - [`record`], [`contents`]: the format. [`load`], [`parts`]: reading it back.
 //! - [`export`]: the same walk for a client, which reads it with [`values`].
-//! - [`references`]: replaces references to value files by the values.
+//! - [`references`]: replaces references to value files by the values. [`extractor`]: the reverse.
 //! - [`packer`]: checkpoints for a new directory.
 
 pub mod contents;
 pub mod export;
+pub mod extractor;
 pub mod load;
 pub mod output;
 pub mod packer;

@@ -157,6 +157,8 @@ fn load(
     options: &mut Options<'_>,
 ) -> Result<(Vec<Element>, Range<usize>), CommandError> {
     let needs_order = options.store.is_some() || call.space.settings.is_in_script;
+    // A long reply runs the command twice, and the first run may have made the key cold again.
+    call.space.load(call.args.at(1))?;
     let Some(entry) = call.space.read(call.args.at(1)) else { return Ok((Vec::new(), 0..0)) };
     let elements: Vec<Element> = match entry.try_value()? {
         ValueRef::List(list) => {

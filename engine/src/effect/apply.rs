@@ -35,8 +35,8 @@ impl std::fmt::Display for ApplyError {
             ApplyError::Unreadable(cause) => {
                 write!(
                     f,
-                    "it edits a value that is only on disk: {cause}. In a cluster, start this \
-                     node with an empty directory. Restore a standalone server, or start it with \
+                    "it edits a value that is only on disk: {cause}. A cluster node gets it from \
+                     its leader when it runs. Restore a standalone server, or start it with \
                      --tiering-accept-loss yes to give up such values"
                 )
             }
@@ -189,9 +189,10 @@ fn apply_first<'a>(
     {
         shard.offload_while_loading(settings, shard_count);
         if let Err(cause) = shard.load_for_effects(effects.clone(), settings, shard_count) {
-            let effect = effects.next().filter(|_| settings.tiering.accepts_loss);
+            let is_stale = settings.tiering.skips_unreadable;
+            let effect = effects.next().filter(|_| is_stale || settings.tiering.accepts_loss);
             return effect
-                .and_then(|it| shard.abandon_value(it))
+                .and_then(|it| shard.abandon_value(it, is_stale))
                 .ok_or(ApplyError::Unreadable(cause));
         }
         shards.may_have_cold_values |= shard.may_have_cold_values();

@@ -241,7 +241,9 @@ fn score_of_time(time: i64) -> u64 {
 impl Shard {
     fn evict(&mut self, db: u16, hash: u64, key: &[u8], now_ms: i64) {
         self.event_counts.lost += self.unconsumed_events(db, key);
+        let bytes_before = self.data_bytes;
         if self.delete(db, hash, key) {
+            self.on_evicted(bytes_before.saturating_sub(self.data_bytes));
             self.stats.evicted += 1;
             self.record_removal((Classes::EVICTED, "evicted"), db, key, now_ms);
         }

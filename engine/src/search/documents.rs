@@ -30,7 +30,7 @@ struct Hash<'a>(&'a Entry, LiveFields<'a>);
 struct Json<'a>(&'a Entry, Value<'a>);
 
 /// Whether an index could cover a value of this type.
-pub(super) fn is_document(entry: &Entry) -> bool {
+pub(crate) fn is_document(entry: &Entry) -> bool {
     ["hash", TYPE.name].contains(&entry.type_name())
 }
 

@@ -355,9 +355,13 @@ impl Shard {
             return;
         }
         let indexes = self.indexes.get_or_insert_default();
-        let before = indexes.bytes;
+        let (before, is_redefined) = (indexes.bytes, !Arc::ptr_eq(&indexes.table, &catalog.table));
         indexes.update(catalog, &self.databases[0], update);
         self.data_bytes = self.data_bytes + indexes.bytes - before;
+        if is_redefined {
+            // The documents of a dropped index may go to disk.
+            self.retry_offloading();
+        }
     }
 
     /// Builds the indexes of the shards that this one is divided for, and keeps them current.

@@ -3,7 +3,7 @@
 use super::read::{Read, read_sorted};
 use super::reference::{Flag, Slot};
 use super::state::Tier;
-use super::{Blocking, COLD, Residency, UNREADABLE};
+use super::{Blocking, COLD, RecordId, Residency, UNREADABLE};
 use crate::args::Args;
 use crate::checkpoint::record::Head;
 use crate::command::spec::CommandSpec;
@@ -12,8 +12,16 @@ use crate::error::{CommandError, CommandResult};
 use crate::hash::Hasher64;
 use crate::keyspace::{Entry, Shard, Shards, Space, ValueRef};
 use crate::limits::{TIER_BATCH_BYTES, TIER_BATCH_VALUES};
-use crate::settings::Settings;
+use crate::settings::{NO_MEMORY, Settings};
 use crate::value::limits::EncodingLimits;
+
+/// Values that a thread has read for the commands of a job. No sweep can reach them while the job
+/// holds the shard, so the thread drops them itself.
+#[derive(Default)]
+pub(super) struct ThreadLoads {
+    values: Vec<(Box<[u8]>, RecordId)>,
+    bytes: usize,
+}
 
 impl Shard {
     /// The reads that replay, an export, an index or a blocked client has asked for.
@@ -96,9 +104,35 @@ impl Shard {
         self.tier.as_mut().map_or(0, |tier| std::mem::take(&mut tier.offload.thread_misses))
     }
 
+    /// Makes the unchanged values of earlier commands cold again, once they exceed the shard's
+    /// share of the limit on loads.
+    fn drop_thread_loads(&mut self, bytes_max: usize, is_needed: impl Fn(RecordId) -> bool) {
+        self.with_tier(|shard, tier| {
+            if tier.offload.thread_loads.bytes <= bytes_max {
+                return;
+            }
+            for (key, id) in std::mem::take(&mut tier.offload.thread_loads).values {
+                if let Some((db, entry, _)) = shard.find_slot(&key, |slot| slot.id() == Some(id))
+                    && !entry.is_cold()
+                    && !is_needed(id)
+                    && !shard.must_stay(&tier.offload.pins, db, entry)
+                {
+                    shard.offload_value(tier, db, &key, true);
+                }
+            }
+            shard.free_slice(usize::MAX);
+        });
+    }
+
     /// Blocks.
     fn load_for_use(&mut self, reads: Vec<Read>, limits: &EncodingLimits) -> CommandResult {
-        self.tier.iter_mut().for_each(|tier| tier.offload.thread_misses += reads.len() as u64);
+        if let Some(offload) = self.tier.as_mut().map(|tier| &mut tier.offload) {
+            offload.thread_misses += reads.len() as u64;
+            for Read { key, reference, .. } in &reads {
+                offload.thread_loads.values.push((key.clone(), reference.id()));
+                offload.thread_loads.bytes += reference.value_bytes();
+            }
+        }
         self.load_now(reads, limits).map_err(|_| CommandError::new(UNREADABLE))
     }
 
@@ -111,7 +145,11 @@ impl Shard {
         reads.sort_unstable_by_key(|read| read.reference.id());
         reads.dedup_by_key(|read| read.reference.id());
         let (hasher, mut error) = (self.databases[0].table.hasher().clone(), None);
-        for batch in reads.chunks(TIER_BATCH_VALUES) {
+        let largest_bytes =
+            reads.iter().map(|read| read.reference.value_bytes()).fold(1, usize::max);
+        for batch in
+            reads.chunks((4 * TIER_BATCH_BYTES / largest_bytes).clamp(1, TIER_BATCH_VALUES))
+        {
             self.with_tier(|shard, tier| {
                 let references = Vec::from_iter(batch.iter().map(|read| &read.reference));
                 read_sorted(&tier.store.clone(), &references, |at, content| {
@@ -221,6 +259,38 @@ impl Shard {
 }
 
 impl Shards {
+    /// As [`Shards::load_for_command`], but fails before any read if the values would not fit.
+    pub fn load_within_limit(
+        &mut self,
+        db: u16,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        settings: &Settings,
+    ) -> CommandResult {
+        let (mut needed, mut cold_count, mut bytes) = (std::collections::HashSet::new(), 0, 0);
+        self.needed_entries(db, spec, args, |entry| {
+            if let Some(reference) = entry.slot().and_then(Slot::reference)
+                && needed.insert(reference.id())
+                && entry.is_cold()
+            {
+                cold_count += 1;
+                bytes += reference.value_bytes();
+            }
+        });
+        let bytes_max = settings.load_bytes_max();
+        if cold_count > 1 && bytes > bytes_max {
+            return Err(CommandError::from_text(format!(
+                "{NO_MEMORY}: it needs {bytes} bytes of values from disk at once, and the limit \
+                 is {bytes_max}. Name fewer keys, or raise maxmemory"
+            )));
+        }
+        let share_bytes = bytes_max.saturating_sub(bytes) / self.count();
+        self.held_mut()
+            .for_each(|shard| shard.drop_thread_loads(share_bytes, |id| needed.contains(&id)));
+        settings.check_growth(0, bytes)?;
+        self.load_for_command(db, spec, args, &settings.encoding)
+    }
+
     /// Loads the values that a command needs. Blocks.
     pub fn load_for_command(
         &mut self,
@@ -255,11 +325,15 @@ impl Shards {
 impl Space<'_> {
     /// Call before using the value of a key that the command's row does not declare, and before
     /// any change. On a core it fails for a cold value, and the command runs again on a thread.
+    /// Any other value may become cold, so the command must be done with those.
     pub(crate) fn load(&mut self, key: &[u8]) -> CommandResult {
         let entry = self.shards.may_have_cold_values.then(|| self.shards.entry(self.db(), key));
         let Some(read) = entry.flatten().and_then(Entry::begin_read) else { return Ok(()) };
         self.require_thread()?;
-        self.shards.of_key(key).0.load_for_use(vec![read], &self.settings.encoding)
+        let share_bytes = self.settings.load_bytes_max() / self.shards.count();
+        let (shard, _) = self.shards.of_key(key);
+        shard.drop_thread_loads(share_bytes, |_| false);
+        shard.load_for_use(vec![read], &self.settings.encoding)
     }
 
     /// As [`Space::load`], for a command that may read any value.

@@ -10,9 +10,11 @@
 //! - `appender`: writes. `read`: reads. `task`: batches of both, for a thread.
 //! - `state`: a shard's part. `needs`: the values that a command or an effect requires.
 //! - `load`: cold values return. `offload`: values leave. `upkeep`: cleaning and scrubbing.
+//! - `fixed`: memory that cannot move. `reservation`: memory for large loads.
 //! - `repair`: unreadable values.
 
 mod appender;
+mod fixed;
 mod load;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
@@ -22,6 +24,7 @@ mod read;
 mod record;
 mod reference;
 mod repair;
+mod reservation;
 mod state;
 mod store;
 mod task;
@@ -37,6 +40,7 @@ pub use offload::can_store;
 pub use read::{Read, read_sorted};
 pub(crate) use reference::{Flag, Slot};
 pub use reference::{RecordId, Reference};
+pub use reservation::Reservation;
 pub(crate) use state::Tier;
 pub use store::{Ciphers, PAGE_BYTES, RawFile, RecordCipher, Usage, ValueFile, ValueStore, Volume};
 pub use task::{Task, TaskReport};
@@ -108,7 +112,11 @@ pub struct Tiering {
     pub file_bytes_min: u64,
     /// Replay gives up an unreadable value that the log edits, instead of failing.
     pub accepts_loss: bool,
+    /// Replay skips edits of an unreadable value, which is *stale* until the leader logs it again.
+    pub skips_unreadable: bool,
     pub blocking: Blocking,
+    /// See [`crate::settings::Settings::is_in_transaction`].
+    pub(crate) is_in_transaction: bool,
 }
 
 impl Default for Tiering {
@@ -121,7 +129,9 @@ impl Default for Tiering {
             scrub_period_s: 24 * 3600,
             file_bytes_min: 16 << 20,
             accepts_loss: false,
+            skips_unreadable: false,
             blocking: Blocking::default(),
+            is_in_transaction: false,
         }
     }
 }

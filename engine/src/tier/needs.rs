@@ -76,6 +76,11 @@ impl Entry {
         Some(Read::new(self.key(), self.slot().filter(|_| self.is_cold())?.reference()?))
     }
 
+    /// About the memory that a cold value would take.
+    pub fn cold_bytes(&self) -> Option<usize> {
+        Some(self.slot().filter(|_| self.is_cold())?.reference()?.value_bytes())
+    }
+
     /// Ends the protection of a value that has just been loaded. Returns whether it was one.
     #[inline]
     pub fn mark_used(&self) -> bool {
@@ -149,11 +154,12 @@ impl Shard {
     }
 
     pub(super) fn edited_entry(&self, effect: &Effect<'_>) -> Option<&Entry> {
-        let table = &self
-            .databases
-            .get(usize::from(effect.db))
-            .filter(|_| edits_value(&effect.change))?
-            .table;
-        table.get(table.hash(effect.key), effect.key)
+        let is_edit = edits_value(&effect.change);
+        // A stale key may have been deleted, and then has no expiry to keep.
+        let keeps_expiry = matches!(effect.change, Change::SetStringKeep(_));
+        let table =
+            &self.databases.get(usize::from(effect.db)).filter(|_| is_edit || keeps_expiry)?.table;
+        let entry = table.get(table.hash(effect.key), effect.key)?;
+        (is_edit || entry.slot().is_some_and(|slot| slot.has(Flag::Stale))).then_some(entry)
     }
 }

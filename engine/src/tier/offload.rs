@@ -6,7 +6,9 @@
 use std::ops::Range;
 
 use super::appender::Appender;
+use super::fixed::FixedCount;
 use super::reference::{Flag, Reference, Slot, Summary};
+use super::reservation::Pins;
 use super::state::{Cursor, KeyArena, KeySpan, Tier};
 use super::task::{Task, Work};
 use super::{Blocking, Mode, Tiering, record};
@@ -27,16 +29,21 @@ const EXHAUSTED_DIVISOR: usize = 50;
 #[derive(Default)]
 pub(super) struct Offload {
     cursor: Cursor,
+    pub fixed: FixedCount,
+    pub pins: Pins,
     /// The size and number of the values that this sweep has left in memory.
     spared: (usize, usize),
     /// The shard's size and activity when this sweep began.
     sweep_start: Option<(usize, u64)>,
     /// The same for the last sweep, if it has left almost nothing.
     exhausted_at: Option<(usize, u64)>,
-    /// With `always`, sweeps follow each other at once. So only the first after a review ends the
+    /// Sweeps may follow each other at once. So only the first after a review ends the
     /// protection of loaded values, whose commands may be on their way.
     ages_values: bool,
     has_fresh_values: bool,
+    has_unpinned: bool,
+    /// The values that threads have read since the shard was last at its core.
+    pub thread_loads: super::load::ThreadLoads,
     pub loads: u64,
     pub thread_misses: u64,
     /// The buffer of the last batch. A new one would cost a page fault for each page.
@@ -164,6 +171,28 @@ impl Shard {
         self.with_tier(slice).unwrap_or(false)
     }
 
+    /// Advances the sweep without moving a value, so that the count of fixed memory follows the
+    /// data while memory is plentiful. Call several times a second.
+    pub fn count_fixed_slice(&mut self, settings: &Settings, now_ms: i64) {
+        self.with_tier(|shard, tier| {
+            let Offload { fixed, sweep_start, .. } = &tier.offload;
+            if sweep_start.is_some() || fixed.changes != Some(shard.stats.changes) {
+                _ = (0..TIER_SLICE_SEGMENTS / 4)
+                    .any(|_| shard.offload_segment(tier, settings, now_ms, &mut 0, true));
+            }
+        });
+    }
+
+    /// Call after an eviction has freed this much.
+    pub(crate) fn on_evicted(&mut self, bytes: usize) {
+        if let Some(Offload { fixed, exhausted_at, .. }) =
+            self.tier.as_mut().map(|it| &mut it.offload)
+        {
+            fixed.on_evicted(bytes);
+            exhausted_at.iter_mut().for_each(|(size, _)| *size = size.saturating_sub(bytes));
+        }
+    }
+
     /// Returns true at the end of a sweep.
     fn offload_segment(
         &mut self,
@@ -177,33 +206,30 @@ impl Shard {
             (AccessClock::new(now_ms, &settings.eviction), settings.tiering.mode == Mode::Always);
         let (mut keys, mut candidates, offload) =
             (KeyArena::default(), Vec::new(), &mut tier.offload);
-        offload.sweep_start.get_or_insert((self.data_bytes, self.stats.changes + offload.loads));
-        let is_end = offload.cursor.step(self, |db, entry| {
+        if offload.sweep_start.is_none() {
+            offload.sweep_start = Some((self.data_bytes, self.stats.changes + offload.loads));
+            offload.fixed.changes = Some(self.stats.changes);
+        }
+        let is_backfilling = self.is_backfilling();
+        let mut cursor = offload.cursor;
+        let is_end = cursor.step(self, |db, entry| {
+            offload.fixed.partial_bytes += entry.memory_bytes();
             let Some(value) =
                 entry.resident().filter(|it| settings.tiering.admits(entry.key(), *it))
             else {
                 return;
             };
-            if self.must_stay(db, entry)
-                || !may_write && entry.slot().and_then(Slot::id).is_none()
-                || entry.slot().is_some_and(|it| {
-                    it.has(Flag::Leaving) && it.ticket() > offload.finished_ticket
-                })
+            if is_backfilling || db != 0 || !self.is_indexed(entry) {
+                offload.fixed.partial_bytes -= value.memory_bytes();
+            }
+            if self.must_stay(&offload.pins, db, entry)
+                || !offload.may_take(entry, may_write, takes_all)
             {
                 return;
+            } else if *wanted_bytes == 0 {
+                return offload.spare(value.memory_bytes());
             }
-            if takes_all && let Some(slot) = entry.slot().filter(|it| it.has(Flag::Fresh)) {
-                slot.set(Flag::Fresh, !offload.ages_values);
-                return offload.has_fresh_values = true;
-            }
-            let is_spared = entry.slot().is_some_and(|it| {
-                it.set(Flag::Fresh, false) || it.ticket() > offload.finished_ticket
-            });
-            let idleness = match clock.frequency(entry.access()) {
-                _ if is_spared || entry.access() == UNKNOWN && !takes_all => None,
-                Some(frequency) => Some(u32::MAX - frequency),
-                None => Some(clock.idle_s(entry.access())),
-            };
+            let idleness = offload.idleness(entry, clock, takes_all);
             candidates.push((
                 idleness,
                 db,
@@ -212,6 +238,7 @@ impl Shard {
                 entry.access(),
             ));
         });
+        offload.cursor = cursor;
         candidates.sort_by_key(|it| std::cmp::Reverse(it.0));
         let count = if takes_all { candidates.len() } else { candidates.len().div_ceil(2) };
         for (rank, (idleness, db, key, bytes, access)) in candidates.into_iter().enumerate() {
@@ -224,21 +251,23 @@ impl Shard {
                 *wanted_bytes = wanted_bytes.saturating_sub(bytes);
                 continue;
             }
-            tier.offload.spared = (tier.offload.spared.0 + bytes, tier.offload.spared.1 + 1);
+            tier.offload.spare(bytes);
             if access == UNKNOWN {
                 // Replay records no time, so the value was written since the last sweep.
                 self.relocate_value(db, keys.get(key), |entry| entry.set_access(clock.fresh()));
             }
         }
         if is_end {
+            tier.offload.fixed.end_sweep(self.structure_bytes(is_backfilling));
             tier.offload.end_sweep(self.data_bytes, takes_all);
         }
         is_end
     }
 
-    /// Indexes, blocked clients and checkpoints of large values cannot wait for a read.
-    fn must_stay(&self, db: u16, entry: &Entry) -> bool {
-        self.waiters.has_queue(db, entry.key())
+    /// Large loads, indexes, blocked clients and checkpoints of large values need these.
+    pub(super) fn must_stay(&self, pins: &Pins, db: u16, entry: &Entry) -> bool {
+        pins.contains(self, entry.key())
+            || self.waiters.has_queue(db, entry.key())
             || db == 0 && self.is_indexed(entry)
             || self
                 .walker
@@ -246,7 +275,13 @@ impl Shard {
                 .is_some_and(|walker| walker.is_writing(self.database(db), entry.key()))
     }
 
-    fn offload_value(&mut self, tier: &mut Tier, db: u16, key: &[u8], leaves_memory: bool) {
+    pub(super) fn offload_value(
+        &mut self,
+        tier: &mut Tier,
+        db: u16,
+        key: &[u8],
+        leaves_memory: bool,
+    ) {
         let freed =
             self.relocate_value(db, key, |entry| match entry.slot().and_then(Slot::reference) {
                 Some(reference) => {
@@ -360,7 +395,7 @@ impl Shard {
             else {
                 continue;
             };
-            if item.leaves_memory && !self.must_stay(db, entry) {
+            if item.leaves_memory && !self.must_stay(&tier.offload.pins, db, entry) {
                 let old = self
                     .relocate_value(db, key, |entry| entry.make_cold(tier.slot(reference, true)));
                 self.garbage.add_entry(old);
@@ -435,19 +470,66 @@ impl Offload {
         }
     }
 
+    pub fn on_unpinned(&mut self) {
+        (self.exhausted_at, self.has_unpinned) = (None, self.sweep_start.is_some());
+    }
+
     pub fn is_busy(&self) -> bool {
         self.last_ticket > self.finished_ticket
     }
 
     /// Values may leave again for reasons that no counter shows, such as a dropped index.
     pub fn forget_exhaustion(&mut self) {
-        self.exhausted_at = None;
+        (self.exhausted_at, self.fixed.changes) = (None, None);
+    }
+
+    /// False for a value that is leaving already, or that no further sweep could move at present.
+    fn may_take(&mut self, entry: &Entry, may_write: bool, takes_all: bool) -> bool {
+        let Some(slot) = entry.slot() else { return may_write };
+        if takes_all && slot.has(Flag::Fresh) {
+            self.age(slot);
+            return false;
+        }
+        let is_leaving = slot.has(Flag::Leaving) && slot.ticket() > self.finished_ticket;
+        !is_leaving && (may_write || slot.id().is_some())
+    }
+
+    /// The highest goes first. `None` if this sweep spares the value.
+    fn idleness(&mut self, entry: &Entry, clock: AccessClock, takes_all: bool) -> Option<u32> {
+        if let Some(slot) = entry.slot() {
+            let was_spared = slot.set(Flag::Spared, slot.has(Flag::Fresh));
+            if slot.ticket() > self.finished_ticket {
+                return None;
+            } else if slot.has(Flag::Fresh) {
+                // Its time of access is old, although a command is about to use it.
+                if was_spared {
+                    self.age(slot);
+                }
+                return was_spared.then_some(0);
+            }
+        }
+        match clock.frequency(entry.access()) {
+            _ if entry.access() == UNKNOWN && !takes_all => None,
+            Some(frequency) => Some(u32::MAX - frequency),
+            None => Some(clock.idle_s(entry.access()).saturating_add(1)),
+        }
+    }
+
+    fn age(&mut self, fresh: &Slot) {
+        fresh.set(Flag::Fresh, !self.ages_values);
+        self.has_fresh_values = true;
+    }
+
+    fn spare(&mut self, bytes: usize) {
+        self.spared = (self.spared.0 + bytes, self.spared.1 + 1);
     }
 
     fn end_sweep(&mut self, data_bytes: usize, takes_all: bool) {
         self.ages_values = false;
         let (bytes, count) = std::mem::take(&mut self.spared);
         let is_exhausted = count == 0 || !takes_all && bytes < data_bytes / EXHAUSTED_DIVISOR;
+        // The sweep may have passed values that have become free to leave since.
+        let is_exhausted = is_exhausted && !std::mem::take(&mut self.has_unpinned);
         let remaining_bytes = data_bytes.saturating_sub(self.leaving_bytes);
         let start = self.sweep_start.take().filter(|_| is_exhausted);
         self.exhausted_at = start.map(|(size, activity)| (size.min(remaining_bytes), activity));

@@ -62,6 +62,10 @@ pub(crate) enum Flag {
     Unreadable = 8,
     /// The value becomes cold once its write has ended.
     Leaving = 16,
+    /// Unreadable, and replay has skipped an edit. Even the key and its expiry may be outdated.
+    Stale = 32,
+    /// A sweep has spared the fresh value. Later ones take it last.
+    Spared = 64,
 }
 
 impl Summary {

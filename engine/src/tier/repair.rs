@@ -2,14 +2,21 @@
 //!
 //! A copy counts only if it has the digest in the reference. So its source may be at any position
 //! of the log, and a repair is no change that the log must carry.
+//!
+//! No node has such a copy once the log has edited the value. A follower then skips the edits, and
+//! asks its leader to log the whole value again. Invariant: a shard with such a *stale* value is
+//! neither checkpointed nor led, so no skipped edit is lost or spreads.
 
 use std::ops::Bound;
 
 use super::read::Read;
-use super::record;
 use super::reference::{Flag, Slot};
+use super::{Residency, record};
 use crate::effect::decode::{Change, Effect};
+use crate::effect::{EFFECT_BYTES, Kind};
+use crate::image;
 use crate::keyspace::{Entry, Shard};
+use crate::settings::Settings;
 use crate::value::limits::EncodingLimits;
 
 impl Shard {
@@ -53,21 +60,73 @@ impl Shard {
 
     /// Skips an edit of an unreadable value. Its record is outdated then, so the key gets a
     /// reference that neither a read nor a copy can satisfy.
-    pub(crate) fn abandon_value(&mut self, effect: &Effect<'_>) -> Option<()> {
+    pub(crate) fn abandon_value(&mut self, effect: &Effect<'_>, is_stale: bool) -> Option<()> {
         let (db, old) = (effect.db, self.edited_entry(effect)?);
         let (mut reference, expires_at_ms) = (old.slot()?.reference()?, old.expires_at_ms());
+        // A read of the record may still be in progress, and must not find the key.
+        reference.offset += u32::from(is_stale && reference.len > 1);
         (reference.len, reference.summary.digest) = (1, 0);
         let key = if let Change::Rename { to } = effect.change { to } else { effect.key };
         let [old_hash, hash] = [effect.key, key].map(|it| self.database(db).table.hash(it));
         self.remove_entry(db, old_hash, effect.key);
         self.remove_entry(db, hash, key);
+        [effect.key, key].into_iter().for_each(|it| self.reindex(db, it));
         self.with_tier(|shard, tier| {
             let slot = tier.slot(reference, true);
             slot.set(Flag::Unreadable, true);
+            slot.set(Flag::Stale, is_stale);
+            tier.stale.extend(is_stale.then(|| key.into()));
             shard.insert_entry(db, hash, Entry::cold(key, slot, expires_at_ms));
             tier.unreadable.insert(key.into());
-            tier.require_checkpoints();
+            if !is_stale {
+                tier.require_checkpoints();
+            }
         })
+    }
+
+    pub fn has_stale_values(&self) -> bool {
+        let mut keys = self.tier.iter().flat_map(|tier| &tier.stale);
+        keys.any(|key| self.find_slot(key, |slot| slot.has(Flag::Stale)).is_some())
+    }
+
+    /// The database and key of some stale values.
+    pub fn stale_keys(&mut self, count_max: usize) -> Vec<(u16, Box<[u8]>)> {
+        let mut found = Vec::new();
+        self.with_tier(|shard, tier| {
+            for key in Vec::from_iter(tier.stale.iter().take(count_max).cloned()) {
+                match shard.find_slot(&key, |slot| slot.has(Flag::Stale)) {
+                    Some((db, ..)) => found.push((db, key)),
+                    None => _ = tier.stale.remove(&key),
+                }
+            }
+        });
+        found
+    }
+
+    /// Logs the present state of a key, and changes nothing. Returns false if that must wait for a
+    /// read, which has been requested. Skips a value that is unreadable, or too large for the log.
+    pub fn log_again(&mut self, db: u16, key: &[u8], settings: &Settings) -> bool {
+        let Some(table) = self.databases.get(usize::from(db)).map(|it| &it.table) else {
+            return true;
+        };
+        let Some(entry) = table.get(table.hash(key), key) else {
+            // Replay refuses to delete a missing key.
+            self.effects.begin(Kind::SetString, db, key).bytes(b"");
+            self.effects.begin(Kind::Delete, db, key);
+            return true;
+        };
+        let Some(value) = entry.resident() else {
+            let residency = entry.residency();
+            if residency == Residency::Cold {
+                self.want(Vec::from_iter(entry.begin_load()));
+            }
+            return residency == Residency::Unreadable;
+        };
+        let bytes = key.len() + image::bytes_max(value, settings.entry.copied_bytes_max / 2);
+        if settings.entry.check_copied(self.effects.len(), bytes + 2 * EFFECT_BYTES).is_ok() {
+            self.effects.put(db, key, entry.expires_at_ms(), value);
+        }
+        true
     }
 
     /// Returns whether `image` has replaced an unreadable value of this key. It may be corrupt.

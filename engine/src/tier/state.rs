@@ -29,6 +29,8 @@ pub(crate) struct Tier {
     pub(crate) wanted: Vec<Read>,
     /// Keys whose cold values could not be read, in any database.
     pub(super) unreadable: BTreeSet<Box<[u8]>>,
+    /// Those of them that are stale, or were so at the last look.
+    pub(super) stale: BTreeSet<Box<[u8]>>,
     /// Disk space that two further checkpoints would free.
     pub(super) reclaimable_bytes: u64,
     pub(super) offload: Offload,
@@ -61,6 +63,7 @@ impl Tier {
             cold_token,
             wanted,
             unreadable,
+            stale: BTreeSet::new(),
             reclaimable_bytes,
             offload,
             upkeep,
@@ -74,6 +77,7 @@ impl Tier {
             cold_token: self.cold_token.clone(),
             wanted: std::mem::take(&mut self.wanted),
             unreadable: self.unreadable.clone(),
+            stale: self.stale.clone(),
             offload: self.offload.successor(),
             ..*Tier::new(&self.store)
         })
@@ -117,8 +121,7 @@ impl Tier {
         tiering: &Tiering,
     ) -> Appender {
         let mut appender = appender.unwrap_or_else(|| Appender::new(Arc::clone(&self.store)));
-        appender.file_bytes_max = (self.usage().live_bytes / FILE_SHARE_DIVISOR)
-            .clamp(tiering.file_bytes_min, VALUE_FILE_BYTES_MAX);
+        appender.scale_files(self.usage().live_bytes, tiering);
         appender
     }
 
@@ -185,6 +188,14 @@ impl Shard {
         let growth = entry.memory_bytes() as isize - before;
         self.adjust_entry_bytes(db, growth);
         result
+    }
+}
+
+impl Appender {
+    /// Sets the size of files for a shard that has this much in them.
+    pub(crate) fn scale_files(&mut self, live_bytes: u64, tiering: &Tiering) {
+        self.file_bytes_max =
+            (live_bytes / FILE_SHARE_DIVISOR).clamp(tiering.file_bytes_min, VALUE_FILE_BYTES_MAX);
     }
 }
 

@@ -111,6 +111,7 @@ pub struct ValueStore {
     pub(super) cold_token: Arc<()>,
     /// So does each shard that is cleaning.
     pub(super) cleaning_token: Arc<()>,
+    pub(super) ledger: super::reservation::Ledger,
 }
 
 /// The file descriptors that value files share with clients. Every file stays open.
@@ -128,7 +129,7 @@ impl ValueStore {
     ) -> Result<Arc<ValueStore>, String> {
         let names =
             volume.list().map_err(|error| format!("cannot list the value files: {error}"))?;
-        let (files, descriptors, cold_token, cleaning_token) = Default::default();
+        let (files, descriptors, cold_token, cleaning_token, ledger) = Default::default();
         let store = ValueStore {
             volume,
             ciphers,
@@ -137,6 +138,7 @@ impl ValueStore {
             descriptors,
             cold_token,
             cleaning_token,
+            ledger,
         };
         for (name, size_bytes) in names {
             let Some((id, _)) = parse_name(&name) else { continue };

@@ -16,6 +16,7 @@ pub struct Task {
 pub(super) enum Work {
     Write(WriteBatch),
     Upkeep(Box<Pass>),
+    External(Box<dyn FnMut() + Send + Sync>),
 }
 
 #[derive(Debug, Default)]
@@ -28,6 +29,20 @@ pub struct TaskReport {
 }
 
 impl Task {
+    /// Work on value files for a shard that is not in memory yet. It keeps its own result.
+    pub fn external(shard: u16, run: impl FnMut() + Send + Sync + 'static) -> Task {
+        Task {
+            shard,
+            tier_id: 0,
+            work: Work::External(Box::new(run)),
+            report: TaskReport::default(),
+        }
+    }
+
+    pub fn is_external(&self) -> bool {
+        matches!(self.work, Work::External(_))
+    }
+
     pub fn shard(&self) -> u16 {
         self.shard
     }
@@ -35,6 +50,7 @@ impl Task {
     /// Blocks.
     pub fn run(&mut self) {
         let written = match &mut self.work {
+            Work::External(run) => return run(),
             Work::Write(batch) => batch.write(),
             Work::Upkeep(pass) => pass.run_batch(&mut self.report),
         };
@@ -51,6 +67,7 @@ impl Shard {
         let is_written = task.report.write_error.is_none();
         self.with_tier(|shard, tier| match task.work {
             _ if tier.id != task.tier_id => {}
+            Work::External(_) => {}
             Work::Write(batch) => shard.finish_write(tier, batch, is_written),
             Work::Upkeep(pass) => shard.finish_upkeep(tier, pass, is_written),
         });

@@ -316,15 +316,9 @@ fn check_header(page: &[u8; PAGE_BYTES]) -> Result<(), FileError> {
     Ok(())
 }
 
-/// The header and trailer of a file of this length, both whole.
-pub fn decode_summary(
-    header: &[u8; PAGE_BYTES],
-    trailer: &[u8; PAGE_BYTES],
-    file_bytes: u64,
-) -> Result<Summary, FileError> {
+/// The part of a summary that the header has. The trailer's figures are 0.
+pub(super) fn decode_header(header: &[u8; PAGE_BYTES]) -> Result<Summary, FileError> {
     let damaged = |offset, what| Err(FileError::Damaged { offset, what });
-    let trailer_at = file_bytes.saturating_sub(PAGE_BYTES as u64);
-    let header_crc = u32_at(header, CHECKSUM_AT);
     check_header(header)?;
     check_version(u32_at(header, 8))?;
     let contents_len = usize::from(u16::from_le_bytes([header[14], header[15]]));
@@ -334,6 +328,39 @@ pub fn decode_summary(
     let Some(group) = decode_group(header, contents_len) else {
         return damaged(GROUP_LEN_AT as u64, "malformed Raft group metadata");
     };
+    Ok(Summary {
+        identity: CheckpointIdentity {
+            cluster: u128::from_le_bytes(array_at(header, 16)),
+            node: u64_at(header, 32),
+            shard: ShardId(u16::from_le_bytes([header[12], header[13]])),
+            index: Index(u64_at(header, 40)),
+            term: Term(u64_at(header, 48)),
+            stamp: u64_at(header, 56),
+        },
+
+        group,
+        contents: header[64..64 + contents_len].to_vec(),
+        has_group_block: u32_at(header, 8) >= VERSION_LONG_GROUP,
+        has_references: u32_at(header, 8) == VERSION_REFERENCES,
+        header_crc: u32_at(header, CHECKSUM_AT),
+        blocks: 0,
+        payload_bytes: 0,
+        file_bytes: 0,
+        end: 0,
+        digest: 0,
+        last_crc: 0,
+    })
+}
+
+/// The header and trailer of a file of this length, both whole.
+pub fn decode_summary(
+    header: &[u8; PAGE_BYTES],
+    trailer: &[u8; PAGE_BYTES],
+    file_bytes: u64,
+) -> Result<Summary, FileError> {
+    let damaged = |offset, what| Err(FileError::Damaged { offset, what });
+    let trailer_at = file_bytes.saturating_sub(PAGE_BYTES as u64);
+    let summary = decode_header(header)?;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&header[12..64]), &trailer[..CHECKSUM_AT]);
     if trailer[..8] != END_MAGIC[..] || crc != u32_at(trailer, CHECKSUM_AT) {
         return damaged(trailer_at, "this is not the file's trailer");
@@ -345,25 +372,13 @@ pub fn decode_summary(
         return damaged(trailer_at, "the file is not as long as its trailer says");
     }
     Ok(Summary {
-        identity: CheckpointIdentity {
-            cluster: u128::from_le_bytes(array_at(header, 16)),
-            node: u64_at(header, 32),
-            shard: ShardId(u16::from_le_bytes([header[12], header[13]])),
-            index: Index(u64_at(header, 40)),
-            term: Term(u64_at(header, 48)),
-            stamp: u64_at(header, 56),
-        },
-        group,
-        contents: header[64..64 + contents_len].to_vec(),
         blocks: u64_at(trailer, 16),
         payload_bytes: u64_at(trailer, 24),
         file_bytes,
-        has_group_block: u32_at(header, 8) >= VERSION_LONG_GROUP,
-        has_references: u32_at(header, 8) == VERSION_REFERENCES,
         end,
         digest: u32_at(trailer, 48),
-        header_crc,
         last_crc: u32_at(trailer, 12),
+        ..summary
     })
 }
 

@@ -7,12 +7,14 @@
 //!
 //! - [`file`]: header, blocks and trailer as bytes. [`encrypted`]: the layer around them.
 //! - [`writer`]: from blocks to a named file, step by step. [`reader`]: from a file to blocks.
+//! - [`rewriter`]: from a stream of bytes to blocks, and on to another file.
 //! - [`catalogue`]: which file to load, which to remove, and where log replay starts.
 
 pub mod catalogue;
 pub mod encrypted;
 pub mod file;
 pub mod reader;
+pub mod rewriter;
 #[cfg(test)]
 mod tests;
 pub mod writer;

@@ -33,12 +33,7 @@ impl<S: CheckpointSource + ?Sized> CheckpointSource for Box<S> {
 pub struct CheckpointReader<S> {
     source: PlainFile<S>,
     summary: Summary,
-    start_crc: u32,
-    previous_crc: u32,
-    digest: u32,
-    /// Blocks returned so far.
-    blocks: u64,
-    payload_bytes: u64,
+    chain: Chain,
     /// Offset of the last block returned.
     block_at: u64,
     /// Where the next block begins.
@@ -46,7 +41,17 @@ pub struct CheckpointReader<S> {
     /// Read buffer; `window[used..]` starts at file position `offset`.
     window: Vec<u8>,
     used: usize,
-    payload: Vec<u8>,
+}
+
+/// Verifies that blocks are intact, and follow each other.
+pub(super) struct Chain {
+    start_crc: u32,
+    previous_crc: u32,
+    digest: u32,
+    blocks: u64,
+    payload_bytes: u64,
+    /// Of the last block.
+    pub payload: Vec<u8>,
 }
 
 impl<S: CheckpointSource> CheckpointReader<S> {
@@ -64,16 +69,11 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         let summary = decode_summary(&header, &trailer, file_bytes)?;
         let mut reader = CheckpointReader {
             source,
-            start_crc: start_crc(&summary.identity, &summary.contents),
-            previous_crc: summary.header_crc,
-            digest: 0,
-            blocks: 0,
-            payload_bytes: 0,
+            chain: Chain::new(&summary),
             block_at: 0,
             offset: PAGE_BYTES as u64,
             window: Vec::new(),
             used: 0,
-            payload: Vec::new(),
             summary,
         };
         reader.rewind()?;
@@ -82,9 +82,8 @@ impl<S: CheckpointSource> CheckpointReader<S> {
 
     /// Goes back to the first block.
     pub fn rewind(&mut self) -> Result<(), FileError> {
-        (self.previous_crc, self.offset) = (self.summary.header_crc, PAGE_BYTES as u64);
-        (self.digest, self.blocks, self.payload_bytes, self.block_at, self.used) =
-            Default::default();
+        self.chain = Chain::new(&self.summary);
+        (self.offset, self.block_at, self.used) = (PAGE_BYTES as u64, 0, 0);
         self.window.clear();
         if self.summary.has_group_block {
             let (offset, what) = (PAGE_BYTES as u64, "malformed Raft group metadata");
@@ -107,7 +106,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
 
     /// An error located at the last block returned, or at the header before the first.
     pub fn contents_error(&self, message: String) -> FileError {
-        FileError::Contents { block: self.blocks, offset: self.block_at, message }
+        FileError::Contents { block: self.chain.blocks, offset: self.block_at, message }
     }
 
     /// The next block's payload. `None` after the last, once the trailer's totals are verified.
@@ -117,34 +116,11 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         }
         let header = self.block_header()?;
         self.fill(BLOCK_HEADER_BYTES + header.stored_bytes)?;
-        let (fixed, rest) = self.window[self.used..].split_at(BLOCK_HEADER_BYTES);
-        let stored = &rest[..header.stored_bytes];
-        let damaged = |what| Err(FileError::Damaged { offset: self.offset, what });
-        let verifies_crc = !is_injected(Fault::BlocksUnchecked);
-        if verifies_crc && block_crc(self.start_crc, fixed, stored) != header.crc {
-            return damaged("block checksum mismatch");
-        }
-        if header.previous_crc != self.previous_crc || u64::from(header.number) != self.blocks + 1 {
-            return damaged("the block does not follow the one before");
-        }
-        if header.stored_bytes == header.payload_bytes {
-            self.payload.clear();
-            self.payload.extend_from_slice(stored);
-        } else {
-            self.payload.resize(header.payload_bytes, 0);
-            match lz4_flex::block::decompress_into(stored, &mut self.payload) {
-                Ok(len) if len == header.payload_bytes => {}
-                _ => return damaged("the block does not decompress"),
-            }
-        }
-        self.digest = crc32c::crc32c_append(self.digest, &self.payload);
-        self.previous_crc = header.crc;
-        self.blocks += 1;
-        self.payload_bytes += header.payload_bytes as u64;
+        self.chain.add(header, &self.window[self.used..], self.offset)?;
         self.block_at = self.offset;
         self.used += BLOCK_HEADER_BYTES + header.stored_bytes;
         self.offset += (BLOCK_HEADER_BYTES + header.stored_bytes) as u64;
-        Ok(Some(&self.payload))
+        Ok(Some(&self.chain.payload))
     }
 
     fn block_header(&mut self) -> Result<BlockHeader, FileError> {
@@ -159,15 +135,8 @@ impl<S: CheckpointSource> CheckpointReader<S> {
     }
 
     fn check_end(&mut self) -> Result<(), FileError> {
-        let Summary { blocks, payload_bytes, digest, last_crc, end, .. } = self.summary;
-        let counts_match = (self.blocks, self.payload_bytes) == (blocks, payload_bytes);
-        let digest_matches = self.digest == digest || is_injected(Fault::BlocksUnchecked);
-        if !counts_match || self.previous_crc != last_crc || !digest_matches {
-            return Err(FileError::Damaged {
-                offset: end,
-                what: "the blocks are not those that the trailer counts",
-            });
-        }
+        self.chain.check_totals(&self.summary)?;
+        let end = self.summary.end;
         let mut padding = [0; PAGE_BYTES];
         let padding = &mut padding[..(end.next_multiple_of(PAGE_BYTES as u64) - end) as usize];
         self.source.read(end, padding)?;
@@ -198,5 +167,60 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         self.used = 0;
         self.window.resize(buffered + read_len, 0);
         self.source.read(from, &mut self.window[buffered..])
+    }
+}
+
+impl Chain {
+    pub fn new(summary: &Summary) -> Chain {
+        Chain {
+            start_crc: start_crc(&summary.identity, &summary.contents),
+            previous_crc: summary.header_crc,
+            digest: 0,
+            blocks: 0,
+            payload_bytes: 0,
+            payload: Vec::new(),
+        }
+    }
+
+    /// Takes the whole block at the start of `bytes`, which is at `offset` in the file.
+    pub fn add(&mut self, header: BlockHeader, bytes: &[u8], offset: u64) -> Result<(), FileError> {
+        let (fixed, rest) = bytes.split_at(BLOCK_HEADER_BYTES);
+        let stored = &rest[..header.stored_bytes];
+        let damaged = |what| Err(FileError::Damaged { offset, what });
+        let verifies_crc = !is_injected(Fault::BlocksUnchecked);
+        if verifies_crc && block_crc(self.start_crc, fixed, stored) != header.crc {
+            return damaged("block checksum mismatch");
+        }
+        if header.previous_crc != self.previous_crc || u64::from(header.number) != self.blocks + 1 {
+            return damaged("the block does not follow the one before");
+        }
+        if header.stored_bytes == header.payload_bytes {
+            self.payload.clear();
+            self.payload.extend_from_slice(stored);
+        } else {
+            self.payload.resize(header.payload_bytes, 0);
+            match lz4_flex::block::decompress_into(stored, &mut self.payload) {
+                Ok(len) if len == header.payload_bytes => {}
+                _ => return damaged("the block does not decompress"),
+            }
+        }
+        self.digest = crc32c::crc32c_append(self.digest, &self.payload);
+        self.previous_crc = header.crc;
+        self.blocks += 1;
+        self.payload_bytes += header.payload_bytes as u64;
+        Ok(())
+    }
+
+    pub fn check_totals(&self, summary: &Summary) -> Result<(), FileError> {
+        let Summary { blocks, payload_bytes, digest, last_crc, end, .. } = *summary;
+        let counts_match = (self.blocks, self.payload_bytes) == (blocks, payload_bytes);
+        let digest_matches = self.digest == digest || is_injected(Fault::BlocksUnchecked);
+        if !counts_match || self.previous_crc != last_crc || !digest_matches {
+            return Err(FileError::Damaged {
+                offset: end,
+                what: "the blocks are not those that the trailer counts",
+            });
+        }
+        Ok(())
     }
 }

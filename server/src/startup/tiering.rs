@@ -25,6 +25,7 @@ pub(super) fn recover(
 ) -> Result<Recovered, StartError> {
     config.tiering.store = Some(crate::storage::values::open(&config.dir, &identity.keyring)?);
     let (mut settings, system_bytes) = (config.engine_settings(), crate::process::system_bytes());
+    settings.tiering.skips_unreadable = identity.is_member();
     // The consent covers this recovery only.
     if std::mem::take(&mut config.tiering.accepts_loss) && identity.is_member() {
         return Err(

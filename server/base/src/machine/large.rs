@@ -174,8 +174,7 @@ impl LargeCommand {
                 && self.shards.needed_entries(db, spec, args, |_| {})
                     >= engine::tier::Residency::Cold;
         if self.shards.may_have_cold_values
-            && let Err(error) =
-                self.shards.load_for_command(db, spec, args, &self.settings.encoding)
+            && let Err(error) = self.shards.load_within_limit(db, spec, args, &self.settings)
         {
             return match spec.run {
                 Run::Engine(_) => Reply::new(&mut self.reply, self.protocol).error(error.0),
@@ -211,6 +210,9 @@ impl LargeCommand {
                 has_failed = call::run(handler, is_read, &mut call);
             }
             call.space.uncount_lookups(&before, &attempt);
+        }
+        if let Some(block) = call.block.take().filter(|_| self.settings.is_in_transaction()) {
+            block.in_transaction.write(&mut call.reply);
         }
         if let Some(observation) = observation {
             observation.end(&mut self.shards, has_failed);

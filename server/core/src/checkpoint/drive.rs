@@ -120,7 +120,7 @@ impl Checkpoints {
             data.end_export(&context.settings.encoding);
         }
         data.end_stalled_export(context.now.unix_ms, &context.settings.encoding);
-        if data.has_export() || data.is_divided() {
+        if data.has_export() || data.is_divided() || data.has_stale_values() {
             return false;
         }
         if !data.effects.is_empty() {

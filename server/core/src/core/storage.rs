@@ -315,13 +315,15 @@ impl Core {
         let mut has_backlog = store.free_slice(context);
         drain_ended_watches(context, store, waiting, &mut clients.ended_watches);
         pubsub.drain_pending_removals(context);
-        has_backlog |= may_write
-            && self.memory.evict_slice(
+        has_backlog |= match may_write {
+            true => self.memory.evict_slice(
                 &mut self.context,
                 &mut self.store,
                 self.clients.connections.bytes(),
                 self.searches.is_indexing_behind,
-            );
+            ),
+            false => self.memory.stop_evicting(),
+        };
         if self.memory.account.limit_bytes() != 0 {
             // Readers of an evicted stream get an error.
             self.waiting.wake_keys(&self.store.shards, &self.store.touched);

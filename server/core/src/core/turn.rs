@@ -304,6 +304,9 @@ impl Core {
         if self.checkpoints.archiving.is_due(&self.context) {
             archive::drive(self);
         }
+        if !self.cold.rewrites.is_empty() {
+            cold::peers::rewrite_keys(self);
+        }
         self.run_housekeeping();
     }
 

@@ -4,11 +4,14 @@
 //! With per-shard leaders a node cannot evict from the shards that it follows. So `maxmemory` is
 //! split into equal parts, one per shard of the node with the most shards. The shards that a node
 //! leads pool their parts, and only they count. A loan lets a shard exceed its part.
+//!
+//! With tiering, only the fixed memory of those shards counts; see `offload`.
 
 use base::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
 
 use crate::mesh::message::MemoryReport;
 use engine::keyspace::eviction::Rank;
+use replication::fault::ExtraFault;
 
 mod offload;
 
@@ -30,6 +33,9 @@ pub struct MemoryAccount {
     /// Per local shard, as last recorded: bytes used, and how many of them are garbage.
     shard_usage: Vec<(u64, u64)>,
     shard_totals: (u64, u64),
+    /// Per local shard, and in total: the memory that tiering exempts from the limit.
+    shard_movable_bytes: Vec<u64>,
+    movable_bytes: u64,
     client_bytes: u64,
     can_evict: bool,
     /// How good this core's eviction candidates are, for comparison with other cores.
@@ -53,6 +59,7 @@ impl MemoryAccount {
             limit_bytes,
             quota_bytes: limit_bytes,
             shard_usage: vec![(0, 0); shard_count],
+            shard_movable_bytes: vec![0; shard_count],
             other_reports: vec![MemoryReport::default(); cores],
             ..MemoryAccount::default()
         }
@@ -65,7 +72,7 @@ impl MemoryAccount {
     pub fn set_limit(&mut self, limit_bytes: u64) {
         if self.limit_bytes != limit_bytes {
             self.limit_bytes = limit_bytes;
-            self.offload.inherited_bytes = None;
+            self.offload.on_new_limit();
             self.inherited_excess_bytes = u64::MAX;
             if limit_bytes == 0 {
                 // No reports come without a limit.
@@ -95,6 +102,7 @@ impl MemoryAccount {
     pub(crate) fn set_shard_count(&mut self, shard_count: usize) {
         (self.shard_usage, self.shard_totals, self.last_report) =
             (vec![(0, 0); shard_count], (0, 0), None);
+        (self.shard_movable_bytes, self.movable_bytes) = (vec![0; shard_count], 0);
         (0..self.other_reports.len()).for_each(|core| {
             self.note_other(
                 core as u16,
@@ -134,12 +142,20 @@ impl MemoryAccount {
         self.shard_totals.1 = self.shard_totals.1 + current.1 - previous.1;
     }
 
+    /// Records the memory of a local shard that [`MemoryAccount::note_shard`] was not told of.
+    #[inline]
+    pub(crate) fn note_movable(&mut self, shard: usize, bytes: usize) {
+        let previous = std::mem::replace(&mut self.shard_movable_bytes[shard], bytes as u64);
+        self.movable_bytes = self.movable_bytes + bytes as u64 - previous;
+    }
+
     /// Records the number of led shards, and the memory of followed shards and clients.
     pub fn note_rest(&mut self, led_shards: u16, followed_bytes: usize, client_bytes: usize) {
         if std::mem::replace(&mut self.led_shards.0, led_shards) != led_shards {
             self.quota_bytes = self.led_share_of(self.limit_bytes);
         }
-        self.client_bytes = self.led_share_of(client_bytes as u64);
+        let is_exempt = self.offload.is_on && !ExtraFault::BuffersEvict.is_injected();
+        self.client_bytes = if is_exempt { 0 } else { self.led_share_of(client_bytes as u64) };
         self.uncounted_bytes = (followed_bytes + client_bytes) as u64 - self.client_bytes;
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
     }
@@ -167,7 +183,10 @@ impl MemoryAccount {
 
     /// Bytes used by this core's shards and clients.
     pub fn used_bytes(&self) -> u64 {
-        self.own_bytes() + self.uncounted_bytes + self.loans.iter().map(|it| it.1).sum::<u64>()
+        self.own_bytes()
+            + self.uncounted_bytes
+            + self.movable_bytes
+            + self.loans.iter().map(|it| it.1).sum::<u64>()
     }
 
     /// The part of `used_bytes` that counts against the limit.
@@ -264,7 +283,8 @@ impl MemoryAccount {
             } else {
                 0
             },
-            is_offload_exhausted: self.offload.is_exhausted,
+            is_offload_exhausted: self.offload.is_exhausted
+                && !ExtraFault::ExhaustionUnreported.is_injected(),
             is_offload_blocked: self.offload.is_blocked,
         };
         let step = self.report_step_bytes();

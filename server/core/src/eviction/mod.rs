@@ -13,6 +13,7 @@ use base::limits::{
     EVICTED_PER_COMMAND, EVICTED_PER_TURN_MAX, EVICTION_DEBT_BYTES_MIN, FREED_PER_COMMAND_MAX,
 };
 use engine::keyspace::eviction::Evictor;
+use engine::tier::Mode;
 
 use crate::context::Context;
 use crate::mesh::message::Message;
@@ -39,8 +40,10 @@ pub struct Memory {
     borrowed_bytes: u64,
     /// Keys that may still be evicted in this turn.
     eviction_budget: usize,
-    /// Commands are paused until eviction catches up.
+    /// Commands are paused, for one of the two reasons below.
     pub pressed: bool,
+    awaits_eviction: bool,
+    awaits_offload: bool,
 }
 
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -62,7 +65,17 @@ impl Memory {
             borrowed_bytes: 0,
             eviction_budget: 0,
             pressed: false,
+            awaits_eviction: false,
+            awaits_offload: false,
         }
+    }
+
+    fn set_awaits_eviction(&mut self, awaits: bool) {
+        (self.awaits_eviction, self.pressed) = (awaits, awaits || self.awaits_offload);
+    }
+
+    pub(crate) fn set_awaits_offload(&mut self, awaits: bool) {
+        (self.awaits_offload, self.pressed) = (awaits, awaits || self.awaits_eviction);
     }
 
     /// Updates the sizes of the shards that a command used.
@@ -83,7 +96,10 @@ impl Memory {
     /// Call when borrowed shards have arrived, and when they have left.
     pub(crate) fn record_borrowed_size(&mut self, context: &Context, store: &Store) {
         // With eviction, the owners make room afterwards.
-        let tracks_growth = self.account.limit_bytes() != 0 && !self.account.any_can_evict();
+        // With tiering, growth counts only once the owners have found that it cannot move.
+        let tracks_growth = self.account.limit_bytes() != 0
+            && context.settings.tiering.mode == Mode::No
+            && !self.account.any_can_evict();
         self.borrowed_bytes = if tracks_growth { borrowed_bytes(context, store) } else { 0 };
         self.account.borrowed_growth_bytes = 0;
     }
@@ -101,7 +117,13 @@ impl Memory {
         if context.owns_shard(index)
             && let Some(shard_data) = store.shards.get(index)
         {
-            self.account.note_shard(index, shard_data.memory_bytes(), shard_data.garbage_bytes());
+            let movable_bytes = shard_data.movable_bytes(&context.settings);
+            self.account.note_movable(index, movable_bytes);
+            self.account.note_shard(
+                index,
+                shard_data.memory_bytes() - movable_bytes,
+                shard_data.garbage_bytes(),
+            );
         }
     }
 
@@ -119,6 +141,7 @@ impl Memory {
                     store.shards.get(index).filter(|it| !store.shards.is_unused(it.id()));
                 followed_bytes += shard_data.map_or(0, |shard_data| shard_data.memory_bytes());
                 self.account.note_shard(index, 0, 0);
+                self.account.note_movable(index, 0);
             } else {
                 led_shards += 1;
                 self.update_shard_usage(context, store, index as u16);
@@ -129,7 +152,7 @@ impl Memory {
 
     /// Evicts before a command that may allocate while over the limit. False means out of memory.
     pub(crate) fn evict_for_command(&mut self, context: &mut Context, store: &mut Store) -> bool {
-        if self.account.forbids_eviction() {
+        if self.account.is_full() || self.account.forbids_eviction() {
             return self.account.can_offload();
         }
         self.eviction_budget += EVICTED_PER_COMMAND;
@@ -201,14 +224,13 @@ impl Memory {
         client_bytes: usize,
         is_indexing_behind: bool,
     ) -> bool {
-        if self.account.limit_bytes() == 0 {
-            (self.eviction_budget, self.pressed) = (0, false);
-            return false;
+        let has_limit = self.account.limit_bytes() != 0;
+        if has_limit {
+            self.update_all_usage(context, store, client_bytes);
         }
-        self.update_all_usage(context, store, client_bytes);
-        if self.account.forbids_eviction() {
-            (self.eviction_budget, self.pressed) = (0, false);
-            return false;
+        if !has_limit || self.account.forbids_eviction() {
+            self.eviction_budget = 0;
+            return self.stop_evicting();
         }
         self.eviction_budget = self.eviction_budget.max(if is_indexing_behind {
             EVICTED_UNINDEXED_MAX
@@ -226,7 +248,7 @@ impl Memory {
         }
         let debt_max = (self.account.limit_bytes() / 64).max(EVICTION_DEBT_BYTES_MIN);
         let remaining_excess = self.account.own_excess_bytes();
-        let was_paused = self.pressed;
+        let was_paused = self.awaits_eviction;
         let mut yields = remaining_excess > 0
             && can_evict
             && self.evictor.has_yielded()
@@ -236,15 +258,26 @@ impl Memory {
             self.account.clear_other_core_ranks();
             yields = false;
         }
-        self.pressed = !self.account.is_catching_up()
+        let must_pause = !self.account.is_catching_up()
             && (evicted > 0 && remaining_excess > debt_max || awaits_others);
+        self.set_awaits_eviction(must_pause);
         // A returning shard, the end of a pause or free disk space restarts eviction by itself.
         // Paused clients need another turn to resume.
         let has_more = remaining_excess > 0
             && !yields
             && may_evict(context, store)
             && evictable_shards(context, store).any(|s| store.shards.holds(s.into()));
-        has_more || was_paused && !(self.pressed && awaits_others)
+        has_more || was_paused && !(must_pause && awaits_others)
+    }
+
+    /// Call in a turn without eviction. Returns whether paused clients need another to resume.
+    #[inline]
+    pub(crate) fn stop_evicting(&mut self) -> bool {
+        let was_paused = self.awaits_eviction;
+        if was_paused {
+            self.set_awaits_eviction(false);
+        }
+        was_paused
     }
 
     /// A core that evicts nothing must still report how good its candidates are.

@@ -17,7 +17,7 @@ impl Core {
     #[inline(always)]
     pub(crate) fn evict_if_needed(&mut self) -> bool {
         self.memory.account.limit_bytes() == 0
-            || self.memory.account.excess_bytes() == 0
+            || self.memory.account.excess_bytes() == 0 && !self.memory.account.is_full()
             || self.evict_excess()
     }
 

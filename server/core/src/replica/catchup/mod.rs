@@ -1,9 +1,10 @@
 //! Catch-up of a follower that needs entries which the leader no longer has in memory.
 //!
 //! - [`log`]: from the log. [`transfer`], [`receiving`]: by a checkpoint (a Raft snapshot).
-//! - [`pace`]: its rate. [`backoff`]: the delay after a failure.
+//! - [`pace`]: its rate. [`backoff`]: the delay after a failure. `conversion`: with tiering.
 
 pub mod backoff;
+mod conversion;
 pub mod log;
 pub mod pace;
 pub mod receiving;
@@ -114,6 +115,7 @@ pub struct OutgoingTransfer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Create,
+    Convert,
     Write,
     /// Waits for the next chunk.
     AwaitChunk,
@@ -133,7 +135,9 @@ pub struct IncomingTransfer {
     /// Distinguishes files that have the same shard, index and size.
     stamp: u64,
     offset: u64,
+    /// The bytes before `offset` that have yet to be written.
     chunk: Vec<u8>,
+    conversion: Option<conversion::Conversion>,
     /// `size` and `offset` refer to the unencrypted file.
     encryptor: FileEncryptor,
     step: Step,

@@ -15,6 +15,7 @@ use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
 use super::CatchUp;
+use super::conversion::{Conversion, Failure};
 use super::{IncomingTransfer, Step};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
@@ -75,8 +76,9 @@ impl Replication {
                     let offset = receiving.offset;
                     return send_progress(&mut self.links, from, shard, index, offset);
                 }
+                receiving.offset += chunk.len() as u64;
                 (receiving.chunk, receiving.size) = (chunk, receiving.size.min(size));
-                receiving.step = Step::Write;
+                receiving.step = receiving.step_for_chunk();
                 self.catch_up.submit_receive_step(context, );
             }
             // A different checkpoint is arriving: remove the partial file first. An active transfer
@@ -144,6 +146,29 @@ impl Replication {
         send_progress(&mut self.links, from, shard, index, TRANSFER_CORRUPT);
     }
 
+    pub(crate) fn on_chunk_converted(
+        &mut self,
+        context: &mut Context,
+        checkpoints: &mut Checkpoints,
+    ) {
+        let Some(receiving) = &mut self.catch_up.receiving else { return };
+        let Some(conversion) = &receiving.conversion else { return };
+        receiving.step = Step::Write;
+        match conversion.take_result() {
+            Ok(pages) if pages.is_empty() => self.on_receive_io_done(context, checkpoints, Ok(())),
+            Ok(pages) => {
+                receiving.chunk = pages;
+                self.catch_up.submit_receive_step(context);
+            }
+            Err(Failure::Corrupt(error)) => {
+                self.on_received_verified(context, checkpoints, Err(error.to_string()))
+            }
+            Err(Failure::Write(error)) => {
+                self.catch_up.on_write_failed(context, checkpoints, &error)
+            }
+        }
+    }
+
     /// Handles the completion of a file operation on the incoming checkpoint.
     pub(crate) fn on_receive_io_done(
         &mut self,
@@ -155,26 +180,14 @@ impl Replication {
         if let Err(error) = result
             && receiving.step != Step::Remove
         {
-            receiving.step = Step::Remove;
-            let (shard, node) = (receiving.shard.0, receiving.from.0);
-            let (core, retry_s) =
-                (context.id, self.catch_up.record_receive_failure(context, checkpoints));
-            tracing::error!(
-                core,
-                shard,
-                node,
-                "cannot write a received checkpoint: {error:?}; retrying in {retry_s} s. Check the \
-                 disk"
-            );
-            return self.catch_up.submit_receive_step(context);
+            return self.catch_up.on_write_failed(context, checkpoints, &format!("{error:?}"));
         }
         let IncomingTransfer { shard, from, index, size, .. } = *receiving;
         receiving.step = match receiving.step {
-            Step::Create => Step::Write,
-            Step::Write => {
-                receiving.offset += std::mem::take(&mut receiving.chunk).len() as u64;
-                if receiving.offset == size { Step::Sync } else { Step::AwaitChunk }
-            }
+            Step::Create => receiving.step_for_chunk(),
+            Step::Convert => unreachable!("no file operation runs beside a conversion"),
+            Step::Write if receiving.offset == size => Step::Sync,
+            Step::Write => Step::AwaitChunk,
             Step::Sync
                 if is_injected(Fault::ReceivedUnchecked) || is_injected(Fault::PiecesMixed) =>
             {
@@ -243,8 +256,9 @@ impl CatchUp {
             index,
             size,
             stamp,
-            offset: 0,
+            offset: chunk.len() as u64,
             chunk,
+            conversion: Conversion::new(context),
             encryptor: FileEncryptor::new(&context.config.encryption.keyring),
             step: Step::Create,
             last_received_ns: context.now.mono_ns,
@@ -256,12 +270,22 @@ impl CatchUp {
     fn submit_receive_step(&mut self, context: &mut Context) {
         let Some(receiving) = &mut self.receiving else { return };
         let IncomingTransfer { shard, index, offset, .. } = *receiving;
+        let is_last = offset == receiving.size;
         let operation = match receiving.step {
+            Step::Convert => {
+                let conversion = receiving.conversion.as_ref().expect("the step was chosen for it");
+                return conversion.start(
+                    context,
+                    shard,
+                    std::mem::take(&mut receiving.chunk),
+                    is_last,
+                );
+            }
             Step::AwaitChunk => return,
             Step::Create => FileOperation::Create { name: temporary_name(shard, index) },
             Step::Write => {
-                let is_last = offset + receiving.chunk.len() as u64 == receiving.size;
-                let (offset, buffer) = receiving.encryptor.write(&receiving.chunk, is_last);
+                let pages = std::mem::take(&mut receiving.chunk);
+                let (offset, buffer) = receiving.encryptor.write(&pages, is_last);
                 FileOperation::Write { offset, buffer }
             }
             Step::Sync => FileOperation::Sync,
@@ -276,10 +300,34 @@ impl CatchUp {
         context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
     }
 
+    fn on_write_failed(
+        &mut self,
+        context: &mut Context,
+        checkpoints: &mut Checkpoints,
+        error: &str,
+    ) {
+        let retry_s = self.record_receive_failure(context, checkpoints);
+        let Some(receiving) = &mut self.receiving else { return };
+        receiving.step = Step::Remove;
+        tracing::error!(
+            core = context.id,
+            shard = receiving.shard.0,
+            node = receiving.from.0,
+            "cannot write a received checkpoint: {error}; retrying in {retry_s} s. Check the disk"
+        );
+        self.submit_receive_step(context);
+    }
+
     /// Records a failed transfer. Returns the backoff in seconds.
     fn record_receive_failure(&mut self, context: &Context, checkpoints: &mut Checkpoints) -> u64 {
         checkpoints.stats.failed += 1;
         self.backoff.on_failed(context.now.mono_ns) / 1_000_000_000
+    }
+}
+
+impl IncomingTransfer {
+    fn step_for_chunk(&self) -> Step {
+        if self.conversion.is_some() { Step::Convert } else { Step::Write }
     }
 }
 

@@ -370,7 +370,9 @@ impl Replicas {
         self.iter().all(|(shard, replica)| {
             let is_all_committed = replica.group.handed_out() == replica.group.last();
             let leads = match replica.state {
-                ReplicaState::Elected { .. } => store.shards.holds(usize::from(shard)),
+                ReplicaState::Elected { .. } => {
+                    store.shards.get(shard.into()).is_some_and(|it| !it.has_stale_values())
+                }
                 // Open transactions must be resolved before the shard is restored.
                 ReplicaState::Aside => replica.group.role() == Role::Leader,
                 _ => false,

@@ -268,6 +268,18 @@ pub(crate) fn advance_replica_state(
             replica.state = ReplicaState::Following;
             true
         }
+        // The old leader can win again once this node has passed its own entries on.
+        ReplicaState::Elected { .. }
+            if replica.group.committed() == replica.group.last()
+                && store.shards.get(shard.0.into()).is_some_and(Shard::has_stale_values) =>
+        {
+            tracing::error!(
+                shard = shard.0,
+                "stepping down: damaged values must first be repaired by another leader"
+            );
+            replica.group.resign();
+            true
+        }
         // Check the term: entries appended by another leader were not executed here.
         ReplicaState::Serving { term: served_term } if is_leader && term == served_term => {
             sync_next_index(store, shard, replica);
@@ -318,10 +330,10 @@ pub(crate) fn rebuild_request(
         keyring: context.config.encryption.keyring.clone(),
         ..Identity::default()
     };
-    let (settings, hasher) = (
-        context.settings.clone().with_blocking(engine::tier::Blocking::ToReadAndWrite),
-        store.shards.hasher(),
-    );
+    let mut settings =
+        context.settings.clone().with_blocking(engine::tier::Blocking::ToReadAndWrite);
+    settings.tiering.skips_unreadable = true;
+    let hasher = store.shards.hasher();
     let directory = context.config.dir.clone();
     let supported_versions = context.config.applied;
     RebuildOrder {

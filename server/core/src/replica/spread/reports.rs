@@ -69,6 +69,8 @@ impl Replication {
             (report.index, state.report_due_ns) = (replica.applied.0, now_ns + GOSSIP_NS);
             if let Some(data) = data {
                 sample_shard_stats(data, report, &mut state.last_load_sample, now_ns);
+                // Placement counts only the memory that tiering cannot free.
+                report.bytes -= data.movable_bytes(&context.settings) as u64;
             }
             self.spread.unsent_reports.push(report.clone());
         }

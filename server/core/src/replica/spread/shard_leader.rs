@@ -110,7 +110,7 @@ impl Replication {
         }
         let is_applied = matches!(replica.state, ReplicaState::Elected { .. })
             && replica.applied == last
-            && store.shards.holds(shard.into());
+            && store.shards.get(shard.into()).is_some_and(|it| !it.has_stale_values());
         let mut made_progress = false;
         if !layout.is_spread() {
             // The marker entry tells followers that no earlier cross-shard transaction is open.

@@ -5,7 +5,7 @@ use base::directory::values::{Collection, ValueWork};
 use engine::tier::{Mode, Task};
 
 use super::messages::Step;
-use super::{peers, reads, snapshot};
+use super::{peers, reads, reservations, snapshot};
 use crate::core::Core;
 
 const TICK_NS: u64 = 100_000_000;
@@ -23,6 +23,7 @@ pub(crate) fn run(core: &mut Core) {
     snapshot::release(core);
     reads::install_finished(core);
     finish_tasks(core);
+    let awaits_memory = reservations::drive(core);
     let (mut wanted_bytes, mut has_more) = (bytes_to_offload(core), false);
     let shards = core.context.local_shards();
     // Each turn begins with another shard, so that all give up values.
@@ -39,7 +40,11 @@ pub(crate) fn run(core: &mut Core) {
     reads::start(core);
     has_more |= update_pressure(core) || core.waiting.has_woken();
     core.store.shards.may_have_cold_values = core.context.settings.tiering.may_have_cold_values();
-    core.cold.wake_ns = Some(if has_more { now_ns } else { core.cold.next_tick_ns });
+    core.cold.wake_ns = Some(match () {
+        () if has_more => now_ns,
+        () if awaits_memory => now_ns + reservations::POLL_NS,
+        () => core.cold.next_tick_ns,
+    });
 }
 
 pub(crate) fn on_message(core: &mut Core, step: Step) {
@@ -54,6 +59,9 @@ pub(crate) fn on_work_done(core: &mut Core, work: ValueWork) {
     core.cold.wake_ns = Some(0);
     match work {
         ValueWork::Read(read) => reads::on_done(core, read),
+        ValueWork::Task(task) if task.is_external() => {
+            core.replication.on_chunk_converted(&mut core.context, &mut core.checkpoints)
+        }
         ValueWork::Task(task) => on_task_done(core, task),
         ValueWork::Search(search) => peers::on_archive_searched(core, *search),
         ValueWork::Collect(Collection { collector, result, .. }) => {
@@ -69,14 +77,15 @@ fn tick(core: &mut Core) -> bool {
     let (now_ns, tiering) = (context.now.mono_ns, &context.settings.tiering);
     let has_work = !cold.pending.is_empty()
         || !cold.is_idle()
+        || !cold.reservations.is_empty()
+        || replication.replicas.awaits_offload
         || crate::core::settings::has_tiering_record(context);
     let Some(files) = tiering
         .store
         .clone()
         .filter(|it| has_work || tiering.writable_store().is_some() || it.usage().files > 0)
     else {
-        (cold.wake_ns, store.shards.may_have_cold_values, replication.replicas.awaits_offload) =
-            (None, false, false);
+        (cold.wake_ns, store.shards.may_have_cold_values) = (None, false);
         cold.shards.clear();
         return false;
     };
@@ -95,6 +104,7 @@ fn tick(core: &mut Core) -> bool {
         )));
     }
     peers::send_hot_keys(core);
+    core.memory.account.on_tiering_tick();
     crate::core::settings::update_tiering_record(core);
     true
 }
@@ -131,6 +141,7 @@ fn advance_shard(core: &mut Core, id: u16, wanted_bytes: &mut usize) -> bool {
     };
     shard.enable_value_files(&settings.tiering);
     cold.stats.misses += shard.take_thread_misses();
+    shard.release_loaded_values();
     shard.take_wanted_reads().into_iter().for_each(|read| cold.enqueue(read, None));
     if context.lifecycle.is_draining() {
         return false;
@@ -165,6 +176,12 @@ fn review_shard(core: &mut Core, id: u16) {
     {
         shard.retry_offloading();
     }
+    if context.settings.tiering.mode == Mode::Yes
+        && context.settings.maxmemory_bytes > 0
+        && !cold.is_offloading
+    {
+        shard.count_fixed_slice(&context.settings, context.now.unix_ms);
+    }
     // Other shards and the log need free space too.
     let spare_bytes = context.host.available_bytes(&context.config.dir).unwrap_or(u64::MAX) / 2;
     if shard.review_value_files(&context.settings, context.now.mono_ns / 1_000_000, spare_bytes) {
@@ -181,6 +198,7 @@ fn review_shard(core: &mut Core, id: u16) {
         }
     }
     peers::repair(core, id);
+    peers::request_rewrites(core, id);
     core.waiting.wake_keys(&core.store.shards, &[id]);
 }
 
@@ -213,24 +231,22 @@ fn finish_tasks(Core { context, store, cold, waiting, .. }: &mut Core) {
 }
 
 /// Pauses clients and replay while they outrun the disk. Returns whether they are to resume.
-fn update_pressure(Core { context, store, memory, replication, cold, .. }: &mut Core) -> bool {
+fn update_pressure(core: &mut Core) -> bool {
+    let Core { context, store, memory, replication, cold, clients, .. } = core;
     let (mode, now_ns) = (context.settings.tiering.mode, context.now.mono_ns);
-    context
-        .local_shards()
-        .filter(|it| !store.shards.is_hidden((*it).into()))
-        .for_each(|shard| memory.update_usage(context, store, &[shard]));
+    memory.update_all_usage(context, store, clients.connections.bytes());
     context.node_memory_bytes = memory.account.node_bytes();
     let can_offload =
         cold.shards.values().any(|it| it.can_offload && now_ns < it.last_seen_ns + ABSENCE_NS_MAX);
-    let is_blocked = cold.write_retry_ns.is_some()
-        || cold.shards.values().any(|it| it.can_offload) && !can_offload;
-    let is_behind = memory.account.record_offload(can_offload && !is_blocked, is_blocked);
+    let is_blocked = cold.write_retry_ns.is_some();
+    // Enough for the loads in progress, their replies, and earlier replies.
+    let transient_bytes_max = (context.settings.load_bytes_max() as u64).saturating_mul(3);
+    let is_behind =
+        memory.account.record_offload(can_offload && !is_blocked, is_blocked, transient_bytes_max);
     let must_pause = (is_behind || mode == Mode::Always && can_offload && !is_blocked)
         && !context.lifecycle.is_draining();
     let was_paused = std::mem::replace(&mut replication.replicas.awaits_offload, must_pause);
-    if must_pause || was_paused {
-        memory.pressed = must_pause;
-    }
+    memory.set_awaits_offload(must_pause);
     if was_paused && !must_pause {
         context.local_shards().for_each(|shard| replication.replicas.wake_if_pending(shard));
     }

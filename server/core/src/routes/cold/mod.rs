@@ -4,14 +4,18 @@
 //! script's undeclared keys, runs as a large command, whose thread reads.
 //!
 //! - `reads`: the queue of reads. `snapshot`: forwarded commands, which cannot wait.
+//! - `reservations`: memory for large loads.
 //! - `drive`: offloading and upkeep. `peers`: hot keys and repairs.
 
 pub(crate) mod drive;
 pub(crate) mod messages;
 pub(crate) mod peers;
 pub(crate) mod reads;
+mod reservations;
 pub(crate) mod snapshot;
 pub(crate) mod state;
+
+use std::collections::HashSet;
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::keys::needs_all_shards;
@@ -21,6 +25,7 @@ use engine::command::table::find_command;
 use engine::keyspace::{Entry, Shards};
 use engine::reply::Reply;
 use engine::tier::{COLD, Read, Residency, UNREADABLE};
+use replication::fault::ExtraFault;
 
 use self::state::Waiter;
 use crate::connection::Connection;
@@ -33,7 +38,9 @@ use crate::routes::delegation::messages::Delegation;
 /// Under memory pressure some of a command's values may leave while the others load. After this
 /// many waits it runs on a thread, where none can.
 const ATTEMPTS_MAX: u8 = 3;
-/// Reading ahead in a pipeline stops at this much pending data.
+/// An operation that needs more cold data reserves memory for it, and pins its values.
+const UNRESERVED_BYTES_MAX: usize = 256 << 10;
+/// Reading ahead in a pipeline stops at this much data.
 const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
 
 /// Call at the start, and after the settings have changed.
@@ -92,20 +99,35 @@ pub(crate) fn suspend_client(
     spec: &'static CommandSpec,
     args: Args<'_>,
 ) -> bool {
-    let reads = match connection.load_attempts {
-        // A command cannot block on a thread, and returns here instead.
-        ATTEMPTS_MAX if spec.has(BLOCKING) => {
+    if connection.load_attempts == ATTEMPTS_MAX {
+        if spec.has(BLOCKING) {
+            // A command cannot block on a thread, and returns here instead.
             connection.load_attempts = 0;
-            return false;
         }
-        ATTEMPTS_MAX => return false,
-        _ => begin_loads(core, connection.db, (spec, args), connection.transaction.as_ref()),
-    };
-    if reads.is_empty() {
         return false;
     }
-    connection.load_attempts += 1;
-    core.cold.enqueue_for(Waiter::Client(connection.id), reads);
+    let (db, command) = (connection.db, (spec, args));
+    let (count, bytes) =
+        cold_size(&needed_entries(core, db, command, connection.transaction.as_ref()));
+    // A thread loads for one command at a time, and refuses one that needs too much.
+    if count == 0 || count > 1 && bytes > core.context.settings.load_bytes_max() {
+        return false;
+    }
+    let is_large = bytes > UNRESERVED_BYTES_MAX;
+    if !is_large || reservations::acquire(core, connection, bytes) {
+        let entries = needed_entries(core, db, command, connection.transaction.as_ref());
+        let reads = begin_loads(&entries);
+        if let Some(reservation) = core.cold.reservations.get(&connection.id).filter(|_| is_large)
+            && !ExtraFault::LoadsUnpinned.is_injected()
+        {
+            let keys = OwnedArgs::from_words(entries.into_iter().map(Entry::key));
+            keys.as_args()
+                .iter_from(0)
+                .for_each(|key| reservation.memory.pin(&mut core.store.shards, key));
+        }
+        connection.load_attempts += 1;
+        core.cold.enqueue_for(Waiter::Client(connection.id), reads);
+    }
     core.waiting.enter(connection, Waiting::Load { command: OwnedArgs::copy_of(args) });
     true
 }
@@ -117,10 +139,13 @@ pub(crate) fn suspend_delegation(
     delegation: Box<Delegation>,
 ) -> Option<Box<Delegation>> {
     let Delegation { head, command, transaction, .. } = &*delegation;
-    let reads = begin_loads(core, head.db, (head.spec, command.as_args()), transaction.as_ref());
-    if reads.is_empty() {
+    let entries =
+        needed_entries(core, head.db, (head.spec, command.as_args()), transaction.as_ref());
+    // A larger load needs a reservation. The attempt fails, and returns to the client's core.
+    if !matches!(cold_size(&entries), (1.., ..=UNRESERVED_BYTES_MAX)) {
         return Some(delegation);
     }
+    let reads = begin_loads(&entries);
     core.cold.enqueue_for(Waiter::Delegation(delegation), reads);
     None
 }
@@ -128,16 +153,19 @@ pub(crate) fn suspend_delegation(
 /// Starts the reads for the next commands of a client that waits for one.
 #[cold]
 pub(crate) fn read_ahead<'a>(core: &mut Core, db: u16, commands: impl Iterator<Item = Args<'a>>) {
+    let mut bytes = core.cold.pending_bytes;
     for args in commands {
         let Some(spec) = find_command(args).ok().filter(|it| it.arity_fits(args.len())) else {
             return;
         };
-        if core.cold.pending_bytes > READ_AHEAD_BYTES_MAX {
+        let entries = needed_entries(core, db, (spec, args), None);
+        // Values that earlier calls have loaded count too.
+        bytes +=
+            entries.iter().map(|it| it.cold_bytes().unwrap_or(it.memory_bytes())).sum::<usize>();
+        if bytes > READ_AHEAD_BYTES_MAX {
             return;
         }
-        begin_loads(core, db, (spec, args), None)
-            .into_iter()
-            .for_each(|read| core.cold.enqueue(read, None));
+        begin_loads(&entries).into_iter().for_each(|read| core.cold.enqueue(read, None));
     }
 }
 
@@ -151,24 +179,36 @@ pub(crate) fn may_meet_cold_value(shards: &Shards, db: u16, transaction: &Transa
         })
 }
 
-/// The reads for a command's declared keys, or those of its transaction, in the shards held here.
-fn begin_loads(
-    core: &Core,
+/// The readable entries of a command's declared keys, or those of its transaction, in the shards
+/// held here. No cold one appears twice.
+fn needed_entries<'a>(
+    core: &'a Core,
     db: u16,
     command: (&'static CommandSpec, Args<'_>),
     transaction: Option<&Transaction>,
-) -> Vec<Read> {
-    let mut reads = Vec::new();
+) -> Vec<&'a Entry> {
+    let mut entries = Vec::new();
     for (spec, args) in transaction.into_iter().flat_map(queued_commands).chain([command]) {
-        core.store.shards.needed_entries(db, spec, args, |entry| {
-            if entry.residency() != Residency::Unreadable
-                && is_alive(entry, core.context.now.unix_ms)
-            {
-                reads.extend(entry.begin_load());
-            }
-        });
+        core.store.shards.needed_entries(db, spec, args, |entry| entries.push(entry));
     }
-    reads
+    entries.retain(|it| {
+        it.residency() != Residency::Unreadable && is_alive(it, core.context.now.unix_ms)
+    });
+    if entries.len() > 1 && entries.iter().any(|it| it.is_cold()) {
+        let mut seen = HashSet::with_capacity(entries.len());
+        entries.retain(|it| seen.insert(std::ptr::from_ref(*it)));
+    }
+    entries
+}
+
+/// The number and size of the cold values.
+fn cold_size(entries: &[&Entry]) -> (usize, usize) {
+    let sizes = entries.iter().filter_map(|entry| entry.cold_bytes());
+    sizes.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes))
+}
+
+fn begin_loads(entries: &[&Entry]) -> Vec<Read> {
+    entries.iter().filter_map(|entry| entry.begin_load()).collect()
 }
 
 fn queued_commands(

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! message := 0 key …  (hot keys)  |  1 key …  (asks for copies)  |  2 key image  (a copy)
+//!          |  3 key …  (asks the leader to log these keys again; cluster version 10)
 //! key     := db:u16 length:u16 bytes
 //! ```
 
@@ -24,6 +25,7 @@ use crate::mesh::kinds::COLD_VALUES;
 const HOT_KEYS: u8 = 0;
 const REQUEST: u8 = 1;
 const COPY: u8 = 2;
+const REWRITE: u8 = 3;
 
 /// A core's samples in one tick: about 3,000 keys a second.
 const SAMPLE_BYTES: usize = 8 << 10;
@@ -106,6 +108,65 @@ pub(super) fn repair(core: &mut Core, id: u16) {
     broadcast(core, id, request);
 }
 
+/// Asks the leader for the values whose edits this node has skipped.
+pub(super) fn request_rewrites(core: &mut Core, id: u16) {
+    if core.replication.replicas.get(id).is_none_or(|it| it.group.version() < Version::REWRITES) {
+        return;
+    }
+    let Core { context, store, cold, .. } = core;
+    let (Some(shard), schedule) =
+        (store.shards.get_mut(id.into()), cold.shards.entry(id).or_default())
+    else {
+        return;
+    };
+    let mut request = vec![REWRITE];
+    for (db, key) in shard.stale_keys(REQUEST_MAX.0) {
+        if key.len() <= u16::MAX.into() {
+            put_key(&mut request, db, &key);
+        }
+    }
+    // Each request adds to the log, so the same one is repeated only if it seems lost.
+    let (last_request, sent_ns) = &schedule.last_rewrite_request;
+    if request.len() > 1
+        && (request != *last_request || context.now.mono_ns >= sent_ns + REPAIR_PERIOD_NS)
+    {
+        schedule.last_rewrite_request = (request.clone(), context.now.mono_ns);
+        broadcast(core, id, request);
+    }
+}
+
+/// Logs some of the keys that followers have asked for. Call before the turn's entries are closed.
+pub(crate) fn rewrite_keys(core: &mut Core) {
+    let may_write = core.replication.may_expire_and_evict(&core.context)
+        && !core.context.pause.is_on()
+        && core.store.log_full_error().is_none();
+    let mut logged_bytes = 0;
+    for (db, key) in std::mem::take(&mut core.cold.rewrites) {
+        let id = core.store.shards.shard_of(&key) as u16;
+        if !may_write || !core.replication.replicas.is_executing(id) || core.store.is_frozen(id) {
+            continue;
+        }
+        let has_room = logged_bytes < REQUEST_MAX.1
+            && core.store.is_available(id)
+            && !core.has_core_backpressure();
+        let Some(shard) = core.store.shards.get_mut(id.into()).filter(|_| has_room) else {
+            core.cold.rewrites.insert((db, key));
+            continue;
+        };
+        let len_before = shard.effects.len();
+        if !shard.log_again(db, &key, &core.context.settings) {
+            // Reads count too, which bounds their memory.
+            logged_bytes +=
+                core.store.shards.entry(db, &key).and_then(Entry::cold_bytes).unwrap_or(0);
+            core.cold.rewrites.insert((db, key));
+        } else if shard.effects.len() > len_before {
+            logged_bytes += shard.effects.len() - len_before;
+            core.store.mark_touched(id);
+            core.end_operation(&[id]);
+        }
+    }
+}
+
 pub(super) fn on_archive_searched(core: &mut Core, search: ArchiveSearch) {
     core.cold.is_searching_archive = false;
     match search.result {
@@ -124,6 +185,9 @@ pub(crate) fn on_message(core: &mut Core, from: NodeId, message: &[u8]) {
             });
         match (kind, entry) {
             (COPY, _) => return accept_copy(core, key.into(), rest.into()),
+            (REWRITE, _) if core.cold.rewrites.len() < PENDING_READS_MAX => {
+                core.cold.rewrites.insert((db, key.into()));
+            }
             (HOT_KEYS, Some(entry)) if core.cold.wake_ns.is_some() => {
                 entry.begin_load().into_iter().for_each(|read| core.cold.enqueue(read, None));
                 let Core { context, store, .. } = core;

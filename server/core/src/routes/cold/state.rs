@@ -1,14 +1,14 @@
 //! A core's reads of cold values, those who wait for them, and its schedule of background work.
 
 use std::collections::hash_map::Entry as MapEntry;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use archive::values::Collector;
 use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
 use engine::keyspace::{Entry, Shards};
 use engine::shared::SharedBytes;
-use engine::tier::{Read, RecordId, Task};
+use engine::tier::{Read, RecordId, Reservation, Task};
 use replication::group::NodeId;
 use smallvec::SmallVec;
 
@@ -29,6 +29,9 @@ pub(crate) struct ColdValues {
     /// By ticket, with the number of reads that each still awaits.
     pub waiters: HashMap<u64, (usize, Waiter)>,
     last_ticket: u64,
+    pub reservations: BTreeMap<ConnId, ClientReservation>,
+    /// Since when clients' buffers have kept reservations from being granted.
+    pub short_since_ns: Option<u64>,
     /// By ticket: forwarded reads whose reply must also wait for a log entry.
     pub fences: BTreeMap<u64, Fence>,
     /// Holds one key at a time, for a command that reads an earlier state.
@@ -46,11 +49,18 @@ pub(crate) struct ColdValues {
     pub collector: Option<Collector>,
     pub next_collection_ns: u64,
     pub is_searching_archive: bool,
+    /// Keys that followers have asked this leader to log again.
+    pub rewrites: BTreeSet<(u16, Box<[u8]>)>,
     /// Samples for the followers, and how many bytes of them may still be taken in this period.
     pub hot_keys: Vec<(u16, Box<[u8]>)>,
     pub sample_budget_bytes: usize,
     pub next_tick_ns: u64,
     pub stats: TieringStats,
+}
+
+pub(crate) struct ClientReservation {
+    pub memory: Reservation,
+    pub is_granted: bool,
 }
 
 pub(crate) enum Waiter {
@@ -81,6 +91,8 @@ pub(crate) struct ShardSchedule {
     /// The checkpoints still to be scheduled so that old ones go.
     pub owed_checkpoints: u8,
     pub unreadable_count: usize,
+    /// The last request for stale values, and when it was sent.
+    pub last_rewrite_request: (Vec<u8>, u64),
     /// Repairs go round the unreadable keys.
     pub last_repair_key: Option<Box<[u8]>>,
     pub next_repair_ns: u64,

@@ -18,7 +18,7 @@ use engine::keyspace::{Shards, Space};
 use engine::limits::{UNCHECKED_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::rng::Rng;
 use engine::settings::Settings;
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::ids::ShardId;
 
 use super::state::job::{JobKind, LongJob, ShardHold};
@@ -268,6 +268,7 @@ pub(crate) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
         }
     }
     let shards = loan.into_worker(&core.store);
+    let is_step = long_job.has_slices() && !ExtraFault::BlocksInTransaction.is_injected();
     let command = LargeCommand {
         trip: trip_id,
         spec,
@@ -276,7 +277,7 @@ pub(crate) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
         settings: Settings {
             is_in_script: long_job.job.run.is_some(),
             is_in_job: true,
-            ..core.context.worker_settings()
+            ..core.context.worker_settings().in_transaction(is_step)
         },
         db,
         scope: scope.filter(|_| spec.is_per_endpoint()).map(|(first, end)| first..end),
@@ -415,7 +416,8 @@ pub(super) fn apply_entries(core: &mut Core) {
             continue;
         }
         let shards = loan.into_worker(&core.store);
-        let settings = core.context.worker_settings();
+        let mut settings = core.context.worker_settings();
+        settings.tiering.skips_unreadable = true;
         let entry = LargeEntry { shard, index, effects, shards, settings, result: Ok(()) };
         core.context.run_on_worker(LargeWork::Entry(Box::new(entry)));
         core.replication.replicas.begin_large_entry();

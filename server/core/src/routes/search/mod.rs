@@ -18,9 +18,12 @@ use std::rc::Rc;
 
 use engine::args::Args;
 use engine::command::spec::{CommandSpec, flag};
+use engine::error::{CommandError, CommandResult};
+use engine::keyspace::Shard;
 use engine::reply::Reply;
 use engine::search::{Catalog, definition_edits, write_edit_reply};
 use engine::system::{SYSTEM_SHARD, Section};
+use engine::tier::Mode;
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_injected};
 use search::Budget;
@@ -44,9 +47,8 @@ impl Core {
         let Core { context, store, searches, memory, .. } = self;
         let (local_shards, catalog) = (context.local_shards(), &context.settings.catalog);
         let account = &memory.account;
-        let free_bytes =
-            account.free_bytes().saturating_add(account.limit_bytes() / OVERSHOOT_DIVISOR);
-        let mut available_bytes = free_bytes.saturating_sub(account.excess_bytes()) as usize;
+        let mut available_bytes =
+            account.spare_bytes(account.limit_bytes() / OVERSHOOT_DIVISOR) as usize;
         (searches.is_indexing_behind, searches.backfill_needs_memory) = (false, false);
         searches.first_shard = (searches.first_shard + 1) % local_shards.len().max(1);
         for shard in
@@ -139,10 +141,44 @@ pub(crate) fn command(
         let reply = &mut Reply::new(&mut bytes, connection.protocol);
         write_edit_reply(reply, system_shard, spec.name, edits)
     });
+    let edits =
+        edits.and_then(|edits| check_documents_fit(core, system_shard, spec, args).map(|()| edits));
     match edits.and_then(|edits| system::edit(core, Section::Indexes, edits)) {
         Ok(()) => connection.reply(|reply| reply.raw(&bytes)),
         Err(error) => connection.reply(|reply| reply.error(error.0)),
     }
+}
+
+/// Refuses an FT.CREATE whose documents fit in memory only while tiering may move them.
+fn check_documents_fit(
+    core: &Core,
+    sample: &Shard,
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> CommandResult {
+    let (settings, account) = (&core.context.settings, &core.memory.account);
+    let is_tiered = settings.tiering.mode != Mode::No && account.limit_bytes() > 0;
+    let Some(schema) =
+        (is_tiered && spec.name == "ft.create").then(|| Catalog::proposed(args)).flatten()
+    else {
+        return Ok(());
+    };
+    let shard_count = match core.replication.max_shards_per_node() {
+        0 => core.context.shard_count(),
+        count => count.into(),
+    };
+    let data_bytes = settings.tiering.usage().cold_bytes + account.node_bytes().unwrap_or(0);
+    let needed = sample.estimate_documents(&schema, settings, shard_count).min(data_bytes);
+    // The shards that this node leads stand for those that it follows.
+    let free = u128::from(account.limit_bytes()) * u128::from(account.free_bytes())
+        / u128::from(account.room_bytes().max(1));
+    if u128::from(needed) <= free {
+        return Ok(());
+    }
+    Err(CommandError::from_text(format!(
+        "OOM indexed documents stay in memory. These need about {needed} bytes, and maxmemory \
+         leaves {free}. Raise it, or narrow the PREFIX"
+    )))
 }
 
 fn process_local_messages(core: &mut Core) {

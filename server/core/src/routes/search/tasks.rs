@@ -157,8 +157,15 @@ impl Task {
             limits,
         )?;
         if result.is_none() && !budget.is_spent() {
-            // Indexing the existing keys ran out of memory. Waiting for eviction costs no budget.
-            return if memory.account.any_can_evict() { Ok(()) } else { Err(BACKFILL_OOM.into()) };
+            // Indexing the existing keys ran out of memory. Waiting for room costs no budget.
+            let account = &memory.account;
+            let will_evict = account.any_can_evict()
+                && (settings.tiering.mode == engine::tier::Mode::No || account.excess_bytes() > 0);
+            return if will_evict || account.can_offload() {
+                Ok(())
+            } else {
+                Err(BACKFILL_OOM.into())
+            };
         }
         self.held_result = result.map(|partial| (partial, shard.observed()));
         budget.spend(2000);

@@ -1,0 +1,40 @@
+//! Further deliberate bugs. [`super::Fault`] is released, and cannot grow.
+
+/// Each variant describes the wrong behaviour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ExtraFault {
+    /// With tiering, clients' buffers cause evictions.
+    BuffersEvict,
+    /// A core does not tell the others that it has no value left to offload.
+    ExhaustionUnreported,
+    /// A large load does not keep its values in memory until its command runs.
+    LoadsUnpinned,
+    /// A blocking command on a thread leaves no reply in its transaction.
+    BlocksInTransaction,
+}
+
+#[cfg(any(test, feature = "planted-faults"))]
+thread_local! {
+    static PLANTED: std::cell::Cell<Option<ExtraFault>> = const { std::cell::Cell::new(None) };
+}
+
+impl ExtraFault {
+    /// Enables the bug on this thread during `run`.
+    #[cfg(any(test, feature = "planted-faults"))]
+    pub fn plant_in<T>(self, run: impl FnOnce() -> T) -> T {
+        PLANTED.set(Some(self));
+        let result = run();
+        PLANTED.set(None);
+        result
+    }
+
+    #[inline(always)]
+    pub fn is_injected(self) -> bool {
+        #[cfg(any(test, feature = "planted-faults"))]
+        if PLANTED.get() == Some(self) {
+            return true;
+        }
+        false
+    }
+}
