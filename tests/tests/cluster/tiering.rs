@@ -36,7 +36,7 @@ fn fill(server: &Server, seed: u64) -> String {
         let (name, key, place) =
             if n % 2 == 0 { ("SETRANGE", "text", "0") } else { ("HSET", "hash", "f") };
         client.send(&[name, &format!("{key}:{n}"), place, &text]).unwrap();
-        // A client's unread commands count towards `maxmemory`.
+
         if (n + 1) % BATCH == 0 {
             (0..BATCH).for_each(|_| assert!(matches!(client.read().unwrap(), Value::Integer(_))));
         }
@@ -44,15 +44,19 @@ fn fill(server: &Server, seed: u64) -> String {
     ask(server, "DEBUG DIGEST")
 }
 
-/// Damages some records of each value file, and waits until the scrubber has had them repaired.
-fn damage_and_await_repair(server: &Server, directory: &Path, digest: &str) {
+fn damage(directory: &Path, step_bytes: usize) {
     for entry in fs::read_dir(directory.join("values")).unwrap() {
         let file = fs::File::options().write(true).open(entry.unwrap().path()).unwrap();
-        for at in (100..file.metadata().unwrap().len()).step_by(100 << 10) {
+        for at in (8..file.metadata().unwrap().len()).step_by(step_bytes) {
             file.write_all_at(b"damage", at).unwrap();
         }
         file.sync_all().unwrap();
     }
+}
+
+/// Damages some records of each value file, and waits until the scrubber has had them repaired.
+fn damage_and_await_repair(server: &Server, directory: &Path, digest: &str) {
+    damage(directory, 100 << 10);
     assert_eq!(ask(server, "CONFIG SET tiering-scrub-seconds 1"), "OK");
     wait(server, "DEBUG DIGEST", digest);
     assert!(figure(server, "tiered_repaired_entries") > 0);
@@ -153,12 +157,62 @@ fn a_node_catches_up_from_checkpoints_is_repaired_and_takes_over() {
             .await_line("sending a checkpoint", Duration::from_secs(60))
             .is_some()
     );
+    // The values went straight to value files.
+    let checkpoints = fs::read_dir(cluster.directory(follower).join("checkpoints")).unwrap();
+    assert!(checkpoints.flatten().flat_map(|it| it.metadata()).all(|it| it.len() < 200_000));
     damage_and_await_repair(server, cluster.directory(follower), &digest);
     cluster.await_close(follower).unwrap();
     let address = server.address();
     cluster.hand_over(leader, &format!("FAILOVER TO {} {}", address.ip(), address.port())).unwrap();
     assert_eq!(ask(server, "APPEND text:0 x"), "8001");
     cluster.await_equal().unwrap();
+}
+
+#[test]
+fn followers_get_damaged_values_that_the_log_edits_from_the_leader() {
+    const KEYS: usize = 24;
+    let flags = format!("--tiering always --election-timeout-ms {STEADY_MS}");
+    let mut cluster = Cluster::start_with(3, &Vec::from_iter(flags.split(' '))).unwrap();
+    let leader = cluster.leader().unwrap();
+    let [running, restarted] = [1, 2].map(|it| (leader + it) % 3);
+    let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
+    for n in (0..KEYS).step_by(2) {
+        client.run(&format!("SETRANGE text:{n} 7999 x")).unwrap();
+        client.run(&format!("HSET hash:{} f {}", n + 1, "x".repeat(999))).unwrap();
+    }
+    for follower in [running, restarted] {
+        wait(
+            cluster.servers[follower].as_ref().unwrap(),
+            "INFO tiering",
+            &format!("tiered_entries:{KEYS}\r"),
+        );
+    }
+    assert_eq!(cluster.ask_at(restarted, "SAVE").unwrap().flat(), "OK");
+    damage(cluster.directory(running), 32);
+    for n in (0..KEYS).step_by(2) {
+        let (text, hash) = (format!("text:{n}"), format!("hash:{}", n + 1));
+        // No effect says that HDEL has deleted the key, or that it has lost its expiry.
+        let edits: [&[&str]; 4] = [
+            &["APPEND", &text, "x"],
+            &["EXPIRE", &hash, "9999"],
+            &["HDEL", &hash, "f"],
+            &[if n % 4 == 0 { "INCR" } else { "EXISTS" }, &hash],
+        ];
+        edits.iter().for_each(|it| client.send(it).unwrap());
+    }
+    (0..2 * KEYS).for_each(|_| assert!(matches!(client.read().unwrap(), Value::Integer(_))));
+    let digest = client.run("DEBUG DIGEST").unwrap().flat();
+    wait(cluster.servers[restarted].as_ref().unwrap(), "DEBUG DIGEST", &digest);
+    cluster.kill(restarted).unwrap();
+    damage(cluster.directory(restarted), 32);
+    cluster.start_node(restarted).unwrap();
+
+    for follower in [running, restarted] {
+        wait(cluster.servers[follower].as_ref().unwrap(), "DEBUG DIGEST", &digest);
+    }
+    cluster.kill(leader).unwrap();
+    let next = cluster.leader().unwrap();
+    assert_eq!(cluster.ask_at(next, "APPEND text:0 x").unwrap().flat(), "8002");
 }
 
 #[test]

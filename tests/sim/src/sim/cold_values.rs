@@ -21,7 +21,7 @@ fn start() -> ManualDriver {
     driver
 }
 
-fn figure(driver: &mut ManualDriver, name: &str) -> u64 {
+pub(super) fn figure(driver: &mut ManualDriver, name: &str) -> u64 {
     let info = run(driver, 1, "INFO everything");
     info.split(' ').find_map(|it| it.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).unwrap()
 }
@@ -33,7 +33,7 @@ fn stall(driver: &mut ManualDriver, client: u32, commands: &str) -> Vec<(u16, u6
     std::mem::take(&mut driver.disk)
 }
 
-fn pass_seconds(driver: &mut ManualDriver, seconds: u64) {
+pub(super) fn pass_seconds(driver: &mut ManualDriver, seconds: u64) {
     for _ in 0..10 * seconds {
         driver.now_ns += 100_000_000;
         driver.settle();

@@ -45,6 +45,8 @@ mod bounds;
 #[cfg(test)]
 mod checker_tests;
 #[cfg(test)]
+mod cold_replies;
+#[cfg(test)]
 mod cold_values;
 #[cfg(test)]
 mod event_delivery;
@@ -54,6 +56,8 @@ mod event_streams;
 mod log_bounds;
 #[cfg(test)]
 mod manual_node;
+#[cfg(test)]
+mod memory_pressure;
 #[cfg(test)]
 mod parked;
 #[cfg(test)]

@@ -47,3 +47,24 @@ fn full_shards_of_other_leaders_leave_a_node_its_own_keys() {
         await_that("the limit holds", is_held);
     }
 }
+
+#[test]
+fn nodes_that_tiering_keeps_full_answer_and_report_room() {
+    let flags = " --maxmemory 4mb --maxmemory-policy allkeys-lru --tiering yes";
+    let nodes = &Nodes::start_with(3, STEADY_MS, flags);
+    nodes.order("leaders spread --replicas 3");
+    let (router, value) = (&mut nodes.router(), "v".repeat(VALUE_BYTES));
+    (0..300).for_each(|key| assert_eq!(router.run(&format!("SET {key} {value}")), "OK"));
+    (0..300).for_each(|key| assert!(router.run(&format!("GET {key}")) == value, "{key}"));
+    // Healing and balancing use these sizes.
+    await_that("sizes without the values", || {
+        let shards = nodes.ask(1, "NODES SHARDS");
+        let sum = |name| {
+            shards
+                .split_whitespace()
+                .filter_map(|it| it.strip_prefix(name)?.parse::<u64>().ok())
+                .sum::<u64>()
+        };
+        sum("keys=") == 300 && (1..1 << 20).contains(&sum("bytes="))
+    });
+}
