@@ -401,6 +401,7 @@ impl Shard {
                 self.garbage.add_entry(old);
             } else {
                 self.relocate_value(db, key, |entry| entry.set_slot(tier.slot(reference, false)));
+                tier.offload.on_unpinned();
             }
         }
     }
@@ -470,6 +471,7 @@ impl Offload {
         }
     }
 
+    /// Call when values that a load or a write has kept in memory may leave.
     pub fn on_unpinned(&mut self) {
         (self.exhausted_at, self.has_unpinned) = (None, self.sweep_start.is_some());
     }
@@ -483,24 +485,22 @@ impl Offload {
         (self.exhausted_at, self.fixed.changes) = (None, None);
     }
 
-    /// False for a value that is leaving already, or that no further sweep could move at present.
+    /// False for a value that is being written, or that no further sweep could move at present.
     fn may_take(&mut self, entry: &Entry, may_write: bool, takes_all: bool) -> bool {
         let Some(slot) = entry.slot() else { return may_write };
         if takes_all && slot.has(Flag::Fresh) {
             self.age(slot);
             return false;
         }
-        let is_leaving = slot.has(Flag::Leaving) && slot.ticket() > self.finished_ticket;
-        !is_leaving && (may_write || slot.id().is_some())
+        // A sweep that waited for a write would keep its batch from being submitted.
+        slot.ticket() <= self.finished_ticket && (may_write || slot.id().is_some())
     }
 
     /// The highest goes first. `None` if this sweep spares the value.
     fn idleness(&mut self, entry: &Entry, clock: AccessClock, takes_all: bool) -> Option<u32> {
         if let Some(slot) = entry.slot() {
             let was_spared = slot.set(Flag::Spared, slot.has(Flag::Fresh));
-            if slot.ticket() > self.finished_ticket {
-                return None;
-            } else if slot.has(Flag::Fresh) {
+            if slot.has(Flag::Fresh) {
                 // Its time of access is old, although a command is about to use it.
                 if was_spared {
                     self.age(slot);
@@ -569,9 +569,7 @@ impl Offload {
             shared,
             leaves_memory,
         });
-        let slot = Slot::writing(self.last_ticket);
-        slot.set(Flag::Leaving, leaves_memory);
-        entry.set_slot(slot);
+        entry.set_slot(Slot::writing(self.last_ticket));
     }
 }
 

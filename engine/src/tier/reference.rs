@@ -60,12 +60,11 @@ pub(crate) enum Flag {
     /// The value was loaded and not used yet. The next sweep spares it.
     Fresh = 4,
     Unreadable = 8,
-    /// The value becomes cold once its write has ended.
-    Leaving = 16,
+
     /// Unreadable, and replay has skipped an edit. Even the key and its expiry may be outdated.
-    Stale = 32,
+    Stale = 16,
     /// A sweep has spared the fresh value. Later ones take it last.
-    Spared = 64,
+    Spared = 32,
 }
 
 impl Summary {

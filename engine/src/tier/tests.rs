@@ -138,3 +138,18 @@ fn decoders_bear_changed_content() {
     }
     assert!((100..8000).contains(&accepted), "{accepted}");
 }
+
+#[test]
+fn a_sweep_ends_while_a_checkpoint_has_values_in_an_unsubmitted_batch() {
+    let mut fixture = Fixture::new(1);
+    VALUES.iter().for_each(|line| _ = fixture.run(line));
+    fixture.settings.tiering = Tiering::in_memory(&MemoryVolume::default());
+    let (settings, mut wanted_bytes) = (fixture.settings.clone(), usize::MAX);
+    let data = shard(&mut fixture);
+    data.enable_value_files(&settings.tiering);
+    assert!(!data.flush_values());
+    data.flush_slice(&settings.tiering);
+    assert!((0..9).any(|_| !data.offload_slice(&settings, 0, &mut wanted_bytes, true)));
+    run_turns(&mut fixture, 0);
+    assert_eq!(usage(&mut fixture).cold_count, VALUES.len() as u64);
+}

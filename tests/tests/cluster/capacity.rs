@@ -86,9 +86,7 @@ fn restore_brings_tiering_along_or_refuses() {
         assert!(refusal.contains("3.0 MiB") && refusal.contains("tiering"), "{refusal}");
     }
     assert_eq!(ask(&server, "DBSIZE"), "0");
-    ask(&server, "CONFIG SET maxmemory 0");
     site.run(&server, "restore @a --latest --cluster", true);
-    ask(&server, "CONFIG SET maxmemory 3mb");
     assert_complete(&server);
 }
 
