@@ -201,9 +201,13 @@ fn a_truncated_file_is_noticed_at_the_start() {
     let driver = &mut start();
     run(driver, 0, "SAVE");
     pass_seconds(driver, 1);
-    let disk = driver.node.disk.durable();
-    disk.values.state().files.values_mut().for_each(|file| file.truncate(9));
-    let driver = &mut ManualDriver::start_from(tiered(Mode::Yes), disk, 2);
-    pass_seconds(driver, 1);
-    assert_eq!(figure(driver, "tiered_unreadable_entries"), 2);
+    // A short file counts as missing, so the log supplies its values. An empty one gives them up.
+    for (len, unreadable, reply) in [(9, 0, ":1000 :1000 "), (0, 2, "-IOERR")] {
+        let disk = driver.node.disk.durable();
+        disk.values.state().files.values_mut().for_each(|file| file.truncate(len));
+        let driver = &mut ManualDriver::start_from(tiered(Mode::Yes), disk, 2);
+        pass_seconds(driver, 1);
+        assert_eq!(figure(driver, "tiered_unreadable_entries"), unreadable);
+        assert!(run(driver, 0, "STRLEN NEAR; STRLEN FAR").starts_with(reply));
+    }
 }
