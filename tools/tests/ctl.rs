@@ -341,7 +341,7 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
         code == 0 && said.contains("cluster version   10; this program applies 1-10"),
         "{said}"
     );
-    for version in [&[][..], &["9"]] {
+    for version in [&[][..], &["10"]] {
         let (code, said) = ctl(&[&["raise-version", "--at", &at][..], version].concat());
         assert_eq!((code, said.as_str()), (0, "OK\n"));
     }
