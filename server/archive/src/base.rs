@@ -8,20 +8,17 @@
 use replication::fault::{Fault, is_injected};
 
 use crate::Result;
-use crate::catalogue::{Base, Catalogue, Cut, Image, Point, base_name};
+use crate::catalogue::{Base, Catalogue, Cut, Image, Point};
 use crate::image::ImageReader;
-use crate::increments::{Increment, Increments};
+use crate::increments::Increments;
 use crate::node::{NodeFiles, StepInput};
-use crate::object::{self, Record};
+use crate::object;
 use crate::store::ObjectStore;
 
 #[derive(Default)]
 pub struct Bases {
     upload: Option<Upload>,
     is_requested: bool,
-    /// The images of the last base of this archiver.
-    last_images: Vec<Image>,
-    increments: Increments,
 }
 
 /// What a base upload needs to make progress.
@@ -37,8 +34,9 @@ pub enum Need {
 
 struct Upload {
     base: Base,
-    /// By shard: the index that its image must reach, and its entries since the last base.
-    targets: Vec<(u64, Option<Increment>)>,
+    increments: Increments,
+    /// By shard: the index that its checkpoint must reach.
+    min_indexes: Vec<u64>,
     images: Vec<Image>,
     /// The checkpoint being uploaded.
     reader: Option<ImageReader>,
@@ -53,18 +51,13 @@ impl Bases {
         *self = Bases { is_requested: true, ..Bases::default() };
     }
 
-    /// Keeps an archived entry for the next incremental base.
-    pub fn record_entry(&mut self, record: Record<'_>) {
-        self.increments.add(record);
-    }
-
     pub fn is_uploaded(&self) -> bool {
         self.upload.as_ref().is_some_and(|it| it.has_manifest && it.unsent.is_none())
     }
 
-    /// Whether every image of the last finished base has this index.
+    /// Whether every image of the uploaded base has this index.
     pub fn ends_at(&self, index: u64) -> bool {
-        self.last_images.iter().all(|image| image.index == index)
+        self.upload.iter().flat_map(|it| &it.images).all(|image| image.index == index)
     }
 
     /// Takes the base if it is fully stored and no image is newer than `cut`.
@@ -75,7 +68,6 @@ impl Bases {
             upload.has_manifest && upload.unsent.is_none() && reached
                 || is_injected(Fault::BaseTooEarly)
         })?;
-        self.last_images = upload.images;
         Some(upload.base)
     }
 
@@ -87,17 +79,18 @@ impl Bases {
         next: &Catalogue,
         input: &StepInput,
     ) -> Result<Need> {
-        let is_due = next.is_base_due(input.policy.base_every_ms);
-        if std::mem::take(&mut self.is_requested) || self.upload.is_none() && is_due {
-            let last = std::mem::replace(&mut self.increments, Increments::new(input.shard_count));
-            self.upload = Some(Upload::new(next, input.nonce, last.by_shard));
+        if std::mem::take(&mut self.is_requested) {
+            self.upload = Some(Upload::new(Increments::none(next, input.nonce)));
+        } else if self.upload.is_none() && next.is_base_due(input.policy.base_every_ms) {
+            self.upload = Some(Upload::new(Increments::new(store, next, input.nonce)?));
         }
-        let images = self.upload.as_ref().map_or(&self.last_images[..], Upload::finished_images);
-        self.increments.spill(store, images, next.object, input)?;
         let Some(upload) = &mut self.upload else { return Ok(Need::Nothing) };
+        if !upload.increments.step(store, input)? {
+            return Ok(Need::Step);
+        }
         if upload.unsent.is_none()
             && !upload.has_manifest
-            && let Some(shard) = upload.prepare(files, &self.last_images, input)?
+            && let Some(shard) = upload.prepare(files, input)?
         {
             return Ok(Need::Checkpoint(shard));
         }
@@ -115,12 +108,13 @@ impl Bases {
 }
 
 impl Upload {
-    fn new(next: &Catalogue, nonce: u64, mut increments: Vec<Option<Increment>>) -> Upload {
-        let name = base_name(next.object, nonce);
-        increments.resize(next.shards.len(), None);
+    fn new(increments: Increments) -> Upload {
+        let request = &increments.request;
+        let (name, first_object) = (request.base_name(), request.first_object);
         Upload {
-            base: Base { name, first_object: next.object, bytes: 0, from: Point::default() },
-            targets: next.shards.iter().map(|position| position.index).zip(increments).collect(),
+            base: Base { name, first_object, bytes: 0, from: Point::default() },
+            min_indexes: request.indexes.clone(),
+            increments,
             images: Vec::new(),
             reader: None,
             part_count: 0,
@@ -129,37 +123,19 @@ impl Upload {
         }
     }
 
-    fn finished_images(&self) -> &[Image] {
-        &self.images[..self.images.len() - usize::from(self.reader.is_some())]
-    }
-
     /// Makes the next object, or names the shard that needs a newer checkpoint.
-    fn prepare(
-        &mut self,
-        files: &mut dyn NodeFiles,
-        last_images: &[Image],
-        input: &StepInput,
-    ) -> Result<Option<u16>> {
-        let (shard, mut body) = (self.finished_images().len(), Vec::new());
-        let Some((min_index, increment)) = self.targets.get_mut(shard) else {
+    fn prepare(&mut self, files: &mut dyn NodeFiles, input: &StepInput) -> Result<Option<u16>> {
+        let (shard, mut body) =
+            (self.images.len() - usize::from(self.reader.is_some()), Vec::new());
+        if shard == self.min_indexes.len() {
             let name = self.base.manifest_name();
             let bytes = object::seal(&name, &self.images, &[]);
             (self.unsent, self.has_manifest) = (Some((name, bytes)), true);
             return Ok(None);
-        };
-        if let Some((last, increment)) = last_images
-            .get(shard)
-            .zip(increment.take())
-            .filter(|(image, increment)| increment.is_worthwhile(image))
-        {
-            self.images.push(Image {
-                parts: [&last.parts[..], &increment.parts].concat(),
-                payload_bytes: last.payload_bytes,
-                increment_bytes: last.increment_bytes + increment.bytes,
-                index: *min_index,
-            });
-            self.base.bytes += increment.stored_bytes;
-            body = increment.body;
+        }
+        if let Some((image, stored_bytes)) = self.increments.image(shard) {
+            self.images.push(image);
+            self.base.bytes += stored_bytes;
         } else if !self
             .read_checkpoint(files, shard as u16, &mut body, input)
             .inspect_err(|_| self.images.truncate(shard))?
@@ -186,7 +162,7 @@ impl Upload {
         let reader = match self.reader.take() {
             Some(reader) => reader,
             None => {
-                let wanted = (shard, &mut self.targets[usize::from(shard)].0);
+                let wanted = (shard, &mut self.min_indexes[usize::from(shard)]);
                 let Some((reader, image)) = ImageReader::open(files, wanted, body, input)? else {
                     return Ok(false);
                 };

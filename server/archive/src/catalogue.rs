@@ -169,7 +169,7 @@ impl Request {
     }
 }
 
-pub(crate) fn base_name(first_object: u64, nonce: u64) -> String {
+fn base_name(first_object: u64, nonce: u64) -> String {
     format!("base/{first_object:016x}-{nonce:016x}")
 }
 
@@ -286,11 +286,8 @@ impl Catalogue {
     }
 
     pub(crate) fn is_base_due(&self, every_ms: u64) -> bool {
-        let is_young = |base: &Base| {
-            self.age_ms().saturating_sub(base.from.age_ms) < every_ms
-                && self.splits.last().is_none_or(|split| split.cut < base.from.number)
-        };
-        !self.is_whole() || !self.bases.last().is_some_and(is_young)
+        let is_young = |base: &Base| self.age_ms().saturating_sub(base.from.age_ms) < every_ms;
+        self.extensible_base().is_none() || !self.bases.last().is_some_and(is_young)
     }
 
     /// Advances each shard's position to `other`'s, if that is ahead.

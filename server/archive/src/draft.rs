@@ -285,7 +285,6 @@ impl Draft {
                 let record =
                     Record { kind: Kind::Entry, shard: shard as u16, index, bytes: &effects };
                 record.put(&mut self.body);
-                self.bases.record_entry(record);
                 self.head.catalogue.flushes.on_entry(record.shard, index, &effects);
             }
         }
@@ -305,9 +304,9 @@ impl Draft {
     fn add_cut(&mut self, effect: CutEffect) {
         let catalogue = &mut self.head.catalogue;
         let cut = catalogue.next_cut(effect);
+        let begins_at_split = catalogue.is_after_split() && self.bases.ends_at(FIRST_INDEX);
         let base = self.bases.take_finished(&cut);
-        let is_seamless =
-            catalogue.is_after_split() && base.is_some() && self.bases.ends_at(FIRST_INDEX);
+        let is_seamless = begins_at_split && base.is_some();
         catalogue.add_cut(&cut, base);
         if is_seamless {
             catalogue.join_across_split();

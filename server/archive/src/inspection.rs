@@ -71,9 +71,14 @@ pub fn find_missing(
 
 /// The inner error means a missing or corrupt manifest. The outer error may be transient.
 pub(crate) fn fetch_images(store: &dyn ObjectStore, base: &Base) -> Result<Result<Vec<Image>>> {
-    match base.fetch_images(store) {
+    lasting(base.fetch_images(store))
+}
+
+/// Moves the error of a missing or corrupt object inside. Any other may be transient.
+pub(crate) fn lasting<T>(result: Result<T>) -> Result<Result<T>> {
+    match result {
         Err(error) if !error.contains(MISSING) && !error.contains(DAMAGED) => Err(error),
-        images => Ok(images),
+        result => Ok(result),
     }
 }
 

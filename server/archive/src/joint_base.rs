@@ -1,14 +1,18 @@
 //! A base (snapshot) with spread leaders. The catalogue requests it, each leader uploads the images
 //! of its shards, and the first shard's leader joins them in a manifest.
 //!
+//! For an incremental base, the first shard's leader stores images before it makes the request.
+//! The other leaders then upload only those that are still missing.
+//!
 //! An image is the backup of one shard. A cut is a restorable point in time.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::Result;
 use crate::base::Need;
-use crate::catalogue::{Base, Cut, Image, Point, Request};
+use crate::catalogue::{Base, Catalogue, Cut, Image, Point, Request};
 use crate::image::ImageReader;
+use crate::increments::Increments;
 use crate::node::{NodeFiles, StepInput};
 use crate::object::{self, fetch_head};
 use crate::store::ObjectStore;
@@ -29,6 +33,40 @@ struct Upload {
     stored_bytes: u64,
     /// Two leaders of a shard may upload it at once.
     nonce: u64,
+}
+
+/// The incremental images of a base that is not requested yet.
+pub struct Preparation {
+    increments: Increments,
+    next_shard: usize,
+}
+
+impl Preparation {
+    pub fn new(store: &dyn ObjectStore, stored: &Catalogue, nonce: u64) -> Result<Preparation> {
+        let next = Catalogue { object: stored.object + 1, ..stored.clone() };
+        Ok(Preparation { increments: Increments::new(store, &next, nonce)?, next_shard: 0 })
+    }
+
+    /// False after a gap, a split or another base.
+    pub fn extends(&self, catalogue: &Catalogue) -> bool {
+        catalogue.extensible_base() == Some(&self.increments.previous)
+    }
+
+    /// The request to make, once all images are stored.
+    pub fn finished(&self) -> Option<&Request> {
+        Some(&self.increments.request).filter(|it| self.next_shard == it.indexes.len())
+    }
+
+    pub fn step(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<()> {
+        if self.finished().is_none() && self.increments.step(store, input)? {
+            if let Some(image) = self.increments.image(self.next_shard) {
+                let name = format!("{}{}", image_prefix(&self.increments.request), self.next_shard);
+                store.create(&name, &object::seal(&name, &image, &[]))?;
+            }
+            self.next_shard += 1;
+        }
+        Ok(())
+    }
 }
 
 impl JointBase {
@@ -102,7 +140,7 @@ impl JointBase {
             self.unsent.push_back((name, bytes));
         }
         if rest.is_none() {
-            let name = format!("{}{shard}", self.image_prefix());
+            let name = format!("{}{shard}", image_prefix(&self.request));
             let bytes = object::seal(&name, &(&upload.image, upload.stored_bytes), &[]);
             self.unsent.push_back((name, bytes));
         }
@@ -110,12 +148,8 @@ impl JointBase {
         Ok(())
     }
 
-    fn image_prefix(&self) -> String {
-        format!("{}/image-", self.request.base_name())
-    }
-
     fn stored_shards(&self, store: &dyn ObjectStore, input: &StepInput) -> Result<BTreeSet<usize>> {
-        let (folder, prefix) = (self.request.base_name() + "/", self.image_prefix());
+        let (folder, prefix) = (self.request.base_name() + "/", image_prefix(&self.request));
         let names = store.list(&folder, &prefix, usize::MAX)?;
         let shards = names.iter().filter_map(|name| name.strip_prefix(&prefix)?.parse().ok());
         Ok(shards.filter(|shard| *shard < input.shard_count).collect())
@@ -123,7 +157,8 @@ impl JointBase {
 
     fn write_manifest(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<Need> {
         if self.finished.is_none() {
-            let fetch = |shard| fetch_head(store, &format!("{}{shard}", self.image_prefix()));
+            let fetch =
+                |shard| fetch_head(store, &format!("{}{shard}", image_prefix(&self.request)));
             let all: Vec<(Image, u64)> =
                 (0..input.shard_count).map(fetch).collect::<Result<_>>()?;
             let bytes = all.iter().fold(0, |sum, (_, bytes)| bytes.saturating_add(sum));
@@ -137,4 +172,8 @@ impl JointBase {
         }
         Ok(Need::Cut)
     }
+}
+
+fn image_prefix(request: &Request) -> String {
+    format!("{}/image-", request.base_name())
 }

@@ -8,7 +8,7 @@
 //! # Layout
 //! - [`store`]: the store interface. [`object`]: the container. [`catalogue`]: headers.
 //! - [`archiver`]: the writer, with `draft` for a log object and `base` for a base.
-//! - `increments`: the entries of the next base. [`backfill`]: entries that the leader lacks.
+//! - `increments`: an incremental base. [`backfill`]: entries that the leader lacks.
 //! - [`spread`], `joint_base`: the same for spread leaders. `image`: a checkpoint in parts.
 //! - [`node`]: the writer's view of its node. `tail`, `decided`: entries from a core's log.
 //!   `earlier`: those of earlier starts, which may be in other logs.

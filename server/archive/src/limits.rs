@@ -21,8 +21,15 @@ pub const WAITING_CUTS_MAX: usize = 3600;
 /// Log read size, small enough not to delay log writes.
 pub const LOG_PIECE_BYTES: usize = 128 << 10;
 
-/// Memory for the entries since the last base, kept for an incremental base. The rest is stored.
+/// Memory in which an incremental base sorts entries by shard, unless two objects are smaller.
 pub const INCREMENTS_BYTES_MAX: usize = 64 << 20;
+
+/// An incremental base reads at most this much log for each byte that it may reuse. Beside a longer
+/// log, a full base adds less than a quarter to the archive.
+pub(crate) const LOG_BYTES_PER_IMAGE_BYTE: u64 = 4;
+
+/// Requests of an incremental base between two log objects: about a second at S3.
+pub(crate) const REQUESTS_PER_STEP_MAX: usize = 32;
 
 /// Parts that a shard may have beside those of its checkpoint.
 pub const INCREMENTS_MAX: usize = 30;

@@ -16,7 +16,7 @@ use engine::effect::cut::CutEffect;
 use crate::Result;
 use crate::archiver::{Archiver, Need};
 use crate::catalogue::{Catalogue, Cut, End, Head, Point, Request, log_name};
-use crate::joint_base::JointBase;
+use crate::joint_base::{JointBase, Preparation};
 use crate::limits::{OBJECT_CUTS_MAX, WAITING_CUTS_MAX};
 use crate::node::{NodeFiles, Share, StepInput};
 use crate::object;
@@ -29,6 +29,7 @@ pub struct Spread {
     /// Write a log object if anything has changed.
     is_due: bool,
     base: Option<JointBase>,
+    preparation: Option<Preparation>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,9 +165,12 @@ impl Archiver {
         let cut_count = if leads_first_shard { self.add_cuts(&mut head) } else { 0 };
         let next = &mut head.catalogue;
         let needs_base = next.request.is_none() && next.is_base_due(input.policy.base_every_ms);
-        if self.wants_base || leads_first_shard && needs_base {
+        if self.wants_base || leads_first_shard && needs_base && next.extensible_base().is_none() {
             let indexes = next.shards.iter().map(|position| position.index).collect();
             next.request = Some(Request { first_object: next.object, nonce: input.nonce, indexes });
+        } else if leads_first_shard && needs_base {
+            let preparation = self.spread.preparation.as_ref().filter(|it| it.extends(next));
+            next.request = preparation.and_then(Preparation::finished).cloned();
         }
         if leads_first_shard {
             next.window_ms = input.policy.window_ms;
@@ -253,8 +257,23 @@ impl Archiver {
         input: &StepInput,
         leads_first_shard: bool,
     ) -> Result<Need> {
-        let request = self.stored.as_ref().and_then(|stored| stored.request.as_ref());
+        let Some(stored) = &self.stored else { return Ok(Need::Nothing) };
+        let request = stored.request.as_ref();
         self.spread.base.take_if(|base| request != Some(&base.request));
+        let prepares = leads_first_shard
+            && request.is_none()
+            && stored.extensible_base().is_some()
+            && stored.is_base_due(input.policy.base_every_ms);
+        self.spread.preparation.take_if(|it| !prepares || !it.extends(stored));
+        if prepares {
+            let preparation = match &mut self.spread.preparation {
+                Some(preparation) => preparation,
+                none => none.insert(Preparation::new(store, stored, input.nonce)?),
+            };
+            preparation.step(store, input)?;
+            self.spread.is_due |= preparation.finished().is_some();
+            return Ok(Need::Step);
+        }
         let Some(request) = request else { return Ok(Need::Nothing) };
         let base = self.spread.base.get_or_insert_with(|| JointBase::new(request));
         base.step(store, files, input, leads_first_shard)

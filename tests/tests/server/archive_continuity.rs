@@ -73,13 +73,16 @@ fn client_unpause_does_not_end_the_pause_of_a_final_cut() {
 }
 
 #[test]
-fn base_of_cold_values_uploads_only_the_changes() {
+fn base_of_cold_values_uploads_only_the_changes_also_after_a_restart() {
     let (site, flags) = (Site::new().unwrap(), "--cores 1 --tiering always");
     write(&site.start("data", flags).unwrap(), 0..50, 100_000);
     let server = start_archiving(&site, flags);
     let size = || site.files("archive/base").values().map(Vec::len).sum::<usize>();
     let first_bytes = size();
     write(&server, 0..1, 100_000);
+    site.run(&server, "archive mark @archive changed", true);
+    server.kill().unwrap();
+    let server = start_archiving(&site, flags);
     ask(&server, "CONFIG SET archive-base-every 1s");
     while ask(&server, "INFO archive").contains("archive_bases:1\r") {
         ask(&server, "ARCHIVE MARK cut");

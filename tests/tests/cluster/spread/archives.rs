@@ -125,6 +125,48 @@ fn flush_is_undone_a_lost_base_is_replaced_and_a_stop_archives_the_rest() {
 }
 
 #[test]
+fn base_uploads_only_the_shards_that_changed_much_and_the_entries_of_others() {
+    let site = Site::new().unwrap();
+    let flags = site.expand(" --archive @archive --archive-every 200ms");
+    let nodes = Nodes::start_with(3, "3000", &flags);
+    let mut rng = engine::rng::Rng::new(1);
+    let mut noise =
+        || String::from_iter((0..100_000).map(|_| char::from(b'0' + rng.below(64) as u8)));
+    let set = |shard, name, value: &str| {
+        assert_eq!(nodes.router().repeat(&format!("SET {} {value}", key_of(shard, name))), "OK");
+    };
+    let size = || site.files("archive/base").values().map(Vec::len).sum::<usize>();
+    let await_bases = |count: usize| {
+        await_that("a base", || {
+            nodes.ask(1, "ARCHIVE MARK cut");
+            let info = nodes.ask(1, "INFO archive");
+            let field = info.lines().find_map(|line| line.strip_prefix("archive_bases:"));
+            field.unwrap().parse::<usize>().unwrap() >= count
+        })
+    };
+    await_bases(1);
+    (0..SHARDS).for_each(|shard| set(shard, "large", &noise()));
+    nodes.order("leaders spread --replicas 2");
+    nodes.ask(1, "ARCHIVE BASE");
+    await_bases(2);
+
+    let (before, replaced) = (size(), noise());
+    (0..SHARDS).for_each(|shard| set(shard, "small", "changed"));
+    set(1, "large", &replaced);
+    nodes.ctl_until(&site.expand("archive mark @archive changed"), |is_done, said| {
+        is_done || said.contains("this mark exists")
+    });
+    nodes.ask(1, "CONFIG SET archive-base-every 500ms");
+    await_bases(3);
+    assert!((100_000..150_000).contains(&(size() - before)), "{} after {before}", size());
+    site.ctl("restore @archive --latest --dir @new", true);
+    let server = site.start("new", "").unwrap();
+    let get = |key: String| server.client().unwrap().run(&format!("GET {key}")).unwrap().flat();
+    assert!((0..SHARDS).all(|shard| get(key_of(shard, "small")) == "changed"));
+    assert!(get(key_of(1, "large")) == replaced && get(key_of(2, "large")).len() == 100_000);
+}
+
+#[test]
 fn lost_shards_are_restored_alone_and_their_old_nodes_stay_out() {
     let folder = tempfile::tempdir().unwrap();
     let archive = folder.path().join("archive").display().to_string();
