@@ -121,9 +121,18 @@ impl Archiver {
         files: &mut dyn NodeFiles,
         input: &StepInput,
     ) -> Result<(Need, bool)> {
-        if let Some(share) = input.share {
-            return self.step_multi_leader(store, files, input, share);
+        match input.share {
+            Some(share) => self.step_multi_leader(store, files, input, share),
+            None => self.step_single_leader(store, files, input),
         }
+    }
+
+    fn step_single_leader(
+        &mut self,
+        store: &dyn ObjectStore,
+        files: &mut dyn NodeFiles,
+        input: &StepInput,
+    ) -> Result<(Need, bool)> {
         self.cuts = WaitingCuts::default();
         if input.cores.is_empty() || !self.is_current || self.is_store_replaced(store)? {
             self.fetch(store, input)?;
@@ -134,6 +143,7 @@ impl Archiver {
             }
             return Ok((Need::Nothing, self.is_current));
         }
+        let is_at_split = self.stored.as_ref().is_some_and(Catalogue::is_at_split);
         let draft = self
             .draft
             .get_or_insert_with(|| self.split_positions.new_draft(self.stored.as_ref(), input));
@@ -146,7 +156,7 @@ impl Archiver {
                 self.wants_base |= !draft.head.catalogue.is_whole();
             }
             // After a split the base goes first, so that it serves the very next cut.
-            let awaits_base = draft.head.catalogue.is_at_split() && input.ending_split().is_none();
+            let awaits_base = is_at_split && input.ending_split().is_none();
             if !awaits_base || draft.bases.is_uploaded() {
                 let peers = self.peers.to_ask(self.stored.as_ref(), input);
                 draft.fill(store, files, input, self.incarnation, peers)?;
@@ -154,7 +164,9 @@ impl Archiver {
             has_more = draft.is_full(input);
             draft.head.catalogue.window_ms = input.policy.window_ms;
             draft.is_catalogue_dirty |= draft.head.catalogue.expire(input.policy.window_ms) > 0;
-            let is_due = draft.is_catalogue_dirty || !draft.body.is_empty();
+            // Entries that were stored before that cut would keep a successor from repeating this.
+            let awaits_cut = awaits_base && draft.head.cuts.is_empty() && !has_more;
+            let is_due = draft.is_catalogue_dirty || !draft.body.is_empty() && !awaits_cut;
             self.unsent = is_due.then(|| object::seal(&name, &draft.head, &draft.body));
         }
         if let Some(bytes) = &self.unsent {
@@ -175,7 +187,7 @@ impl Archiver {
         if input.ending_split().is_some() {
             return Ok((Need::Nothing, has_more));
         }
-        if std::mem::take(&mut self.wants_base) {
+        if !is_at_split && std::mem::take(&mut self.wants_base) {
             draft.bases.begin_whole();
         }
         let need = draft.bases.step(store, files, &draft.head.catalogue, input)?;

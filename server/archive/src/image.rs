@@ -7,6 +7,7 @@ use crate::Result;
 use crate::catalogue::Image;
 use crate::node::{NodeFiles, OpenCheckpoint, StepInput};
 use crate::object::{Kind, Record};
+use crate::split::FIRST_INDEX;
 use crate::values::ResolvingReader;
 
 pub struct ImageReader {
@@ -23,11 +24,14 @@ impl ImageReader {
         body: &mut Vec<u8>,
         input: &StepInput,
     ) -> Result<Option<(ImageReader, Image)>> {
-        let Some((Index(index), file)) =
-            files.open_checkpoint(ShardId(shard), Index(*min_index))?
-        else {
-            return Ok(None);
+        // Only a split's own checkpoints serve the first cut after it.
+        let (id, least) = (ShardId(shard), Index(*min_index));
+        let first = (least.0 == FIRST_INDEX).then(|| files.open_checkpoint_at(id, least));
+        let opened = match first.flatten() {
+            Some(file) => Some((least, file)),
+            None => files.open_checkpoint(id, least)?,
         };
+        let Some((Index(index), file)) = opened else { return Ok(None) };
         *min_index = index + 1;
         let reader =
             CheckpointReader::open(file, &input.keyring).map_err(|it| damage(shard, it))?;

@@ -25,6 +25,11 @@ pub trait NodeFiles {
         shard: ShardId,
         least: Index,
     ) -> Result<Option<(Index, OpenCheckpoint)>>;
+
+    /// The shard's checkpoint with just this index, even if there are newer ones.
+    fn open_checkpoint_at(&mut self, _shard: ShardId, _index: Index) -> Option<OpenCheckpoint> {
+        None
+    }
 }
 
 /// A snapshot of a core's log positions, taken while its node was a leader.

@@ -1,7 +1,7 @@
 //! An archive continues after an offline split of its database's shards (ADR 94).
 //!
 //! Every new shard begins with a checkpoint at [`FIRST_INDEX`]. The archive's range ends at the
-//! split, and is reopened if those checkpoints become the next base.
+//! split, and is reopened if those checkpoints become the next base. So nodes keep them until then.
 //!
 //! Invariant: a base, the log objects that it needs and its cuts have the same shards.
 
@@ -15,6 +15,7 @@ pub const FIRST_INDEX: u64 = 1;
 /// Begins a reader's error at a split.
 pub const WERE_SPLIT: &str = "the shards were split";
 
+const ORIGIN: &str = "a split of the ";
 const ARCHIVED_AT: &str = " archived at ";
 
 /// The `parent` of a directory after a split. `entries` is the sum of the old shards' indexes.
@@ -30,8 +31,13 @@ pub fn parent_for<'p>(parent: &'p str, location: &str) -> &'p str {
     other.map_or(parent, |(start, _)| start)
 }
 
+/// Whether a directory with this `parent` began with a split.
+pub fn is_split(parent: &str) -> bool {
+    parent.starts_with(ORIGIN)
+}
+
 fn origin(cluster: u128, old_count: usize) -> String {
-    format!("a split of the {old_count} shards of {cluster:032x}, ")
+    format!("{ORIGIN}{old_count} shards of {cluster:032x}, ")
 }
 
 impl Catalogue {

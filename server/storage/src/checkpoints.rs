@@ -1,10 +1,11 @@
 //! Loads each shard from its newest valid checkpoint. All I/O goes through the given directory.
 
+use archive::split::FIRST_INDEX;
 use engine::checkpoint::{Contents, Loader};
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::settings::Settings;
-use replication::checkpoint::catalogue::{check_identity, is_temporary, parse_name};
+use replication::checkpoint::catalogue::{check_identity, file_name, is_temporary, parse_name};
 use replication::checkpoint::{
     CheckpointIdentity, CheckpointReader, CheckpointSource, Decision, FileError, Found,
     GroupMetadata, decide,
@@ -87,11 +88,12 @@ impl LoadPlan<'_> {
         let temporary = self.names.iter().filter(|(name, _)| is_temporary(name));
         checked.extend(temporary.map(|(name, _)| Found { name: name.clone(), verdict: Ok(()) }));
         // Log replay later checks for missing entries after the checkpoint.
-        let decision = decide(id, &checked, Index(1))?;
-        valid_files.retain(|(index, _)| {
-            let name = replication::checkpoint::catalogue::file_name(id, *index);
-            !decision.remove.contains(&name)
-        });
+        let mut decision = decide(id, &checked, Index(1))?;
+        // The archive may need a split's checkpoint. If not, the running core removes it.
+        if valid_files.iter().any(|(index, _)| index.0 == FIRST_INDEX) {
+            decision.remove.retain(|name| *name != file_name(id, Index(FIRST_INDEX)));
+        }
+        valid_files.retain(|(index, _)| !decision.remove.contains(&file_name(id, *index)));
         let (shard, base) = loaded.unzip();
         let base = base.or_else(|| self.inherited_base(id)).unwrap_or_else(|| self.initial_base());
         Ok(LoadedShard { shard, base, files: Files::found(valid_files), decision })

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use archive::catalogue::Catalogue;
 use engine::rng::Rng;
@@ -92,6 +92,37 @@ fn base_of_cold_values_uploads_only_the_changes_also_after_a_restart() {
     site.ctl("restore @archive --latest --dir @restored", true);
     let restored = site.start("restored", "").unwrap();
     assert_eq!(ask(&restored, "DEBUG DIGEST"), ask(&server, "DEBUG DIGEST"));
+}
+
+#[test]
+fn checkpoints_and_a_crash_before_the_base_of_a_split_leave_no_gap() {
+    let site = Site::new().unwrap();
+    start_archiving(&site, "--shards 2").stop().unwrap();
+    fs::rename(site.path("archive/base"), site.path("away")).unwrap();
+    fs::write(site.path("archive/base"), "").unwrap();
+    let server = site.start("data", "--archive @archive --shards 3").unwrap();
+    for len in 1..4 {
+        write(&server, 0..20, len);
+        ask(&server, "SAVE");
+    }
+    assert_eq!(ask(&server, "ARCHIVE MARK early"), "OK");
+    let digest = ask(&server, "DEBUG DIGEST");
+    write(&server, 0..20, 4);
+    ask(&server, "SAVE");
+    server.kill().unwrap();
+    fs::remove_file(site.path("archive/base")).unwrap();
+    fs::rename(site.path("away"), site.path("archive/base")).unwrap();
+
+    let server = site.start("data", "--archive @archive").unwrap();
+    site.run(&server, "archive mark @archive end", true);
+    assert!(ask(&server, "INFO archive").contains("archive_gaps:0"));
+    site.ctl("restore @archive --to-mark early --dir @restored", true);
+    assert_eq!(ask(&site.start("restored", "").unwrap(), "DEBUG DIGEST"), digest);
+    let began = Instant::now();
+    while fs::read_dir(site.path("data/checkpoints")).unwrap().count() > 2 * 3 {
+        assert!(began.elapsed().as_secs() < 60, "the split's checkpoints stay");
+        ask(&server, "PING");
+    }
 }
 
 #[test]

@@ -68,7 +68,8 @@ pub(crate) enum Answer {
 impl Peers {
     /// `None` if there is nobody to ask, or if the archive needs a new base anyway.
     pub(crate) fn to_ask(&self, stored: Option<&Catalogue>, input: &StepInput) -> Option<&Peers> {
-        let stored = stored.filter(|it| it.is_whole() && !self.other_nodes.is_empty())?;
+        let can_continue = |it: &&Catalogue| it.is_whole() || it.is_after_split();
+        let stored = stored.filter(can_continue).filter(|_| !self.other_nodes.is_empty())?;
         let is_near =
             |(shard, last): (usize, u64)| last <= stored.shards[shard].index + BACKFILL_ENTRIES_MAX;
         input.decided_indexes().all(is_near).then_some(self)

@@ -97,13 +97,24 @@ impl Files {
     /// Removes and returns the name of an obsolete file, if any.
     #[inline]
     pub fn take_outdated(&mut self, shard: ShardId, is_disk_low: bool) -> Option<String> {
-        let (first, newer) = self.checkpoints.split_first()?;
+        self.take_outdated_after(shard, None, is_disk_low)
+    }
+
+    /// The same, but the oldest file stays if it has the index `spared`.
+    #[inline]
+    pub fn take_outdated_after(
+        &mut self,
+        shard: ShardId,
+        spared: Option<Index>,
+        is_disk_low: bool,
+    ) -> Option<String> {
+        let at = usize::from(Some(self.checkpoints.first()?.0) == spared);
+        let newer = self.checkpoints.get(at + 1..)?;
         let kept = if is_disk_low && self.verified_newest().is_some() { 1 } else { KEPT };
         if newer.iter().filter(|(index, _)| self.is_trusted(*index)).count() < kept {
             return None;
         }
-        let index = first.0;
-        self.checkpoints.remove(0);
+        let (index, _) = self.checkpoints.remove(at);
         self.distrusted.retain(|other| *other != index);
         Some(file_name(shard, index))
     }

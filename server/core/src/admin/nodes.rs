@@ -14,6 +14,7 @@ use replication::version::Version;
 use super::audit::audit_admin_command;
 use super::drift;
 use super::replication::format_versions;
+use crate::checkpoint::archiving::Archiving;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::members::MembershipChange;
@@ -203,8 +204,14 @@ pub(crate) fn handle_membership_request(
     context: &Context,
     store: &mut Store,
     replication: &mut Replication,
+    archiving: &Archiving,
     request: MembershipChange,
 ) -> CoreResponse {
+    if let (MembershipChange::Spread(_), Err(reason)) =
+        (request, archiving.check_split_is_archived())
+    {
+        return CoreResponse::Members(Err(reason.into()));
+    }
     match context.is_coordinator() {
         true => CoreResponse::Members(replication.obey_members(context, store, request).map(drop)),
         false => CoreResponse::Done,

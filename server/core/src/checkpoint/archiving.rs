@@ -12,6 +12,7 @@ use archive::limits::{
     CUTS_AFTER_MARK, FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX, OBJECTION_CUTS,
 };
 use archive::node::{CoreView, Owner, Policy, Share, StepInput};
+use archive::split::{FIRST_INDEX, is_split, parent_for};
 use archive::spread::WaitingCuts;
 use base::config::archive::duration_text;
 use base::directory::orders::{ArchiveStep, StorageOperation};
@@ -110,6 +111,22 @@ impl Archiving {
         Index(self.archived.get(usize::from(shard.0)).copied().unwrap_or(0))
     }
 
+    /// After a split with a restart: the index of its checkpoints, until the archive has them.
+    pub(super) fn needed_checkpoint(&self, context: &Context) -> Option<Index> {
+        let settings = &context.config.archive;
+        let is_needed = self.archived.is_empty() && is_split(&settings.policy.parent);
+        (is_needed && settings.is_on()).then_some(Index(FIRST_INDEX))
+    }
+
+    /// Only a single leader continues the archive across a split with a restart.
+    pub(crate) fn check_split_is_archived(&self) -> Result<(), &'static str> {
+        let catalogue = &self.figures.catalogue;
+        match catalogue.is_after_split() && !catalogue.is_whole() && self.is_working() {
+            true => Err("the base backup after the split is not stored yet; ask again in a moment"),
+            false => Ok(()),
+        }
+    }
+
     /// Whether this turn has work for the archive.
     #[inline]
     pub fn is_due(&self, context: &Context) -> bool {
@@ -204,7 +221,7 @@ impl Archiving {
     /// Nodes that joined a copy of a data directory lack its copy id, so a cluster ignores that id.
     fn policy(&self, context: &Context) -> Policy {
         let settings = &context.config.archive;
-        let parent = archive::split::parent_for(&settings.policy.parent, &settings.location).into();
+        let parent = parent_for(&settings.policy.parent, &settings.location).into();
         let policy = Policy { parent, ..settings.policy.clone() };
         if self.has_peers { Policy { copy_id: String::new(), ..policy } } else { policy }
     }

@@ -306,8 +306,10 @@ impl Checkpoints {
             let mut parent_files =
                 std::iter::from_fn(|| files.take_before(ShardId(shard), self.first_index));
             let parent_file = parent_files.find(|_| context.owns_shard(shard.into()));
+            let is_low = self.space.is_low;
+            let spared = self.archiving.needed_checkpoint(context).filter(|_| !is_low);
             if let Some(name) =
-                parent_file.or_else(|| files.take_outdated(ShardId(shard), self.space.is_low))
+                parent_file.or_else(|| files.take_outdated_after(ShardId(shard), spared, is_low))
             {
                 self.is_removing = true;
                 let operation = FileOperation::Remove { name };

@@ -44,6 +44,14 @@ impl Checkpoints {
         }
     }
 
+    /// The archive has the entries up to these indexes, and any split's checkpoints.
+    pub(crate) fn on_archived(&mut self, indexes: Vec<u64>) {
+        if std::mem::replace(&mut self.archiving.archived, indexes).is_empty() {
+            self.release_parents();
+        }
+        self.may_release = true;
+    }
+
     pub(crate) fn release_parents(&mut self) {
         (self.needs_cleanup, self.may_release) = (ShardBits::full(self.files.len()), true);
     }

@@ -138,9 +138,7 @@ pub(super) fn on_message(core: &mut Core, message: ArchiveMessage) {
             });
             completed.into_iter().for_each(|poll| finish_poll(core, poll));
         }
-        ArchiveMessage::Archived(indexes) => {
-            (checkpoints.archiving.archived, checkpoints.may_release) = (indexes, true);
-        }
+        ArchiveMessage::Archived(indexes) => checkpoints.on_archived(indexes),
         ArchiveMessage::CheckpointWanted(_) | ArchiveMessage::AllCheckpointsWanted
             if context.lifecycle.is_draining() => {}
         ArchiveMessage::AllCheckpointsWanted => {

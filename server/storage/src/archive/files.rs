@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use archive::Result;
 use archive::node::{NodeFiles, OpenCheckpoint, newest_checkpoint};
+use replication::checkpoint::catalogue::file_name;
 use replication::ids::{Index, ShardId};
 use replication::log::limits::BLOCK_BYTES;
 use runtime::disk::{list_files, list_segments, segment_path};
@@ -63,5 +64,10 @@ impl NodeFiles for Files {
         };
         let file = FileSource::open(&folder.join(name)).map_err(|error| error.to_string())?;
         Ok(Some((index, Box::new(file))))
+    }
+
+    fn open_checkpoint_at(&mut self, shard: ShardId, index: Index) -> Option<OpenCheckpoint> {
+        let path = self.directory.join(DIRECTORY).join(file_name(shard, index));
+        Some(Box::new(FileSource::open(&path).ok()?))
     }
 }

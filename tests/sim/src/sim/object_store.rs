@@ -7,6 +7,7 @@ use archive::Result;
 use archive::node::{NodeFiles, OpenCheckpoint, newest_checkpoint};
 use archive::store::{MemoryStore, ObjectStore};
 use engine::rng::Rng;
+use replication::checkpoint::catalogue::file_name;
 use replication::ids::{Index, ShardId};
 use replication::log::SegmentSource;
 use server::storage::checkpoints::CheckpointDirectory;
@@ -119,5 +120,9 @@ impl NodeFiles for Disk {
             return Ok(None);
         };
         Ok(Some((index, Box::new(self.files.open(&name)?))))
+    }
+
+    fn open_checkpoint_at(&mut self, shard: ShardId, index: Index) -> Option<OpenCheckpoint> {
+        Some(Box::new(self.files.open(&file_name(shard, index)).ok()?))
     }
 }

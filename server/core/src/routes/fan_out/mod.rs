@@ -250,9 +250,13 @@ impl Core {
             }
             CoreRequest::KeyStatus => handle_key_status(context, requester),
             CoreRequest::Token(command) => handle_token_request(context, replication, **command),
-            CoreRequest::Members(command) => {
-                handle_membership_request(context, store, replication, *command)
-            }
+            CoreRequest::Members(command) => handle_membership_request(
+                context,
+                store,
+                replication,
+                &checkpoints.archiving,
+                *command,
+            ),
             CoreRequest::Shards { is_plan } => {
                 handle_shards_request(context, replication, *is_plan)
             }
