@@ -40,6 +40,8 @@ pub struct Archiver {
     pub is_sealed: bool,
     /// The number of the node's current start. With 0, each shard is read only from its own log.
     pub incarnation: u64,
+    /// Overrides a larger object size of the policy or the store.
+    pub object_bytes_max: Option<usize>,
     pub peers: Peers,
     donor: Donor,
     /// `stored` was fetched since the last leadership change.
@@ -83,6 +85,7 @@ impl Archiver {
             last_conflict: self.last_conflict,
             is_sealed: self.is_sealed,
             incarnation: self.incarnation,
+            object_bytes_max: self.object_bytes_max,
             peers: std::mem::take(&mut self.peers),
             donor: std::mem::take(&mut self.donor),
             wants_base: self.wants_base,

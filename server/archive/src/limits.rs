@@ -6,6 +6,13 @@
 /// Target object size: one request that is cheap to retry. A larger entry is not split.
 pub const OBJECT_BYTES: usize = 16 << 20;
 
+/// The size of an object, or of a standby's step, on a node with tiering. The writer holds up to
+/// five at once, and so does a standby. Both must fit in what the manual plans beyond `maxmemory`:
+/// a fifth of it and 150 MB, beside the loads of cold values.
+pub fn tiered_object_bytes(maxmemory_bytes: u64) -> usize {
+    (4 << 20) + maxmemory_bytes as usize / 128
+}
+
 /// Bytes per compressed frame. LZ4 looks back only 64 KiB.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 

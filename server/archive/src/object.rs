@@ -54,6 +54,8 @@ impl<'a> Record<'a> {
 pub fn seal(name: &str, head: &impl Serialize, body: &[u8]) -> Vec<u8> {
     let head = serde_json::to_vec(head).expect("heads are plain data");
     let (mut out, mut checksum) = (MAGIC.to_vec(), crc32c(name.as_bytes()));
+    // Growing would copy the object. The allowance is for the heads of frames.
+    out.reserve(head.len() + body.len() + body.len() / 1024 + 64);
     for section in [&head, body] {
         for plain in section.chunks(FRAME_BYTES_MAX).chain([&[][..]]) {
             let packed = lz4_flex::block::compress(plain);

@@ -57,6 +57,8 @@ pub struct Reader {
     /// The first object with entries after the current cut, among those visited for it.
     first_unread: Option<u64>,
     cache: BTreeMap<u64, (usize, Unread)>,
+    /// Lowers [`READ_AHEAD_BYTES_MAX`].
+    pub(crate) read_ahead_bytes: usize,
     idle_reads: u64,
 }
 
@@ -101,6 +103,7 @@ impl Reader {
             next_body: cursor.entry_object,
             first_unread: None,
             cache: BTreeMap::new(),
+            read_ahead_bytes: usize::MAX,
             idle_reads: 0,
         }
     }
@@ -218,7 +221,7 @@ impl Reader {
     fn cache_object(&mut self, number: u64, (bytes, unread): (usize, Unread)) {
         let bytes = if unread.iter().all(VecDeque::is_empty) { 0 } else { bytes };
         let earlier: usize = self.cache.range(..number).map(|(_, (bytes, _))| bytes).sum();
-        if earlier < READ_AHEAD_BYTES_MAX {
+        if earlier < self.read_ahead_bytes.min(READ_AHEAD_BYTES_MAX) {
             self.cache.insert(number, (bytes, unread));
         }
     }

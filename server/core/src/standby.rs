@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use archive::limits::STEPS_PER_CUT;
+use archive::limits::{STEPS_PER_CUT, tiered_object_bytes};
 use archive::standby::Batch;
 use archive::standby::follower::{HAS_OWN_DATA, Input};
 use archive::standby::progress::Stage;
@@ -159,6 +159,7 @@ impl Standby {
         let last = self.last_step.take().filter(|it| it.input.role.epoch == role.epoch);
         let (mut follower, store) = last.map(|it| (it.follower, it.store)).unwrap_or_default();
         follower.cluster_version = cluster_version;
+        follower.step_bytes = config.tiered_memory_bytes().map(tiered_object_bytes);
         let delayed_ms = config.archive.standby.delay_ms.map(|ms| context.now.unix_ms - ms as i64);
         let until_ms = role.until_ms.or(delayed_ms).filter(|_| role.until_cut.is_none());
         let input = Input {

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
+use std::io::Read;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,9 @@ const SERVICE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// S3 takes no larger object in one request.
 const OBJECT_BYTES_MAX: u64 = 5 << 30;
+
+/// How far the announced length of a reply is trusted: twice the default size of an object.
+const RESERVED_BYTES_MAX: u64 = 64 << 20;
 
 /// Any other reply. A page has 1,000 names of at most 1 KiB, each byte escaped as six at worst.
 const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
@@ -350,7 +354,10 @@ impl Client {
         let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
         let region = first_word(header(&headers, "x-amz-bucket-region"));
         let body_limit = if status.is_success() { bytes_max } else { DOCUMENT_BYTES_MAX };
-        let body = response.body_mut().with_config().limit(body_limit).read_to_vec()?;
+        // Growing would hold an object twice.
+        let expected_bytes = response.body().content_length().unwrap_or(0);
+        let mut body = Vec::with_capacity(expected_bytes.min(RESERVED_BYTES_MAX) as usize);
+        response.body_mut().with_config().limit(body_limit).reader().read_to_end(&mut body)?;
         Ok((Reply { status: status.as_u16(), region, body }, headers))
     }
 }

@@ -95,6 +95,16 @@ fn base_of_cold_values_uploads_only_the_changes_also_after_a_restart() {
 }
 
 #[test]
+fn objects_of_a_tiered_server_are_sized_by_its_memory() {
+    let (site, flags) = (Site::new().unwrap(), "--cores 1 --tiering yes --maxmemory 8mb");
+    write(&site.start("data", flags).unwrap(), 0..120, 70_000);
+    let _server = start_archiving(&site, flags);
+    let sizes = Vec::from_iter(site.files("archive").values().map(Vec::len));
+    assert!(sizes.iter().sum::<usize>() > 7 << 20, "{sizes:?}");
+    assert!(sizes.iter().all(|size| *size < 5 << 20), "{sizes:?}");
+}
+
+#[test]
 fn checkpoints_and_a_crash_before_the_base_of_a_split_leave_no_gap() {
     let site = Site::new().unwrap();
     start_archiving(&site, "--shards 2").stop().unwrap();

@@ -85,6 +85,8 @@ pub struct Follower {
     pub cluster_version: Option<u16>,
     /// All shards of the last step wait at a split of the source, into this many.
     pub wanted_shards: Option<u16>,
+    /// With little memory: the size at which a step ends. Twice as much is read ahead.
+    pub step_bytes: Option<usize>,
     /// The version that the next batches need, as long as the role is this one.
     awaited: Option<(u16, Standby)>,
     /// The shards and their stamps after the last step's batches.
@@ -164,7 +166,7 @@ impl Follower {
                 }
                 other => other.map_err(|error| error.to_string())?,
             };
-            load.load_part(lane, &part, input)?;
+            load.load_part(lane, part, input)?;
             output.loaded = load.parts.is_empty().then_some(load.shard);
             (self.load, output.has_more) = (Some(load).filter(|it| !it.parts.is_empty()), true);
         }
@@ -378,7 +380,9 @@ impl Follower {
     ) -> Result<Option<Error>> {
         let (reach, first) = (lanes.iter().map(|it| it.progress.reach).max(), reader.cursor().cut);
         let is_due = |cut: Point| self.allows(cut, input) || Some(cut.number) <= reach;
-        while lanes.iter().map(|lane| lane.bytes).sum::<usize>() < OBJECT_BYTES
+        let step_bytes = self.step_bytes.map_or(OBJECT_BYTES, |bytes| bytes.min(OBJECT_BYTES));
+        reader.read_ahead_bytes = self.step_bytes.map_or(usize::MAX, |bytes| 2 * bytes);
+        while lanes.iter().map(|lane| lane.bytes).sum::<usize>() < step_bytes
             && reader.cursor().cut < first + STEP_CUTS_MAX
         {
             let cut = match reader.next_cut(store) {

@@ -45,10 +45,11 @@ impl Load {
 
     /// Loads `bytes`, the content of the first of `parts`. After an error the load must start
     /// again.
-    pub fn load_part(&mut self, lane: &mut Lane, bytes: &[u8], input: &Input) -> Result<()> {
+    pub fn load_part(&mut self, lane: &mut Lane, bytes: Vec<u8>, input: &Input) -> Result<()> {
         let name = self.parts.pop_front().unwrap_or_default();
         let damage = || format!("the object {name} {DAMAGED}, or of a newer format");
-        let body = object::body(&name, bytes)?;
+        let body = object::body(&name, &bytes)?;
+        drop(bytes);
         let mut rest = &body[..];
         while !rest.is_empty() {
             let Record { kind, index, bytes, .. } = Record::take(&mut rest).ok_or_else(damage)?;

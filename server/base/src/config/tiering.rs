@@ -14,6 +14,11 @@ impl Config {
         was_off
     }
 
+    /// `maxmemory`, if there is tiering. Buffers are then sized to fit the manual's memory plan.
+    pub fn tiered_memory_bytes(&self) -> Option<u64> {
+        Some(self.maxmemory_bytes).filter(|bytes| *bytes > 0 && self.tiering.mode != Mode::No)
+    }
+
     /// Fails if the settings of tiering do not fit the server, whose data takes `used_bytes` of
     /// memory. `system_bytes` is the memory of its machine, or 0.
     pub fn check_tiering(&self, used_bytes: u64, system_bytes: u64) -> Result<(), String> {

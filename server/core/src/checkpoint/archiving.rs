@@ -10,11 +10,12 @@ use archive::archiver::{Archiver, Need, OTHER_HISTORY};
 use archive::catalogue::Catalogue;
 use archive::limits::{
     CUTS_AFTER_MARK, FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX, OBJECTION_CUTS,
+    tiered_object_bytes,
 };
 use archive::node::{CoreView, Owner, Policy, Share, StepInput};
 use archive::split::{FIRST_INDEX, is_split, parent_for};
 use archive::spread::WaitingCuts;
-use base::config::archive::duration_text;
+use base::config::archive::{S3Settings, duration_text};
 use base::directory::orders::{ArchiveStep, StorageOperation};
 use base::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
 use base::machine::io::Output;
@@ -350,6 +351,12 @@ impl Archiving {
         if !is_injected(Fault::EarlierLogsUnread) {
             archiver.incarnation = self.incarnation;
         }
+        // A raised concurrency asks for large objects.
+        let config = &context.config;
+        let is_raised =
+            config.archive.s3.upload_concurrency > S3Settings::default().upload_concurrency;
+        archiver.object_bytes_max =
+            config.tiered_memory_bytes().filter(|_| !is_raised).map(tiered_object_bytes);
         let peers = &mut archiver.peers;
         peers.local_node = context.node.node;
         if !is_injected(Fault::VotesUnarchived) {

@@ -124,7 +124,9 @@ pub fn run(step: &mut ArchiveStep) {
     match step.store.take().map_or_else(open, Ok) {
         Ok(store) => {
             let policy = &mut step.situation.policy;
-            policy.object_bytes = policy.object_bytes.max(store.preferred_object_bytes());
+            let wanted_bytes = policy.object_bytes.max(store.preferred_object_bytes());
+            policy.object_bytes =
+                wanted_bytes.min(step.archiver.object_bytes_max.unwrap_or(usize::MAX));
             step.run(&*store, &mut Files::new(step.directory.clone()));
             step.store = Some(store);
         }
