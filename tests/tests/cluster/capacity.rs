@@ -91,6 +91,30 @@ fn restore_brings_tiering_along_or_refuses() {
 }
 
 #[test]
+fn import_and_restore_count_the_keys_that_they_do_not_replace() {
+    let site = Site::new().unwrap();
+    let original = archived(&site, "old", "--archive @a");
+    fill(&original);
+    site.run(&original, "archive mark @a full", true);
+    site.run(&original, "export @dump.rdb --format redis-8.8", true);
+    let server = site.start("new", CACHE).unwrap();
+    assert!(site.run(&server, "import @dump.rdb", false).contains("3.0 MiB"));
+    assert_eq!(ask(&server, "DBSIZE"), "0");
+
+    ask(&server, "CONFIG SET maxmemory 12mb");
+    let commands = ["import @dump.rdb --replace", "restore @a --latest --keys *"];
+    for command in [commands, commands].concat() {
+        site.run(&server, command, true);
+    }
+    assert_eq!(ask(&server, "SWAPDB 0 1"), "OK");
+    for command in commands {
+        assert!(site.run(&server, command, false).contains("12.0 MiB"), "{command}");
+    }
+    assert_eq!(ask(&server, "DBSIZE"), "0");
+    site.run(&server, "import @dump.rdb --replace --yes", true);
+}
+
+#[test]
 #[ignore = "needs root"]
 fn small_volume_is_refused_by_grow_and_restore() {
     let (site, volume) = (Site::new().unwrap(), Volume::mount(Kind::Tmpfs, 30).unwrap());

@@ -1,34 +1,100 @@
 //! Checks that data fits the memory and the disks of a database before it is sent there.
 
+use std::rc::Rc;
+
 use anyhow::Result;
 use base::config::totals::disk_bytes_min;
 use engine::keyspace::Entry;
 use engine::tier::Tiering;
 
-use super::client::{Server, command};
+use super::client::{Link, Server, Value, command};
+use super::masters::Masters;
 use super::members::{node_of, reachable_members};
 use super::status::{Info, bytes};
 
-/// Describes why these keys cannot fit a database. They may replace its own, so they alone count.
-pub fn shortage<'e>(
-    entries: impl Iterator<Item = &'e Entry>,
-    server: &Server,
-) -> Result<Option<String>> {
-    let mut tiering = Tiering::default();
-    // The nodes may admit smaller values than the default.
-    tiering.value_bytes_min = 0;
-    let (mut total_bytes, mut movable_bytes) = (0, 0);
-    for (total, movable) in entries.map(|entry| tiering.footprint(entry)) {
-        total_bytes += total as u64;
-        movable_bytes += movable as u64;
+/// A sample has between this and twice as many keys, for an error of about 3 %.
+const SAMPLE_KEYS: usize = 256;
+
+/// The size of the keys that are to be sent.
+pub struct Demand {
+    tiering: Tiering,
+    total_bytes: u64,
+    movable_bytes: u64,
+    /// The database and key at each multiple of `stride_bytes`, so all stand for equal sizes.
+    sample: Vec<(u16, Rc<[u8]>)>,
+    stride_bytes: u64,
+}
+
+impl Default for Demand {
+    fn default() -> Demand {
+        let mut tiering = Tiering::default();
+        // The nodes may admit smaller values than the default.
+        tiering.value_bytes_min = 0;
+        Demand { tiering, total_bytes: 0, movable_bytes: 0, sample: Vec::new(), stride_bytes: 1 }
     }
-    let nodes = reachable_members(server, &Info::parse(&command(server, &["INFO"])?));
-    Ok(nodes.iter().find_map(|info| {
-        let is_tiered = info.has_tiering() && info.number("maxmemory").ok()? > 0;
-        let needed = if is_tiered { total_bytes - movable_bytes } else { total_bytes };
-        memory_shortage(info, share_of(info, needed))
-            .or_else(|| disk_shortage(info, share_of(info, total_bytes)))
-    }))
+}
+
+impl Demand {
+    pub fn add(&mut self, db: u16, entry: &Entry) {
+        let (total, movable) = self.tiering.footprint(entry);
+        self.total_bytes += total as u64;
+        self.movable_bytes += movable as u64;
+        let mut key = None;
+        while (self.sample.len() as u64 + 1) * self.stride_bytes <= self.total_bytes {
+            self.sample.push((db, Rc::clone(key.get_or_insert_with(|| entry.key().into()))));
+            if self.sample.len() == 2 * SAMPLE_KEYS {
+                self.sample = self.sample.drain(..).skip(1).step_by(2).collect();
+                self.stride_bytes *= 2;
+            }
+        }
+    }
+
+    /// Describes why the keys cannot fit a database, beside those that it has.
+    pub fn shortage(&self, server: &Server) -> Result<Option<String>> {
+        let seed = Info::parse(&command(server, &["INFO"])?);
+        let nodes = reachable_members(server, &seed);
+        let find = |new_share| nodes.iter().find_map(|it| self.shortage_at(it, &nodes, new_share));
+        if self.sample.is_empty() || find(1.0).is_none() {
+            return Ok(None);
+        }
+        Ok(find(self.new_share(&Masters::of(server, &seed)?)?))
+    }
+
+    /// The database lacks the keys of `new_share` of the data. The rest frees as much as it adds.
+    fn shortage_at(&self, info: &Info, nodes: &[Info], new_share: f64) -> Option<String> {
+        let with_present = |present_bytes: u64, sent_bytes| {
+            let sent_bytes = share_of(info, sent_bytes);
+            sent_bytes.max(present_bytes + (sent_bytes as f64 * new_share) as u64)
+        };
+        let total_bytes = with_present(info.hot_and_cold_bytes().iter().sum(), self.total_bytes);
+        let mut memory_bytes = total_bytes;
+        if info.has_tiering() && info.number("maxmemory").ok()? > 0 {
+            // With tiering, leaders report the memory that cannot move.
+            let fixed = nodes.iter().filter_map(|it| it.number("used_memory_led").ok());
+            let fixed_bytes = if info.is_spread() { fixed.sum() } else { fixed.max()? };
+            memory_bytes =
+                with_present(share_of(info, fixed_bytes), self.total_bytes - self.movable_bytes);
+        }
+        memory_shortage(info, memory_bytes).or_else(|| disk_shortage(info, total_bytes))
+    }
+
+    /// A key that cannot be looked up counts as present.
+    fn new_share(&self, masters: &Masters) -> Result<f64> {
+        let mut new_count = 0;
+        for (place, server) in masters.servers.iter().enumerate() {
+            let mut link = Link::open(server)?;
+            let keys = || self.sample.iter().filter(|it| masters.place_of_key(&it.1) == place);
+            for (db, key) in keys() {
+                link.send(&["SELECT", &db.to_string()])?;
+                link.send(&[&b"EXISTS"[..], key])?;
+            }
+            for _ in keys() {
+                link.read()?;
+                new_count += u32::from(link.read()? == Value::Text(b"0".into()));
+            }
+        }
+        Ok(f64::from(new_count) / self.sample.len() as f64)
+    }
 }
 
 /// The part of a database's `bytes` that a node holds, if they are spread evenly.

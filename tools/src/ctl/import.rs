@@ -21,6 +21,7 @@ pub(super) mod source;
 pub(super) mod stores;
 pub(super) mod support;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::num::NonZeroU32;
@@ -30,6 +31,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use commands::Arrival;
 use engine::hash::Hasher64;
+use engine::keyspace;
 use engine::rdb::{self, file::Record};
 use engine::value::limits::EncodingLimits;
 use pipeline::{Moved, Pipeline};
@@ -38,11 +40,14 @@ use routes::Routes;
 use source::{Entry, Source, Unreadable};
 use support::Support;
 
+use super::archive::time;
+use super::capacity::Demand;
 pub use super::client as link;
 use super::client::{self, Server};
 use super::destination::Destination;
 use super::event_streams::{self, MERGE_SCRIPT, is_stream_key};
 use super::masters::{Masters, are_spread};
+use super::operator::require_consent;
 use super::status::Info;
 use super::unfinished::RestoreMarker;
 
@@ -81,6 +86,9 @@ pub struct Options {
     /// Leave out what the server would refuse, such as unknown module values and commands
     #[arg(long)]
     skip_unsupported: bool,
+    /// Send the keys even if they exceed the server's memory or disk
+    #[arg(long)]
+    yes: bool,
     /// Rate limit in megabytes per second
     #[arg(long, value_name = "MB")]
     rate: Option<NonZeroU32>,
@@ -157,9 +165,11 @@ pub(super) fn import_sources(
     }
     let (mut sources, mut total) = (Vec::new(), FileSummary::default());
     let mut support = Support::of((!options.check).then_some(server))?;
+    let mut demand = Demand::default();
     for (path, source) in options.paths().zip(opened) {
         let (mut source, mut summary) = (source?, FileSummary::default());
-        let findings = check(&mut source, &mut summary, &mut support).map(|()| summary);
+        let findings =
+            check(&mut source, &mut summary, &mut support, &mut demand).map(|()| summary);
         let Some(summary) = options.accept_file(path, findings, out)? else { continue };
         if options.check {
             writeln!(out, "{} is sound: {} keys", path.display(), summary.key_count)?;
@@ -168,7 +178,7 @@ pub(super) fn import_sources(
         total.checksum = total.checksum.rotate_left(1) ^ summary.checksum;
         sources.push(source);
     }
-    if sources.len() < options.paths().count() {
+    if sources.len() < options.paths().count() || !options.accept_size(&demand, server, out)? {
         return Ok(false);
     }
     if options.check { Ok(true) } else { load(options, sources, (&total, support), server, out) }
@@ -252,13 +262,28 @@ pub(super) fn has_keys(server: &Server) -> Result<bool> {
     })
 }
 
-fn check(source: &mut Source, summary: &mut FileSummary, support: &mut Support) -> Result<()> {
+fn check(
+    source: &mut Source,
+    summary: &mut FileSummary,
+    support: &mut Support,
+    demand: &mut Demand,
+) -> Result<()> {
     let (limits, hasher) = (EncodingLimits::default(), Hasher64::new([1, 2, 3, 4]));
+    let (built, now_ms) = (Cell::new(None), time::now_ms());
     summary.checksum = source.read(
         "checking",
-        |input, encoding| Ok(rdb::build(input, encoding, &limits, &hasher)?.is_some()),
+        |input, encoding| {
+            let value = rdb::build(input, encoding, &limits, &hasher)?;
+            Ok(value.map(|value| built.set(Some(value))).is_some())
+        },
         |entry| {
-            summary.count_entry(entry, support);
+            if let (true, Record::Key { name, expires_at_ms, .. }, Some(value)) =
+                (summary.count_entry(entry, support), &entry.record, built.take())
+                && expires_at_ms.is_none_or(|at_ms| at_ms > now_ms)
+            {
+                demand
+                    .add(entry.database as u16, &keyspace::Entry::new(name, value, *expires_at_ms));
+            }
             Ok(())
         },
     )?;
@@ -275,6 +300,7 @@ impl Options {
             file,
             progress_file: Some(progress_file),
             replace: true,
+            yes: true,
             existing,
             ..Options::default()
         }
@@ -291,6 +317,15 @@ impl Options {
         out: &mut impl Write,
     ) -> Result<Option<FileSummary>> {
         self.accept_file(&self.file, findings, out)
+    }
+
+    /// Returns false, and prints why, if the keys do not fit the server.
+    fn accept_size(&self, demand: &Demand, server: &Server, out: &mut impl Write) -> Result<bool> {
+        let shortage = if self.check || self.yes { None } else { demand.shortage(server)? };
+        match shortage.map(|shortage| require_consent(false, &shortage)) {
+            Some(Err(refusal)) => Ok(writeln!(out, "{refusal}").map(|()| false)?),
+            _ => Ok(true),
+        }
     }
 
     fn accept_file(

@@ -14,6 +14,7 @@ use super::replay::{HOLD_MS_DEFAULT, Replay};
 use super::source::{self, Source};
 use super::support::Support;
 use super::{FileSummary, Options, check, has_keys};
+use crate::ctl::capacity::Demand;
 use crate::ctl::client::Server;
 use crate::ctl::masters::require_together;
 
@@ -38,7 +39,9 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     ensure!(options.check || !has_keys(server)?, "the server has keys; an AOF needs an empty one");
     let (name, mut summary) = (options.file.display(), FileSummary::default());
     let mut support = Support::of((!options.check).then_some(server))?;
-    let (mut files, command_count) = match check_all(options, &mut summary, &mut support, out) {
+    let mut demand = Demand::default();
+    let checked = check_all(options, &mut summary, &mut support, &mut demand, out);
+    let (mut files, command_count) = match checked {
         Err(error) if !error.is::<std::io::Error>() => {
             writeln!(out, "{error:#}. Nothing was imported.")?;
             return Ok(false);
@@ -46,6 +49,9 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         checked => checked?,
     };
     let Some(summary) = options.accept(Ok(summary), out)? else { return Ok(false) };
+    if !options.accept_size(&demand, server, out)? {
+        return Ok(false);
+    }
     let amount = format!("{} keys and {command_count} commands", summary.key_count);
     if options.check {
         return Ok(writeln!(out, "{name} is sound: {amount}").map(|()| true)?);
@@ -63,6 +69,7 @@ fn check_all(
     options: &Options,
     summary: &mut FileSummary,
     support: &mut Support,
+    demand: &mut Demand,
     out: &mut impl Write,
 ) -> Result<(Vec<Source>, u64)> {
     let paths = list_files(&options.file).with_context(|| options.file.display().to_string())?;
@@ -72,7 +79,7 @@ fn check_all(
     for (source, path) in files.iter_mut().zip(&paths) {
         let name = path.display().to_string();
         if source.has_snapshot()? {
-            check(source, summary, support).context(name.clone())?;
+            check(source, summary, support, demand).context(name.clone())?;
         }
         let read = read_commands(source, "refused", &mut |command| {
             match support.command_refusal(command) {

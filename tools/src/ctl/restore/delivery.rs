@@ -11,13 +11,14 @@ use engine::rdb::writer::FileWriter;
 use engine::system::Records;
 
 use crate::ctl::archive::time;
+use crate::ctl::capacity::Demand;
 use crate::ctl::event_streams::is_stream_key;
 use crate::ctl::import::source::Source;
 use crate::ctl::import::{self, Existing};
 use crate::ctl::memory::MemoryFlags;
 use crate::ctl::operator::require_consent;
+use crate::ctl::rules;
 use crate::ctl::unfinished::{self, is_internal_key};
-use crate::ctl::{capacity, rules};
 
 pub(in crate::ctl) struct Delivery<'a> {
     pub marker: unfinished::RestoreMarker<'a>,
@@ -40,7 +41,9 @@ impl Delivery<'_> {
     ) -> Result<bool> {
         let now_ms = time::now_ms();
         let alive = || keys().filter(|it| it.1.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms));
-        if let Some(shortage) = capacity::shortage(alive().map(|it| it.1), self.marker.server)? {
+        let mut demand = Demand::default();
+        alive().for_each(|(db, entry)| demand.add(db, entry));
+        if let Some(shortage) = demand.shortage(self.marker.server)? {
             require_consent(self.ignores_capacity, &shortage)?;
         }
         let mut file = self.memory.temporary_file(self.is_encrypted)?;
