@@ -19,7 +19,7 @@ use crate::release::resolve::{Content, PositionedRecord};
 use crate::version::{UnsupportedVersion, Version, Versions};
 
 /// Bytes of decided entries kept in memory, so that lagging followers need no disk reads after a
-/// restart. Equal to a running leader's limit.
+/// restart. The shards divide it equally. It is also a running leader's default for one shard.
 pub const KEPT_BYTES: usize = 64 << 20;
 
 /// An inconsistency that prevents recovery.
@@ -81,6 +81,7 @@ struct ShardRecovery<P> {
     cached: VecDeque<Entry>,
     before_cached: (Index, Term),
     cached_bytes: usize,
+    cached_bytes_max: usize,
     /// Logged memberships from the checkpoint's index on, ascending.
     members: Vec<(Index, Members)>,
     /// The index from which the log has no valid parts of cross-shard transactions. A void or a new
@@ -99,6 +100,7 @@ pub struct Restart<P> {
 impl<P: Deref<Target = [u8]>> Restart<P> {
     /// `bases`: each shard's checkpoint position. `supported`: the versions this binary supports.
     pub fn new(bases: Vec<SnapshotMeta>, supported: Versions) -> Restart<P> {
+        let cached_bytes_max = KEPT_BYTES / bases.len().max(1);
         let replica = |base: SnapshotMeta| {
             let (position, ended) = ((Index(base.index), Term(base.term)), base.ended);
             ShardRecovery {
@@ -109,6 +111,7 @@ impl<P: Deref<Target = [u8]>> Restart<P> {
                 cached: VecDeque::new(),
                 before_cached: position,
                 cached_bytes: 0,
+                cached_bytes_max,
                 members: Vec::new(),
                 ended,
                 is_data_only: false,
@@ -255,12 +258,12 @@ impl<P: Deref<Target = [u8]>> ShardRecovery<P> {
         self.ended = Some(self.ended.map_or(index, |ended| ended.min(index)));
     }
 
-    /// Caches an applied entry, and no more of them than [`KEPT_BYTES`].
+    /// Caches an applied entry, and no more of them than its share of [`KEPT_BYTES`].
     fn cache_entry(&mut self, record: &PositionedRecord<P>) {
         let Some(entry) = from_record(record) else { return };
         self.cached_bytes += entry.payload.len() + size_of::<Entry>();
         self.cached.push_back(entry);
-        while self.cached_bytes > KEPT_BYTES
+        while self.cached_bytes > self.cached_bytes_max
             && let Some(first) = self.cached.pop_front()
         {
             self.cached_bytes -= first.payload.len() + size_of::<Entry>();

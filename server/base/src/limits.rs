@@ -448,6 +448,12 @@ pub const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
 pub const CATCH_UP_MEMORY_BYTES: usize = replication::group::restart::KEPT_BYTES;
 pub const CATCH_UP_MEMORY_BYTES_MIN: u64 = 1 << 20;
 
+/// With tiering, the default for all shards together: a sixth of the 20 % that the manual plans
+/// beyond `maxmemory`, and a ninth of its 150 MB.
+pub(crate) fn tiered_catch_up_bytes(maxmemory_bytes: u64) -> usize {
+    (16 << 20) + maxmemory_bytes as usize / 32
+}
+
 /// Default of `catch-up-log-bytes`: extra log retained per core for lagging followers; beyond it
 /// they receive a checkpoint. About 90 s of writes at 10 MB/s. Recovery reads it too.
 pub const CATCH_UP_LOG_BYTES: u64 = 1 << 30;

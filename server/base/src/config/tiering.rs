@@ -3,6 +3,7 @@
 use engine::tier::{Mode, Usage};
 
 use super::{Config, Durability};
+use crate::limits::{CATCH_UP_MEMORY_BYTES, CATCH_UP_MEMORY_BYTES_MIN, tiered_catch_up_bytes};
 
 impl Config {
     /// Turns tiering on although no file names it. Returns whether it was off.
@@ -17,6 +18,22 @@ impl Config {
     /// `maxmemory`, if there is tiering. Buffers are then sized to fit the manual's memory plan.
     pub fn tiered_memory_bytes(&self) -> Option<u64> {
         Some(self.maxmemory_bytes).filter(|bytes| *bytes > 0 && self.tiering.mode != Mode::No)
+    }
+
+    /// One shard's `catch-up-memory-bytes`. With tiering, the default shrinks so that all shards
+    /// together fit the manual's memory plan.
+    pub fn shard_catch_up_bytes(&self, shard_count: usize) -> usize {
+        let bytes = self.catch_up_memory_bytes;
+        match self.tiered_memory_bytes().filter(|_| bytes == CATCH_UP_MEMORY_BYTES) {
+            Some(limit) => bytes.min(tiered_catch_up_bytes(limit) / shard_count),
+            None => bytes,
+        }
+    }
+
+    /// The committed entries that a follower may hold for one shard before it has applied them.
+    pub fn shard_backlog_bytes(&self, shard_count: usize) -> usize {
+        let bytes_min = self.catch_up_memory_bytes.min(CATCH_UP_MEMORY_BYTES_MIN as usize);
+        self.shard_catch_up_bytes(shard_count).max(bytes_min)
     }
 
     /// Fails if the settings of tiering do not fit the server, whose data takes `used_bytes` of
@@ -48,5 +65,22 @@ impl Config {
             "without tiering the data needs {needed} MiB of memory, and the limit is {limit} MiB. \
              Keep `tiering yes`, raise maxmemory, or delete keys"
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_catch_up_memory_of_all_shards_is_bounded_with_tiering() {
+        let mut config = Config { maxmemory_bytes: 32 << 20, ..Config::default() };
+        assert_eq!(config.shard_catch_up_bytes(256), 64 << 20);
+        config.adopt_tiering();
+        for count in [1, 256, 4096] {
+            assert_eq!(config.shard_catch_up_bytes(count) * count, 17 << 20);
+        }
+        config.catch_up_memory_bytes = 8 << 20;
+        assert_eq!(config.shard_catch_up_bytes(256), 8 << 20);
     }
 }

@@ -22,7 +22,8 @@ impl Replication {
             || self.replicas.local(context).any(|(_, replica)| {
                 replica.state != ReplicaState::Following
                     || replica.group.role() == Role::Leader
-                    || replica.pending_bytes > context.config.catch_up_memory_bytes
+                    || replica.pending_bytes
+                        > context.config.shard_backlog_bytes(context.shard_count())
             })
     }
 }

@@ -94,7 +94,7 @@ impl Replication {
     /// Reports durable writes to the groups, which unblocks their messages. A follower with a large
     /// apply backlog delays this, so the leader's in-flight limit provides backpressure.
     pub(crate) fn report_durable_writes(&mut self, context: &Context, store: &Store, durable: Lsn) {
-        let pending_max = context.config.catch_up_memory_bytes;
+        let pending_max = context.config.shard_backlog_bytes(context.shard_count());
         self.for_each_writing(|this, shard, replica| {
             // Delay only if the backlog can be applied now. If it waits for the outcome of a
             // cross-shard transaction, the leader must be able to send the entry that has it.
@@ -183,7 +183,7 @@ impl Replication {
                 break;
             }
         }
-        let memory_bytes = context.config.catch_up_memory_bytes;
+        let memory_bytes = context.config.shard_catch_up_bytes(context.shard_count());
         // The follower will need the entries after a checkpoint that is in transfer.
         if log_covers_transfers(context, store, shard, replica) {
             replica.group.forget_beyond(memory_bytes, replica.applied);

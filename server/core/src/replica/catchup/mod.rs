@@ -2,11 +2,13 @@
 //!
 //! - [`log`]: from the log. [`transfer`], [`receiving`]: by a checkpoint (a Raft snapshot).
 //! - [`pace`]: its rate. [`backoff`]: the delay after a failure. `conversion`: with tiering.
+//! - `queue`: the order of transfers.
 
 pub mod backoff;
 mod conversion;
 pub mod log;
 pub mod pace;
+mod queue;
 pub mod receiving;
 mod restore;
 pub mod transfer;
@@ -24,6 +26,8 @@ use crate::metrics::groups::CatchUpStats;
 
 /// A remote replica: shard and node.
 type RemoteReplica = (u16, NodeId);
+
+type StreamSlot = std::sync::Mutex<Option<archive::values::Stream>>;
 
 struct LogCursor {
     reader: LogReader,
@@ -44,6 +48,8 @@ pub struct CatchUp {
     read_in_flight: Option<(u64, u64)>,
     /// Checkpoint reads waiting for the rate limit.
     chunk_reads: VecDeque<Box<PieceOrder>>,
+    /// The outgoing transfers to each follower, known by their streams.
+    queues: BTreeMap<NodeId, queue::TransferQueue<StreamSlot>>,
     /// Statistics per node, since startup.
     stats: BTreeMap<NodeId, CatchUpStats>,
 }
@@ -107,9 +113,10 @@ pub struct OutgoingTransfer {
     /// The Raft snapshot message, sent once the file has arrived.
     snapshot_message: Vec<u8>,
     offset: u64,
-    last_attempt_ns: u64,
+    /// `None` while the transfer waits in its queue.
+    last_attempt_ns: Option<u64>,
     last_progress_ns: u64,
-    stream: std::sync::Arc<std::sync::Mutex<Option<archive::values::Stream>>>,
+    stream: std::sync::Arc<StreamSlot>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

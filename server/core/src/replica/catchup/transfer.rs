@@ -137,12 +137,13 @@ impl Replication {
             return context.verify_checkpoint(shard, index, false);
         }
         // The offset advances, or returns to zero if the receiver had to start over.
-        if offset == replica.transfers[position].offset {
+        let transfer = &replica.transfers[position];
+        if offset == transfer.offset || transfer.last_attempt_ns.is_none() {
             return;
         }
         let mut transfer = replica.transfers.swap_remove(position);
         (transfer.offset, transfer.last_attempt_ns, transfer.last_progress_ns) =
-            (offset, now_ns, now_ns);
+            (offset, Some(now_ns), now_ns);
         self.catch_up.read_chunk(context, shard, &transfer);
         if let Some(replica) = self.replicas.get_mut(shard.0) {
             replica.transfers.push(transfer);
@@ -167,13 +168,14 @@ impl Replication {
         }
         let mut active = Vec::new();
         for mut transfer in std::mem::take(&mut replica.transfers) {
+            self.catch_up.start_if_next(context, shard, &mut transfer);
             let has_timed_out = now_ns > transfer.last_progress_ns + TRANSFER_SILENCE_NS;
             if has_timed_out || takes_rare_path(Point::SendingGivenUp) {
                 replica.group.on_checkpoint_sent(transfer.to, false);
                 continue;
             }
-            if now_ns > transfer.last_attempt_ns + TRANSFER_RETRY_NS {
-                transfer.last_attempt_ns = now_ns;
+            if transfer.last_attempt_ns.is_some_and(|at_ns| now_ns > at_ns + TRANSFER_RETRY_NS) {
+                transfer.last_attempt_ns = Some(now_ns);
                 self.catch_up.read_chunk(context, shard, &transfer);
             }
             active.push(transfer);
@@ -200,16 +202,17 @@ impl CatchUp {
     ) {
         let now_ns = context.now.mono_ns;
         replica.transfers.retain(|transfer| transfer.to != to);
-        let transfer = OutgoingTransfer {
+        let mut transfer = OutgoingTransfer {
             to,
             index,
             snapshot_message: envelope,
             offset: 0,
-            last_attempt_ns: now_ns,
+            last_attempt_ns: None,
             last_progress_ns: now_ns,
             stream: Default::default(),
         };
-        self.read_chunk(context, shard, &transfer);
+        self.queues.entry(to).or_default().push(&transfer.stream);
+        self.start_if_next(context, shard, &mut transfer);
         replica.transfers.push(transfer);
         replica.log_pinned_by.retain(|node| *node != to);
         replica.log_pinned_by.push(to);
@@ -220,6 +223,21 @@ impl CatchUp {
             node = to.0,
             "sending a checkpoint to a follower"
         );
+    }
+
+    fn start_if_next(
+        &mut self,
+        context: &Context,
+        shard: ShardId,
+        transfer: &mut OutgoingTransfer,
+    ) {
+        if transfer.last_attempt_ns.is_none()
+            && self.queues.get(&transfer.to).is_none_or(|queue| queue.may_run(&transfer.stream))
+        {
+            let now_ns = context.now.mono_ns;
+            (transfer.last_attempt_ns, transfer.last_progress_ns) = (Some(now_ns), now_ns);
+            self.read_chunk(context, shard, transfer);
+        }
     }
 
     /// Queues the read of the next chunk, subject to the rate limit.
