@@ -432,6 +432,7 @@ impl Shard {
         self.free_slice(usize::MAX);
         self.with_tier(|shard, tier| {
             tier.offload.loading_floor_bytes = shard.data_bytes;
+            tier.offload.on_review(); // Otherwise each shard would keep its buffers.
             // The log or the last checkpoint has these values too.
             tier.reclaimable_bytes += before.saturating_sub(shard.data_bytes) as u64;
         });
