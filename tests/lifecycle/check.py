@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, chdir, suppress
+from functools import partial
 from pathlib import Path
 
 QUORING, CTL = (os.path.abspath(path) for path in sys.argv[1:3])
@@ -80,6 +81,13 @@ def run_ctl(words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(argv, env=ENV, capture_output=True, text=True, timeout=WAIT_S)
 
 
+def is_removed(cgroup: Path) -> bool:
+    """A cgroup stays busy for a moment after its process has ended."""
+    with suppress(OSError):
+        cgroup.rmdir()
+    return not cgroup.exists()
+
+
 def limited_cgroup(stack: ExitStack, name: str) -> Path | None:
     """A new child of this process's cgroup, if one with a memory limit can be made."""
     own = dict(it.split(":", 2)[1:] for it in Path("/proc/self/cgroup").read_text().splitlines())
@@ -87,7 +95,7 @@ def limited_cgroup(stack: ExitStack, name: str) -> Path | None:
         with suppress(OSError, KeyError):
             path = Path(f"/sys/fs/cgroup/{controller}{own[controller]}/{name}")
             path.mkdir()
-            stack.callback(path.rmdir)
+            stack.callback(until, f"the removal of {path}", partial(is_removed, path))
             if (path / limit).exists():
                 (path / limit).write_text(str(PLAN_BYTES))
                 return path
