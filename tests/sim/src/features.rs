@@ -34,9 +34,11 @@ pub enum Feature {
     SmallDisk,
     /// Active once the node with other settings has led, and another node too.
     MixedSettings,
+    /// Active once a connection's replies and data have equalled those of a lone server.
+    Sessions,
 }
 
-const NAMES: [(Feature, &str); 12] = [
+const NAMES: [(Feature, &str); 13] = [
     (Feature::Journal, "journal"),
     (Feature::OrderedWrites, "ordered-writes"),
     (Feature::Encryption, "encryption"),
@@ -49,6 +51,7 @@ const NAMES: [(Feature, &str); 12] = [
     (Feature::EventStreams, "event-streams"),
     (Feature::SmallDisk, "small-disk"),
     (Feature::MixedSettings, "mixed-settings"),
+    (Feature::Sessions, "sessions"),
 ];
 
 /// A set of features. As text, their names with commas between them.

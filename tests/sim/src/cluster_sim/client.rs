@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::holders::WaitBaseline;
 use super::operation::Operation;
 use super::rights::Actor;
+use super::sessions::Role;
 use crate::sim::cache::Cache;
 use crate::sim::client::{Reply, parse};
 
@@ -58,6 +59,7 @@ pub struct Client {
     /// If set, the listener runs this caching client.
     pub cache: Option<Cache>,
     pub actor: Option<Actor>,
+    pub(super) role: Option<Role>,
     received: Vec<u8>,
     /// Operations answered so far, for detecting timeouts.
     pub answers: u64,
@@ -130,6 +132,7 @@ impl Client {
         self.received.clear();
         self.cache.iter_mut().for_each(Cache::on_disconnect);
         self.actor.iter_mut().for_each(Actor::on_disconnect);
+        self.role.iter_mut().for_each(Role::on_disconnect);
         std::mem::take(&mut self.asked)
     }
 }

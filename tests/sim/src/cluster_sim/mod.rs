@@ -14,7 +14,7 @@
 //! - [`client`]: client state; [`talk`]: client behaviour; [`operation`] and [`transaction`]:
 //!   requests. [`caches`]: client-side caching. [`rights`]: users and libraries.
 //! - `chains`: the order of a connection's writes and reads. `feature_probes`: clients for
-//!   eviction and event streams.
+//!   eviction and event streams. `sessions`: clients whose replies must equal a lone server's.
 //! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
 //!   `gaps`: the cause of each of its gaps.
 //! - [`standby`]: two clusters, and the switches between them.
@@ -58,6 +58,7 @@ pub mod register;
 pub mod rights;
 pub mod rot;
 mod searches;
+mod sessions;
 pub mod split;
 pub mod spoiling;
 pub mod spread;

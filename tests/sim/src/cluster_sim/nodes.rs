@@ -180,6 +180,11 @@ impl World {
         }
         let took_ns = 1_000 + self.rng.below(10_000);
         for effect in effects {
+            if let Effect::Close(conn) = effect
+                && let Some((wire, _)) = self.find_wire(machine, conn)
+            {
+                self.check_close(machine, wire)?;
+            }
             self.execute_effect((machine, core), effect, took_ns);
         }
         if after.is_under_way && std::mem::take(&mut self.machines[machine].deaf_when_handing_over)

@@ -358,7 +358,7 @@ impl World {
         self.disconnect_client(client, None);
     }
 
-    fn disconnect_client(&mut self, client: usize, to: Option<usize>) {
+    pub(super) fn disconnect_client(&mut self, client: usize, to: Option<usize>) {
         if let Some(wire) = self.clients[client].wire {
             self.close_end(wire, 0);
         }
@@ -383,6 +383,9 @@ impl World {
         if let Some(transcript) = &mut self.clients[client].transcript {
             transcript.extend_from_slice(bytes);
             return Ok(());
+        }
+        if self.clients[client].role.is_some() {
+            return self.on_role_bytes(client, bytes);
         }
         if self.clients[client].actor.is_some() {
             return self.on_actor_bytes(client, bytes);
@@ -519,7 +522,7 @@ fn think_ns(rng: &mut Rng) -> u64 {
 }
 
 /// The machine named by `READONLY This node follows node 2. …` or `MOVED 7 host:2`.
-fn redirect_target(text: &str) -> Option<usize> {
+pub(super) fn redirect_target(text: &str) -> Option<usize> {
     let (_, rest) = if text.starts_with("MOVED ") {
         text.rsplit_once(':')?
     } else {

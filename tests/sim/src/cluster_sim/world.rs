@@ -148,6 +148,7 @@ pub struct World {
     pub probes: super::probes::Probes,
     /// The `maxmemory` that the operator wants, with [`Feature::Eviction`].
     pub(super) memory_limit_bytes: u64,
+    pub(super) sessions: super::sessions::Sessions,
     pub timeouts: Timeouts,
     pub upgrades: Upgrades,
     pub operator: Operator,
@@ -235,6 +236,7 @@ impl World {
             rights: Rights::default(),
             probes: Default::default(),
             memory_limit_bytes: super::feature_probes::FIRST_LIMIT_BYTES,
+            sessions: Default::default(),
             timeouts: Timeouts::new(&plan),
             upgrades: Upgrades::new(&plan),
             operator: Operator::new(plan.seed),
@@ -283,6 +285,7 @@ impl World {
             self.add_probes(Probe::of_searches());
         }
         self.add_feature_probes();
+        self.add_session_clients()?;
         if plan.caches {
             self.add_caches();
         }
@@ -357,6 +360,9 @@ impl World {
             Event::TimeOut { wire } => self.on_time_out(wire),
             Event::Mend => self.mend()?,
             Event::Unstall { wire } => self.unstall(wire)?,
+            Event::Step { client } if self.clients[client].role.is_some() => {
+                self.role_step(client)?
+            }
             Event::Step { client } => self.client_step(client),
             Event::Patience { client, connection, answers } => {
                 self.on_patience(client, connection, answers);

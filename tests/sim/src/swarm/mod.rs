@@ -11,14 +11,15 @@ use engine::rng::Rng;
 pub use self::coverage::Coverage;
 use crate::cluster_sim::plan::Plan;
 use crate::features::Feature::{
-    Archive, Encryption, EventStreams, Eviction, MixedSettings, Splits, SpreadLeaders, Standby,
+    Archive, Encryption, EventStreams, Eviction, MixedSettings, Sessions, Splits, SpreadLeaders,
+    Standby,
 };
 use crate::features::Features;
 use crate::{cluster_sim, sim};
 
 /// The simulator of one node lacks these.
 const OF_CLUSTERS: Features =
-    Features::of(&[Splits, SpreadLeaders, Archive, Standby, MixedSettings]);
+    Features::of(&[Splits, SpreadLeaders, Archive, Standby, MixedSettings, Sessions]);
 
 /// The run of one seed.
 #[derive(Clone, Copy, Debug)]
@@ -86,8 +87,9 @@ fn cluster_plan(seed: u64, features: Features, rng: &mut Rng) -> Plan {
         encrypts: features.has(Encryption),
         archives,
         archive_mistakes: archives && rng.below(3) == 0,
-        // Older binaries have neither event streams nor a cluster-wide `maxmemory`.
-        upgrades: drawn.upgrades && !features.has(EventStreams) && !features.has(Eviction),
+        // Older binaries lack event streams, a cluster-wide `maxmemory`, and users.
+        upgrades: drawn.upgrades
+            && ![EventStreams, Eviction, Sessions].iter().any(|it| features.has(*it)),
         forgetful: rng.below(6) == 0,
         ..drawn
     };

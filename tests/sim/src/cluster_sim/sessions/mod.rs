@@ -1,0 +1,324 @@
+//! Clients that mix session commands with data commands, at any node and through all faults. Their
+//! replies must equal those of a lone server, byte for byte.
+//!
+//! A reply may differ, and a node may close a connection, only for a documented cause. The client
+//! then starts over with a new connection, new keys and new users.
+//!
+//! - `script`: the commands. `reference`: the lone server. `messages`: subscribers miss nothing.
+
+mod messages;
+mod reference;
+mod script;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+
+use server::machine::io::ConnId;
+
+use self::messages::{Publisher, Subscriber};
+use self::reference::{Frame, Reference, take_frames};
+use super::client::Client;
+use super::plan::Trouble;
+use super::talk::redirect_target;
+use super::wires::End;
+use super::world::{Event, World};
+use crate::features::Feature;
+use crate::sim::client::Reply;
+
+const SESSION_CLIENTS: usize = 4;
+const SUBSCRIBERS: usize = 3;
+const PIPELINES_MAX: u64 = 8;
+const THINK_NS_MAX: u64 = 100_000_000;
+/// Each connection adds two users to the cluster.
+const CONNECTIONS_MAX: u64 = 25;
+/// These errors say that a node could not run a command, or its transaction.
+const REFUSALS: [&str; 10] = [
+    "-CLUSTERDOWN ",
+    "-LOADING ",
+    "-MASTERDOWN ",
+    "-MOVED ",
+    "-TRYAGAIN ",
+    "-UNBLOCKED ",
+    "MISCONF ",
+    "OOM ",
+    "READONLY ",
+    "lost the lead",
+];
+/// A cluster that is still a lone server, or has spread leaders, lacks some commands.
+const LIMITATIONS: [&str; 2] = ["cluster support disabled", "leaders are spread"];
+
+#[derive(Default)]
+pub(super) struct Sessions {
+    reference: Option<Reference>,
+}
+
+/// What a client of this module does.
+pub(super) enum Role {
+    Session { connections: u64, current: Option<Box<Session>> },
+    Publisher(Publisher),
+    Subscriber(Subscriber),
+}
+
+/// The state of one connection.
+pub(super) struct Session {
+    prefix: String,
+    reference_conn: ConnId,
+    pipelines_left: u64,
+    may_listen: bool,
+    has_listened: bool,
+    has_sent_readonly: bool,
+    /// Whether the reference has watched keys, after all commands that were sent.
+    is_watching: bool,
+    /// [`World::leader_changes`] when the connection was made.
+    leader_changes: u64,
+    expected: VecDeque<Expected>,
+    received: Vec<u8>,
+}
+
+struct Expected {
+    line: String,
+    frame: Frame,
+    was_watching: bool,
+}
+
+impl Role {
+    pub fn on_disconnect(&mut self) {
+        match self {
+            Role::Session { current, .. } => *current = None,
+            Role::Publisher(publisher) => *publisher = Publisher::default(),
+            Role::Subscriber(subscriber) => *subscriber = Subscriber::default(),
+        }
+    }
+}
+
+impl World {
+    pub(super) fn add_session_clients(&mut self) -> Result<(), String> {
+        if !Feature::Sessions.is_selected() {
+            return Ok(());
+        }
+        self.sessions.reference = Some(Reference::start()?);
+        let session = |_| Role::Session { connections: 0, current: None };
+        let mut roles = Vec::from_iter((0..SESSION_CLIENTS).map(session));
+        // With spread leaders, a subscriber learns of a loss only afterwards.
+        if !self.plan.spreads {
+            roles.push(Role::Publisher(Publisher::default()));
+            roles.extend((0..SUBSCRIBERS).map(|_| Role::Subscriber(Subscriber::default())));
+        }
+        for role in roles {
+            let mut client = Client::listener();
+            client.role = Some(role);
+            self.clients.push(client);
+        }
+        Ok(())
+    }
+
+    pub(super) fn role_step(&mut self, client: usize) -> Result<(), String> {
+        match self.clients[client].role {
+            _ if self.left == 0 => {}
+            Some(Role::Session { .. }) => return self.session_step(client),
+            Some(Role::Publisher(_)) => self.publisher_step(client),
+            Some(Role::Subscriber(_)) => self.subscriber_step(client),
+            None => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_role_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
+        self.history.note(self.now_ns, || format!("client {client}: {}", bytes.escape_ascii()));
+        match self.clients[client].role {
+            Some(Role::Session { .. }) => self.on_session_bytes(client, bytes),
+            Some(Role::Publisher(_)) => self.on_publisher_bytes(client, bytes),
+            _ => self.on_sequence_bytes(client, bytes),
+        }
+    }
+
+    /// Fails if a node closes the connection of such a client without a documented cause.
+    pub(super) fn check_close(&mut self, machine: usize, wire: u64) -> Result<(), String> {
+        let Some(connection) = self.wires.get_mut(wire).filter(|it| it.alive[0] && !it.broken)
+        else {
+            return Ok(());
+        };
+        let End::Client(client) = connection.ends[0] else { return Ok(()) };
+        let Some(role) = &self.clients[client].role else { return Ok(()) };
+        let is_leaving = self.machines[machine].told_to_stop
+            || self.splits_into.is_some() && !self.splits_online()
+            || !self.members().contains(&machine);
+        let is_explained = is_leaving
+            || match role {
+                Role::Session { current: Some(session), .. } => self.may_close(machine, session),
+                Role::Session { current: None, .. } => true,
+                Role::Publisher(_) | Role::Subscriber(_) => !self.has_only_hand_overs(),
+            };
+        match is_explained {
+            true => Ok(()),
+            false => Err(format!("node {} closes client {client} without cause", machine + 1)),
+        }
+    }
+
+    fn may_close(&self, machine: usize, session: &Session) -> bool {
+        if session.has_listened || self.plan.spreads && session.is_watching {
+            return true;
+        }
+        // A deposed leader cannot tell whether a read has shown a write that will be lost.
+        let has_changed = self.leader_changes(machine) != session.leader_changes;
+        let is_in_doubt = |it: &Expected| {
+            script::may_write(&it.line) || has_changed || self.plan.spreads || it.was_watching
+        };
+        !self.has_only_hand_overs() && session.expected.iter().any(is_in_doubt)
+    }
+
+    /// Whether each change of leader is planned, and none is made to fail.
+    fn has_only_hand_overs(&self) -> bool {
+        let is_planned = matches!(self.plan.only, Some(Trouble::Failover | Trouble::Stop));
+        is_planned && !self.plan.buggify && !self.plan.spreads && !self.calm
+    }
+
+    /// Grows when a node gains or loses the lead, or answers a read that it cannot order.
+    fn leader_changes(&self, machine: usize) -> u64 {
+        let Some(node) = self.machines[machine].node() else { return u64::MAX };
+        (0..node.cores()).map(|core| node.core(core).see().read_order().1).sum()
+    }
+
+    fn session_of(&mut self, client: usize) -> Option<&mut Session> {
+        match &mut self.clients[client].role {
+            Some(Role::Session { current, .. }) => current.as_deref_mut(),
+            _ => None,
+        }
+    }
+
+    fn session_step(&mut self, client: usize) -> Result<(), String> {
+        let pipeline = match self.session_of(client) {
+            None => match self.begin_session(client) {
+                true => script::SETUP.join("; "),
+                false => return Ok(()),
+            },
+            Some(session) if !session.expected.is_empty() => return Ok(()),
+            Some(Session { pipelines_left: 0, .. }) => {
+                self.drop_client(client);
+                return Ok(());
+            }
+            Some(session) => {
+                session.pipelines_left -= 1;
+                match (session.pipelines_left, session.may_listen) {
+                    (0, _) => script::AUDIT.into(),
+                    (_, listens) => script::pipeline(&mut self.rng, listens),
+                }
+            }
+        };
+        self.history.note(self.now_ns, || format!("client {client} sends {pipeline}"));
+        let Client { wire: Some(wire), role: Some(Role::Session { current, .. }), .. } =
+            &mut self.clients[client]
+        else {
+            return Ok(());
+        };
+        let (Some(session), Some(reference)) = (current, &mut self.sessions.reference) else {
+            return Ok(());
+        };
+        // The last command has a reply in any state.
+        let mut bytes = Vec::new();
+        for line in pipeline.split("; ").chain(["PING end"]) {
+            bytes.extend(session.predict(reference, line)?);
+        }
+        let wire = *wire;
+        let rest = bytes.split_off(self.rng.below(bytes.len() as u64) as usize);
+        let pause_ns = self.rng.below(2) * self.rng.below(THINK_NS_MAX);
+        self.send_bytes(wire, 0, bytes, 0);
+        self.send_bytes(wire, 0, rest, pause_ns);
+        Ok(())
+    }
+
+    fn begin_session(&mut self, client: usize) -> bool {
+        let Some(Role::Session { connections, .. }) = self.clients[client].role else {
+            return false;
+        };
+        if connections == CONNECTIONS_MAX || !self.connect_client(client) {
+            return false;
+        }
+        let Some(reference) = &mut self.sessions.reference else { return false };
+        let (reference_conn, state) = (reference.connect(), &self.clients[client]);
+        let session = Session {
+            prefix: match self.plan.redirects {
+                true => format!("{{s{}}}", state.connection),
+                false => format!("s{}:", state.connection),
+            },
+            reference_conn,
+            leader_changes: self.leader_changes(state.machine),
+            pipelines_left: 2 + self.rng.below(PIPELINES_MAX),
+            may_listen: self.rng.below(3) == 0,
+            has_listened: false,
+            has_sent_readonly: false,
+            is_watching: false,
+            expected: VecDeque::new(),
+            received: Vec::new(),
+        };
+        let current = Some(Box::new(session));
+        self.clients[client].role = Some(Role::Session { connections: connections + 1, current });
+        true
+    }
+
+    fn on_session_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
+        let leader_changes = self.leader_changes(self.clients[client].machine);
+        // The leader queues a follower's transaction again, and may lack memory or disk by then.
+        let may_abort = self.plan.only.is_none();
+        let are_leases_in_doubt = self.now_ns < self.history.leases_hold_ns();
+        let Some(session) = self.session_of(client) else { return Ok(()) };
+        session.received.extend_from_slice(bytes);
+        for frame in take_frames(&mut session.received)? {
+            let expected = session.expected.pop_front();
+            let expected = expected.ok_or_else(|| format!("unasked: {:?}", frame.reply))?;
+            if expected.frame.matches(&frame) {
+                continue;
+            }
+            let is_explained = REFUSALS.iter().chain(&LIMITATIONS).any(|it| frame.contains(it))
+                || may_abort && frame.contains("-EXECABORT ")
+                || expected.line == "EXEC" && expected.was_watching && frame.reply == Reply::Null
+                || may_abort
+                    && session.has_sent_readonly
+                    && session.leader_changes != leader_changes
+                || are_leases_in_doubt;
+            if !is_explained {
+                let [got, right] = [&frame, &expected.frame].map(|it| it.bytes.escape_ascii());
+                let line = expected.line;
+                return Err(format!(
+                    "client {client} gets {got} for {line}, and {right} from a lone server"
+                ));
+            }
+            let target = match &frame.reply {
+                Reply::Error(text) => redirect_target(text),
+                _ => None,
+            };
+            self.disconnect_client(client, target);
+            return Ok(());
+        }
+        if session.expected.is_empty() {
+            Feature::Sessions.mark_active_if(session.pipelines_left == 0);
+            let think_ns = self.rng.below(THINK_NS_MAX);
+            self.after(think_ns, Event::Step { client });
+        }
+        Ok(())
+    }
+}
+
+impl Session {
+    /// Runs a command at the reference, and returns its bytes.
+    fn predict(&mut self, reference: &mut Reference, line: &str) -> Result<Vec<u8>, String> {
+        let command = script::with_prefix(line, &self.prefix);
+        let (frames, was_watching) =
+            (reference.run(self.reference_conn, &command)?, self.is_watching);
+        let is_ok = frames.front().is_some_and(|it| it.bytes == b"+OK\r\n");
+        let is_outside_multi = frames.front().is_some_and(|it| it.contains("without MULTI"));
+        self.is_watching = match line.split(' ').next().unwrap_or_default() {
+            "WATCH" => was_watching || is_ok,
+            "UNWATCH" | "DISCARD" => was_watching && !is_ok,
+            "EXEC" => was_watching && is_outside_multi,
+            "RESET" => false,
+            _ => was_watching,
+        };
+        self.has_listened |= line.contains("SUBSCRIBE") || line.contains("TRACKING ON");
+        self.has_sent_readonly |= line == "READONLY";
+        let expected = |frame| Expected { line: line.into(), frame, was_watching };
+        self.expected.extend(frames.into_iter().map(expected));
+        Ok(script::encode_line(&command))
+    }
+}
