@@ -12,6 +12,8 @@ pub enum ExtraFault {
     LoadsUnpinned,
     /// A blocking command on a thread leaves no reply in its transaction.
     BlocksInTransaction,
+    /// A replica leads although it has skipped edits of a damaged value.
+    StaleValueLed,
 }
 
 #[cfg(any(test, feature = "planted-faults"))]

@@ -5,6 +5,7 @@ use archive::standby::progress::Progress;
 use archive::standby::promotion::MemoryUse;
 use base::config::Config;
 use base::config::cluster::Cluster;
+use engine::keyspace::Shard;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use replication::group::roster::Roster;
 use replication::group::{Members, NodeId, Role};
@@ -138,6 +139,11 @@ impl<'a> Inspection<'a> {
             Holder::NextTurn | Holder::Round => true,
         };
         store.shards.held().chain(store.custody.shards(exists)).map(|shard| shard.id())
+    }
+
+    /// A shard's data, unless it is on loan or unloaded.
+    pub fn shard(self, shard: u16) -> Option<&'a Shard> {
+        self.0.store.shards.get(shard.into())
     }
 
     /// The shards of this core that must have a holder: all except the unloaded ones.

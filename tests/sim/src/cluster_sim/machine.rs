@@ -108,6 +108,8 @@ pub struct Machine {
     pub spoilt: BTreeMap<(u16, String), u64>,
     /// The disk has flipped bits. `is_lost` is set once that prevents a start.
     pub is_rotten: bool,
+    /// Its value files cannot be read, so its shards have no digest.
+    pub(super) has_damaged_values: bool,
     /// Consecutive self-scheduled turns that did nothing.
     pub spins: usize,
     pub is_lost: bool,
@@ -167,6 +169,7 @@ impl Machine {
             spoiling: None,
             spoilt: BTreeMap::new(),
             is_rotten: false,
+            has_damaged_values: false,
             spins: 0,
             is_lost: false,
             clock: TurnClock::default(),

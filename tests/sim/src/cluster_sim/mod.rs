@@ -16,13 +16,13 @@
 //! - `chains`: the order of a connection's writes and reads. `feature_probes`: clients for
 //!   eviction and event streams. `sessions`: clients whose replies must equal a lone server's.
 //! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
-//!   `gaps`: the cause of each of its gaps.
+//!   `gaps`: the cause of each of its gaps. `evictions`: the cause of each eviction.
 //! - [`standby`]: two clusters, and the switches between them.
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
-//! - The tests `transfers`, `takeovers`, `full_disks`, `stops`, `handovers`, `joins` and `pauses`
-//!   script scenarios that random seeds rarely reach, some with the clients of `scripted`. `bounds`
-//!   tests limits.
+//! - The tests `transfers`, `takeovers`, `full_disks`, `stops`, `handovers`, `joins`, `pauses` and
+//!   `damaged_values` script scenarios that random seeds rarely reach, some with the clients of
+//!   `scripted`. `bounds` tests limits.
 
 pub mod archive_slips;
 pub mod archives;
@@ -35,6 +35,7 @@ pub mod crowd;
 mod documents;
 pub mod ending;
 pub mod events;
+mod evictions;
 pub mod faults;
 mod feature_probes;
 mod gaps;
@@ -73,6 +74,8 @@ pub mod world;
 
 #[cfg(test)]
 mod bounds;
+#[cfg(test)]
+mod damaged_values;
 mod founder;
 #[cfg(test)]
 mod full_disks;

@@ -196,6 +196,7 @@ impl World {
         self.look_at_growth(machine)?;
         self.look_at_split(machine);
         self.note_gap_causes(machine);
+        self.check_evictions(machine, core)?;
         if stopped {
             self.history.note(self.now_ns, || format!("node {} has stopped", machine + 1));
             self.outcome.stops += 1;
@@ -353,6 +354,7 @@ impl World {
         }
         let position = (host.start, replica.applied.0);
         if host.compared[shard_index] != position
+            && !host.has_damaged_values
             && let Some((index, digest)) = core.see().memory(shard)
         {
             host.compared[shard_index] = position;

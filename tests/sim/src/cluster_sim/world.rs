@@ -181,6 +181,7 @@ pub struct World {
     pub digests: BTreeMap<(u16, u64), Digest>,
     pub(super) digests_before_split: BTreeMap<(u16, u64), Digest>,
     pub(super) gaps: super::gaps::Gaps,
+    pub(super) evictions: super::evictions::Evictions,
     /// The leader by shard and term.
     pub leaders: BTreeMap<(u16, u64), usize>,
     /// The error of a node that failed without a disk fault.
@@ -258,6 +259,7 @@ impl World {
             digests: BTreeMap::new(),
             digests_before_split: BTreeMap::new(),
             gaps: Default::default(),
+            evictions: Default::default(),
             leaders: BTreeMap::new(),
             unexplained: None,
             outcome: Outcome::default(),

@@ -18,7 +18,7 @@ use replication::group::{NodeId, Role};
 use replication::ids::{Index, ShardId};
 
 use super::LogFingerprint;
-use super::transitions::sync_next_index;
+use super::transitions::{can_be_led, sync_next_index};
 use crate::checkpoint::Checkpoints;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::lead::{CoordinatorMessage, CoreStatus, LeaderEpoch, ReadyReport};
@@ -371,7 +371,7 @@ impl Replicas {
             let is_all_committed = replica.group.handed_out() == replica.group.last();
             let leads = match replica.state {
                 ReplicaState::Elected { .. } => {
-                    store.shards.get(shard.into()).is_some_and(|it| !it.has_stale_values())
+                    store.shards.get(shard.into()).is_some_and(can_be_led)
                 }
                 // Open transactions must be resolved before the shard is restored.
                 ReplicaState::Aside => replica.group.role() == Role::Leader,

@@ -271,7 +271,7 @@ pub(crate) fn advance_replica_state(
         // The old leader can win again once this node has passed its own entries on.
         ReplicaState::Elected { .. }
             if replica.group.committed() == replica.group.last()
-                && store.shards.get(shard.0.into()).is_some_and(Shard::has_stale_values) =>
+                && store.shards.get(shard.0.into()).is_some_and(|it| !can_be_led(it)) =>
         {
             tracing::error!(
                 shard = shard.0,
@@ -303,6 +303,11 @@ pub(crate) fn advance_replica_state(
         | ReplicaState::Away
         | ReplicaState::Rebuilding { .. } => false,
     }
+}
+
+/// A replica that has skipped edits of a damaged value would spread the loss.
+pub(crate) fn can_be_led(shard: &Shard) -> bool {
+    !shard.has_stale_values() || replication::fault::ExtraFault::StaleValueLed.is_injected()
 }
 
 /// Moves the shard's next index past the entries that the Raft group appended itself.

@@ -22,6 +22,7 @@ use crate::mesh::kinds::FOLLOWER_READY;
 use crate::mesh::spread::LocalLeadState;
 use crate::replica::Replication;
 use crate::replica::lead::single_leader::propose_marker;
+use crate::replica::lead::transitions::can_be_led;
 use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::{Replica, ReplicaState};
@@ -110,7 +111,7 @@ impl Replication {
         }
         let is_applied = matches!(replica.state, ReplicaState::Elected { .. })
             && replica.applied == last
-            && store.shards.get(shard.into()).is_some_and(|it| !it.has_stale_values());
+            && store.shards.get(shard.into()).is_some_and(can_be_led);
         let mut made_progress = false;
         if !layout.is_spread() {
             // The marker entry tells followers that no earlier cross-shard transaction is open.

@@ -1,0 +1,90 @@
+//! Accepts an eviction only if the simulator has itself measured the documented cause: the shards
+//! that the node leads fill their share of `maxmemory`. With tiering, only fixed memory counts.
+
+use std::collections::BTreeMap;
+
+use engine::keyspace::Shard;
+use engine::tier::{Mode, Tiering};
+use server::limits::MEMORY_STEP_BYTES_MIN;
+use server::replica::shard::ReplicaState;
+
+use super::world::World;
+use crate::features::Feature;
+
+/// By machine and shard: the keys evicted so far.
+#[derive(Default)]
+pub(super) struct Evictions(BTreeMap<(usize, u16), u64>);
+
+impl World {
+    /// Call after each turn of the core.
+    pub(super) fn check_evictions(&mut self, machine: usize, core: u16) -> Result<(), String> {
+        let host = &self.machines[machine];
+        let Some(node) = host.node().filter(|_| Feature::Eviction.is_selected()) else {
+            return Ok(());
+        };
+        let mut has_evicted = false;
+        for id in (0..host.shards()).filter(|it| host.home_of(*it) == core) {
+            if let Some(shard) = node.core(core).see().shard(id) {
+                let before = self.evictions.0.insert((machine, id), shard.stats.evicted);
+                has_evicted |= before.is_some_and(|before| before < shard.stats.evicted);
+            }
+        }
+        if !has_evicted || node.shard_count() != Some(host.shards().into()) {
+            return Ok(());
+        }
+        let config = node.core(core).see().config();
+        let (mut led_count, mut counted_bytes) = (0, 0);
+        for id in 0..host.shards() {
+            let owner = node.core(host.home_of(id)).see();
+            let state = owner.replica(id).map(|it| it.standing);
+            if state.is_none_or(|it| matches!(it, ReplicaState::Serving { .. })) {
+                // A shard on loan cannot be measured.
+                let Some(shard) = owner.shard(id) else { return Ok(()) };
+                led_count += 1;
+                counted_bytes += fixed_bytes(shard, &config.tiering);
+            }
+        }
+        if config.tiering.mode == Mode::No {
+            let used_bytes = |core| node.core(core).see().memory_use().used_bytes;
+            counted_bytes = (0..node.cores()).map(used_bytes).sum();
+        }
+        // Other cores report their memory late, and may evict at the same time.
+        let view_error_bytes = 2 * u64::from(node.cores()) * MEMORY_STEP_BYTES_MIN;
+        let share_bytes = config.maxmemory_bytes * led_count / u64::from(host.shards());
+        if counted_bytes + view_error_bytes >= share_bytes / 4 * 3 {
+            return Ok(());
+        }
+        Err(format!(
+            "node {} evicts without cause: {counted_bytes} bytes count, of {share_bytes}",
+            machine + 1
+        ))
+    }
+}
+
+fn fixed_bytes(shard: &Shard, tiering: &Tiering) -> u64 {
+    let resident = shard.entries().filter(|(_, entry)| !entry.is_cold());
+    let movable_bytes: usize = resident.map(|(_, entry)| tiering.footprint(entry).1).sum();
+    shard.memory_bytes().saturating_sub(movable_bytes + shard.garbage_bytes()) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::fault::ExtraFault;
+
+    use super::super::plan::{Plan, Trouble};
+    use super::super::planted::plan;
+    use super::super::world::run;
+    use crate::features::{Feature, Features};
+
+    #[test]
+    #[ignore = "a long search"]
+    fn eviction_by_clients_buffers_is_found() {
+        let features = Features::DEFAULT.with(Feature::Tiering).with(Feature::Eviction);
+        let finds = |seed| {
+            let plan = Plan { only: Some(Trouble::Failover), clients: 12, ..plan(seed) };
+            let result = ExtraFault::BuffersEvict.plant_in(|| features.select(|| run(plan)).0);
+            result.is_err_and(|violation| violation.contains("evicts without cause"))
+        };
+        assert!((0..20).any(finds));
+    }
+}
