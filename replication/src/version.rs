@@ -13,7 +13,7 @@
 //! | 7 | rosters of more than 32 nodes, and rosters that say that the shards split |
 //! | 8 | settings, events and indexes in the system keyspace; JSON documents and Bloom filters |
 //! | 9 | time series, sketches, suggestions, synonyms, index options; splits with an archive |
-//! | 10 | requests that a leader log a damaged value again |
+//! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -55,6 +55,8 @@ impl Version {
     pub const ROLLBACK: Version = Version(9);
     /// Every leader logs a value again for a follower that cannot read it.
     pub const REWRITES: Version = Version(10);
+    /// Subscribers move to the next leader in a planned hand-over.
+    pub const MOVED_SUBSCRIBERS: Version = Version(10);
 
     /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
     pub fn encode(self) -> [u8; 2] {

@@ -14,6 +14,14 @@ pub enum ExtraFault {
     BlocksInTransaction,
     /// A replica leads although it has skipped edits of a damaged value.
     StaleValueLed,
+    /// A follower changes a session while the leader owes replies to earlier commands.
+    SessionChangedEarly,
+    /// A follower applies a transaction's session commands although they have failed.
+    FailedChangeApplied,
+    /// A follower forgets a WATCH that it sends again to the next leader.
+    ResentWatchForgotten,
+    /// After a hand-over, the new leader runs commands before the subscribers have arrived.
+    SubscribersUnawaited,
 }
 
 #[cfg(any(test, feature = "planted-faults"))]

@@ -373,6 +373,14 @@ pub const HANDOVER_SYNC_NS_MAX: u64 = 5_000_000_000;
 /// transfer itself then takes a few round trips and disk writes, at most an election timeout.
 pub const HANDOVER_DRAIN_NS_MAX: u64 = 1_000_000_000;
 
+/// After a hand-over, the new leader waits for the old one's subscribers until none has arrived for
+/// this time or an election timeout, and for at most four such periods. One takes five round trips.
+pub const RESUBSCRIBE_QUIET_NS_MIN: u64 = 500_000_000;
+pub const RESUBSCRIBE_PERIODS_MAX: u64 = 4;
+
+/// The channels in one command that restores a subscriber, which then takes under a millisecond.
+pub const RESUBSCRIBED_NAMES_MAX: usize = 1000;
+
 /// After handing over leadership for a shutdown, a node keeps answering as a follower until clients
 /// have been idle for the first duration, at most for the second.
 pub const HANDOVER_QUIET_NS: u64 = 20_000_000;

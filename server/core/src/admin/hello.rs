@@ -1,13 +1,16 @@
 //! HELLO: authentication, client name and protocol version.
 
 use engine::args::Args;
+use engine::command::call::{Run, ServerCommand};
+use engine::command::table::find_command;
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
 
 use super::client::{check_name, set_name};
-use super::login::log_in;
+use super::login::{credentials_of, log_in};
 use super::modules::write_modules;
 use crate::connection::Connection;
+use crate::connection::login::Login;
 use crate::context::Context;
 use crate::replica::Replication;
 
@@ -123,6 +126,25 @@ fn try_hello(
         connection.protocol = protocol;
     }
     Ok(())
+}
+
+/// Repeats the effect of an AUTH or HELLO that has succeeded in a transaction, without its checks.
+/// False if the user has been deleted since.
+pub(crate) fn apply_login(context: &Context, connection: &mut Connection, args: Args<'_>) -> bool {
+    let Ok(spec) = find_command(args) else { return false };
+    if let Some((name, _)) = credentials_of(spec, args) {
+        let Some(user) = context.auth.users.get(name) else { return false };
+        connection.login = Login::new(user, true);
+    }
+    if matches!(spec.run, Run::Server(ServerCommand::Hello))
+        && let Ok(Hello { protocol, name, .. }) = Hello::parse(&Vec::from_iter(args.iter_from(0)))
+    {
+        connection.protocol = protocol.unwrap_or(connection.protocol);
+        if let Some(name) = name {
+            connection.name = name.into();
+        }
+    }
+    true
 }
 
 /// The HELLO reply of a server that is not ready yet, in the given protocol.

@@ -116,7 +116,10 @@ pub(crate) fn login_delay(
 }
 
 /// The user and the password of AUTH or HELLO. Of several in a HELLO the last counts.
-fn credentials_of<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+pub(super) fn credentials_of<'a>(
+    spec: &CommandSpec,
+    args: Args<'a>,
+) -> Option<(&'a [u8], &'a [u8])> {
     match spec.run {
         Run::Server(ServerCommand::Auth) if args.len() == 2 => Some((DEFAULT, args.at(1))),
         Run::Server(ServerCommand::Auth) => Some((args.get(1)?, args.get(2)?)),

@@ -60,7 +60,7 @@ pub(crate) fn is_paused(
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> bool {
-    if context.pause.pauses_all {
+    if context.pause.holds_reads() {
         return true;
     }
     let is_write = |spec: &CommandSpec, args| {

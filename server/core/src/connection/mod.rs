@@ -328,6 +328,18 @@ impl Connection {
         self.subscribed_upstream || self.listens_upstream()
     }
 
+    /// Whether its subscriptions at this node can move to the next leader. Tracking cannot.
+    pub(crate) fn can_move_subscriptions(&self) -> bool {
+        let observer = &self.listening;
+        let observes = observer.tracking().is_some()
+            || observer.monitors()
+            || observer.is_target
+            || observer.awaits_target;
+        self.subscriptions.is_some()
+            && self.pieces.is_none()
+            && !(observes || self.is_sentinel || self.closing)
+    }
+
     /// Whether it has sent MONITOR, here or to the leader.
     pub fn monitors(&self) -> bool {
         self.listening.monitors() || self.tunnel.as_ref().is_some_and(|it| it.observer.monitors)
@@ -426,18 +438,12 @@ impl Connection {
 
     /// Runs `action` now, and orders its reply after those that the leader still owes.
     pub fn behind_tunnel(&mut self, action: impl FnOnce(&mut Connection)) {
-        let is_busy = self.tunnel.as_mut().is_some_and(|tunnel| {
-            tunnel.session_stale = true;
-            !tunnel.queue.is_empty()
-        });
-        if !is_busy {
-            return action(self);
-        }
-        let (_, start) = self.replies.begin();
+        let start = self.is_tunnel_busy().then(|| self.replies.begin().1);
         action(self);
-        let output = self.replies.take_from(start);
+        let output = start.map(|start| self.replies.take_from(start));
         if let Some(tunnel) = &mut self.tunnel {
-            tunnel.queue.push_said(output);
+            tunnel.session_stale = true;
+            tunnel.queue.push_said(output.unwrap_or_default());
         }
     }
 
@@ -447,6 +453,7 @@ impl Connection {
         match (until, &self.tunnel) {
             (TunnelWait::Local, _) => !self.replies.has_held(),
             (_, None) => true,
+            (_, Some(tunnel)) if tunnel.is_retiring => false,
             (TunnelWait::Room, Some(tunnel)) if !tunnel.is_half_closed => {
                 tunnel.queue.bytes() <= TUNNEL_BYTES_MAX / 2
                     && tunnel.queue.len() <= TUNNEL_COMMANDS_MAX / 2
@@ -461,6 +468,21 @@ impl Connection {
         self.replies.open(released);
         self.unreleased.retain(|(shard, index)| released(*shard) < *index);
         self.replies.has_held() || !self.unreleased.is_empty()
+    }
+
+    /// Whether each of its commands has been answered, or else has not begun.
+    pub(crate) fn is_settled(&mut self, released: &[u64]) -> bool {
+        let has_begun = match &self.waiting {
+            Waiting::Key(blocked) => blocked.retrying,
+            Waiting::Nothing
+            | Waiting::Nodes(_)
+            | Waiting::Pause { .. }
+            | Waiting::Release { .. }
+            | Waiting::Tunnel { .. } => false,
+            Waiting::Login { .. } => self.sync.is_running,
+            _ => true,
+        };
+        !(has_begun || self.has_unreleased(released) || self.replies.has_ready())
     }
 
     #[inline]

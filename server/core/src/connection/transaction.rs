@@ -93,6 +93,8 @@ pub struct Transaction {
     pub edits_system: bool,
     /// The database of the last SELECT among them.
     pub db: Option<u16>,
+    /// The positions of AUTH and HELLO.
+    pub(crate) logins: Vec<usize>,
 }
 
 impl Transaction {
@@ -108,8 +110,14 @@ impl Transaction {
             self.padding_bytes = self.padding_bytes.saturating_add(padding_bytes(spec, args));
         }
         self.edits_system |= spec.has(SYSTEM);
-        if matches!(spec.run, Run::Server(ServerCommand::Select)) {
-            self.db = parse::database(args.at(1)).ok().or(self.db);
+        match spec.run {
+            Run::Server(ServerCommand::Select) => {
+                self.db = parse::database(args.at(1)).ok().or(self.db)
+            }
+            Run::Server(ServerCommand::Auth | ServerCommand::Hello) => {
+                self.logins.push(self.commands.len())
+            }
+            _ => {}
         }
         if !self.specs.iter().any(|seen_spec| std::ptr::eq(*seen_spec, spec)) {
             self.specs.push(spec);

@@ -146,7 +146,7 @@ pub(super) fn on_message(core: &mut Core, message: ArchiveMessage) {
         }
         ArchiveMessage::CheckpointWanted(shard) => checkpoints.request_checkpoint(shard),
         ArchiveMessage::UploadWanted => checkpoints.archiving.upload_soon(),
-        ArchiveMessage::PauseWrites(until_ns) => context.pause.extend_for_cut(until_ns),
+        ArchiveMessage::PauseWrites(until_ns) => core.hold_for_final_cut(until_ns),
         ArchiveMessage::AllowShutdown => final_cut::on_shutdown_allowed(core),
     }
 }

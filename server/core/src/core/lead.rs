@@ -12,13 +12,14 @@ use replication::fault::{Fault, is_injected};
 use replication::ids::Lsn;
 use replication::log::LogWriter;
 
-use super::{Core, spread, system};
+use super::{Core, spread, subscribers, system};
 use crate::admin::sentinel::publish_switch_master;
 use crate::connection::Connection;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::mesh::lead::{CoordinatorMessage, HandoverStep};
 use crate::replica::lead::Serving;
+use crate::replica::lead::barrier::Reason;
 use crate::replica::lead::handover::is_fully_decided;
 use crate::replica::shard::Replica;
 
@@ -85,28 +86,20 @@ impl Core {
         }
     }
 
-    /// Ends the leader epoch. Clients are disconnected, since their writes are in doubt and their
-    /// reads may show uncommitted data. After a planned hand-over neither applies.
+    /// Ends the leader epoch. A client with a command in flight is disconnected, since its write is
+    /// in doubt and its read may show uncommitted data. After a planned hand-over there is none.
     pub(super) fn end_leader_epoch(&mut self, notify_cores: bool) {
         self.end_reservations();
-        if self.replication.leave_epoch(&mut self.context, &self.store, notify_cores) {
-            self.disconnect_subscribers();
-            self.clients.connections.iter_mut().for_each(|c| c.expects_leader = true);
-            match self.replication.handover.stops() {
-                true => self.unblock_for_shutdown(),
-                false => self.move_blocked_to_leader(),
-            }
-        } else {
-            let affected =
-                self.clients.connections.iter().filter(|connection| !connection.is_sentinel);
-            let affected: Vec<_> = affected.map(|connection| connection.id).collect();
-            let clients = affected.len();
-            affected.into_iter().for_each(|conn| self.close_in_doubt(conn));
-            tracing::warn!(
-                core = self.context.id,
-                clients,
-                "lost leadership; disconnecting clients"
-            );
+        if !self.replication.leave_epoch(&mut self.context, &self.store, notify_cores) {
+            self.replication.cancel_subscriber_moves();
+            self.close_unsettled_clients();
+            self.close_inbound_tunnels(|_| true);
+        }
+        self.disconnect_subscribers();
+        self.clients.connections.iter_mut().for_each(|c| c.expects_leader = true);
+        match self.replication.handover.stops() {
+            true => self.unblock_for_shutdown(),
+            false => self.move_blocked_to_leader(),
         }
         self.clients.connections.forget_departed();
         self.replication.revert_to_follower(
@@ -118,8 +111,24 @@ impl Core {
         self.pubsub.drop_unreleased_events();
         // CLIENT UNPAUSE goes to the next leader from now on.
         self.end_pause();
+        self.expire_final_cut(u64::MAX);
         self.replication.on_deposed_in_handover(&mut self.context);
         self.refresh_serving();
+    }
+
+    fn close_unsettled_clients(&mut self) {
+        let mut unsettled = Vec::new();
+        for connection in self.clients.connections.iter_mut() {
+            if !connection.is_sentinel && !connection.is_settled(&self.store.released) {
+                unsettled.push(connection.id);
+            }
+        }
+        tracing::warn!(
+            core = self.context.id,
+            clients = unsettled.len(),
+            "lost leadership; disconnecting clients with commands in flight"
+        );
+        unsettled.into_iter().for_each(|conn| self.close_in_doubt(conn));
     }
 
     /// Closes a connection whose pending commands have an unknown outcome. In cluster mode they get
@@ -168,8 +177,8 @@ impl Core {
         }
     }
 
-    /// After a hand-over, disconnects subscribers, since publications now go to the new leader. The
-    /// disconnect shows them that they may have missed messages.
+    /// Disconnects the subscribers that cannot move to the next leader, and tracking clients. That
+    /// shows them that they may have missed messages.
     pub(crate) fn disconnect_subscribers(&mut self) {
         let direct_clients = self
             .clients
@@ -179,12 +188,12 @@ impl Core {
             .filter(|c| !c.is_tunnelled() && !c.is_sentinel);
         for conn in direct_clients.map(|connection| connection.id).collect::<Vec<ConnId>>() {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
-            connection.closing = true;
+            connection.closing |= !subscribers::move_to_leader(self, &mut connection);
             self.reschedule_connection(connection);
         }
     }
 
-    /// After a hand-over, local clients stay connected. Their blocking commands move to the new
+    /// Local clients outlast a change of leader. Their blocking commands move to the new
     /// leader, and their watched keys count as changed.
     pub(crate) fn move_blocked_to_leader(&mut self) {
         let direct_clients =
@@ -253,42 +262,25 @@ impl Core {
         }
         let is_draining = self.replication.handover.is_draining();
         // This turn's replies may depend on a lease that has ended.
-        let is_drained = is_draining && self.clients.dirty.is_empty() && self.is_drained();
-        self.replication.drive_handover(&mut self.context, is_drained);
+        let is_ready = is_draining && self.clients.dirty.is_empty() && self.can_hand_over();
+        let subscriber_count = is_ready.then(|| subscribers::count_movable(self));
+        self.replication.drive_handover(&mut self.context, subscriber_count);
         if is_draining && self.replication.handover.awaits_leader() {
             self.refresh_serving();
         }
     }
 
     /// Everything that was executed here is committed, and its replies are out.
-    fn is_drained(&self) -> bool {
+    fn can_hand_over(&self) -> bool {
         let Core { store, replication, clients, .. } = self;
         // A reply passed to the kernel counts as sent, even if unread.
         let has_pending = |replies: &crate::connection::replies::Replies| {
             replies.awaits_answer_soon() || replies.has_ready() && !replies.is_sending()
         };
-        let settled = |shard, replica: &Replica| {
-            !store.custody.is_lent(shard) && is_fully_decided(store, shard, replica)
-        };
-        replication.replicas.iter().all(|(shard, replica)| settled(shard, replica))
-            && !self.has_pending_operations()
+        self.is_drained()
+            && !replication.handover.barrier.holds(Reason::Subscribers)
+            && replication.replicas.iter().all(|(shard, it)| is_fully_decided(store, shard, it))
             && !clients.connections.iter().any(|connection| has_pending(&connection.replies))
-    }
-
-    /// Whether any operation is still queued, running or waiting to commit.
-    pub(super) fn has_pending_operations(&self) -> bool {
-        let Core { store, waiting, trips, jobs, .. } = self;
-        !store.touched.is_empty()
-            || !store.gate.is_idle()
-            || !trips.is_idle()
-            || !self.scatters.is_idle()
-            || !self.delegations.is_idle()
-            || !self.client_moves.is_idle()
-            || !self.cold.is_idle()
-            || !store.custody.is_idle()
-            || !jobs.is_idle()
-            || !waiting.forwards.has_run_all()
-            || waiting.awaits_shards()
     }
 
     /// Disconnects clients whose unread replies would block shutdown. Runs a few times a second.

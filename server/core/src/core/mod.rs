@@ -14,6 +14,7 @@
 //! - `growth`: a standalone server becomes a cluster node. [`view`]: inspection for simulators.
 
 pub mod archive;
+mod barrier;
 mod cuts;
 pub(crate) mod final_cut;
 mod growth;
@@ -25,6 +26,7 @@ mod split;
 mod spread;
 pub(crate) mod standby;
 pub mod storage;
+pub(crate) mod subscribers;
 pub mod system;
 pub mod turn;
 pub mod view;

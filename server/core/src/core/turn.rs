@@ -37,7 +37,7 @@ impl Machine for Core {
 
     fn begin_turn(&mut self, now: Now, mesh_waiting: &[u32]) {
         if now.unix_ms != self.context.now.unix_ms && !self.store.custody.reserved().is_empty() {
-            self.suspend_volatile_reserved();
+            self.suspend_all_reserved();
         }
         let Core { context, replication, .. } = self;
         context.now = now;

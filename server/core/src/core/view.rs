@@ -72,7 +72,7 @@ impl<'a> Inspection<'a> {
 
     /// Whether commands are paused for an online split.
     pub fn is_splitting(&self) -> bool {
-        self.0.replication.handover.is_splitting
+        self.0.replication.handover.is_splitting()
     }
 
     /// The nodes of the cluster, as this core knows them.

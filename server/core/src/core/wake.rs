@@ -96,7 +96,7 @@ impl Core {
             && !context.lifecycle.is_draining();
         let housekeeping = (!is_idle).then_some(context.housekeeping.due_ns());
         let (pause, checkpoint) = (
-            context.pause.ends_ns(),
+            context.pause.is_on().then(|| self.pause_wake_ns()).flatten(),
             checkpoints.checkpoint_wake_ns(context, store, replication.blocks_checkpoints()),
         );
         let links = replication.links.next_wake_ns();

@@ -29,9 +29,10 @@ use crate::admin::sentinel;
 use crate::admin::transaction::DISCARDED_BECAUSE;
 use crate::clients::reserve;
 use crate::connection::order::Proof;
+use crate::connection::tunnel::words::RESUBSCRIBE;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
-use crate::core::Core;
+use crate::core::{Core, subscribers};
 use crate::pubsub::subscribe::refused_while_subscribed;
 use crate::replica::leadership::Admission;
 use crate::routes::trip::alignment::are_aligned;
@@ -88,6 +89,9 @@ impl Core {
     pub(super) fn check_and_admit(&mut self, connection: &mut Connection, args: Args<'_>) {
         let spec = match self.validate_command(connection, args) {
             Ok(spec) => spec,
+            Err(_) if session::is_inner(connection, args) && args.at(0) == RESUBSCRIBE => {
+                return subscribers::resubscribe(self, connection, args);
+            }
             Err(_) if session::is_inner(connection, args) => {
                 // An internal proxy command. Its output must follow the replies to any replayed
                 // commands that are already queued for the next leader.
@@ -153,8 +157,10 @@ impl Core {
                 self.context.measures.calls.reject(spec);
                 self.reject_command(connection, args, text);
             }
-            // The client has disconnected, so drop the command.
-            Obstacle::Wait if connection.ended => connection.closing = true,
+            // As in Redis, CLIENT PAUSE drops the command of a client that has disconnected.
+            Obstacle::Wait if connection.ended && self.context.pause.ends_ns().is_some() => {
+                connection.closing = true
+            }
             Obstacle::Wait => {
                 self.waiting.enter(connection, Waiting::Pause { command: OwnedArgs::copy_of(args) })
             }

@@ -311,6 +311,7 @@ impl Core {
         connection.ended = true;
         match connection.waiting {
             Waiting::Nodes(ref wait) if !wait.is_for_others() => {}
+            Waiting::Pause { .. } if self.context.pause.ends_ns().is_none() => {}
             // As in Redis, a disconnect ends a wait. Earlier commands still complete.
             Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. } => {
                 self.cancel_wait(&mut connection);

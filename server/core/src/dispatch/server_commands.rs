@@ -125,11 +125,7 @@ impl Core {
         let (shards, epoch) = (&mut store.shards, replication.leadership.epoch().0);
         if spec.is_subscribe() {
             let (update, output) = pubsub.subscribe(context, connection, (spec, epoch), args);
-            let is_proxied = connection.is_subscribed() && connection.is_tunnelled();
-            let classes = is_proxied.then_some(connection.listening.classes);
-            pubsub.update_observer(context, shards, connection, |listener| {
-                listener.classes = classes.unwrap_or_default();
-            });
+            pubsub.update_proxied_classes(context, shards, connection);
             fan_outs.reply_after_broadcast(context, waiting, connection, update, output);
         } else if spec.name == "monitor" {
             pubsub.monitor_command(context, shards, connection, in_exec);
@@ -167,7 +163,9 @@ impl Core {
         self.tunnels.unsubscribe_upstream(&mut self.context, connection);
         connection.db = 0;
         connection.protocol = Protocol::Resp2;
-        connection.reply_mode = ReplyMode::On;
+        if connection.reply_mode != ReplyMode::Skipping {
+            connection.reply_mode = ReplyMode::On;
+        }
         connection.name.clear();
         connection.no_evict = false;
         connection.no_touch = false;

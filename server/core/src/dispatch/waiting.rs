@@ -244,17 +244,17 @@ impl Core {
     }
 
     pub(crate) fn end_pause_if_over(&mut self) {
-        if self.context.pause.is_on() && self.context.now.mono_ns >= self.context.pause.until_ns {
+        if !self.context.pause.is_on() {
+            return;
+        }
+        let now_ns = self.context.now.mono_ns;
+        if self.context.pause.ends_ns().is_some_and(|until_ns| now_ns >= until_ns) {
             self.end_pause();
         }
+        self.expire_final_cut(now_ns);
     }
 
-    pub(crate) fn unpause(&mut self) {
-        self.context.pause.unpause(self.context.now.mono_ns);
-        self.readmit_waiting();
-    }
-
-    /// The pause is over: its clients resume in the order in which they came.
+    /// CLIENT PAUSE is over: its clients resume in the order in which they came.
     pub(crate) fn end_pause(&mut self) {
         self.context.pause.end();
         self.readmit_waiting();

@@ -35,6 +35,7 @@
 //! | 34 | query for a read point | a time u64; in the response also each shard's index u64 |
 //! | 35 | a step of an online split | JSON; see `super::split` |
 //! | 36 | hot keys, or the repair of a cold value | see `routes/cold/peers.rs` |
+//! | 37 | subscribers follow this hand-over | the sender's term, their number: u64 each |
 //!
 //! Kinds 32 and 33 carry a search request and its result.
 
@@ -74,6 +75,7 @@ pub(crate) const SEARCH_RESULT: u8 = 33;
 pub(crate) const READ_POINT: u8 = 34;
 pub(crate) const ONLINE_SPLIT: u8 = 35;
 pub(crate) const COLD_VALUES: u8 = 36;
+pub(crate) const SUBSCRIBERS: u8 = 37;
 
 /// Whether a message refers to shards by their numbers, which a split changes.
 pub(crate) fn names_shards(message: &[u8]) -> bool {

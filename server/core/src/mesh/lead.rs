@@ -129,6 +129,24 @@ pub struct Drained {
     pub(crate) pause_id: u32,
     /// Followers that are caught up in all of the core's shards.
     pub(crate) caught_up: Vec<NodeId>,
+    /// The subscribers that are to move to the next leader.
+    pub(crate) subscriber_count: u64,
+}
+
+/// A step in moving subscribers to the next leader. Each comes with the epoch that it is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SubscriberStep {
+    /// At the old leader: subscribers move when the epoch ends. It has this term.
+    Depart(replication::ids::Term),
+    /// At the new leader: hold commands, and accept the subscribers of this term.
+    Accept(replication::ids::Term),
+    /// To the coordinator: one has arrived.
+    Arrived,
+    /// Accept no more of them.
+    Close,
+    /// To the coordinator: this core has sent all subscriptions that it has accepted.
+    Closed,
+    Resume,
 }
 
 /// What FAILOVER asks of every core.

@@ -224,6 +224,7 @@ impl Message {
                 | WaitEnded(_)
                 | Message::ClientMove(MoveMessage::Verdict { .. })
         ) || matches!(self, Message::ReadPoint(it) if it.moves_shards())
+            || matches!(self, Message::Cold(it) if it.stays_behind_commands())
     }
 }
 

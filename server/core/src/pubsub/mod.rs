@@ -127,8 +127,11 @@ impl Pubsub {
         self.spans_nodes = spans_nodes;
     }
 
-    pub(crate) fn has_unreleased_events(&self) -> bool {
-        self.unreleased_events.queues.values().any(|queue| !queue.is_empty())
+    /// Whether all messages and events of this core are in their subscribers' buffers, on any core.
+    pub(crate) fn has_delivered_all(&self) -> bool {
+        self.undelivered_bytes == 0
+            && self.deliveries.is_empty()
+            && self.unreleased_events.queues.values().all(|queue| queue.is_empty())
     }
 
     pub fn has_monitors(&self) -> bool {

@@ -6,6 +6,7 @@ use base::machine::io::ConnId;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
+use engine::keyspace::Shards;
 use engine::reply::Reply;
 
 use super::Pubsub;
@@ -61,6 +62,36 @@ impl Pubsub {
         let changed = if connection.is_sentinel { Vec::new() } else { changed };
         let change = self.update_directory(context, connection.id, kind, is_subscribe, changed);
         (change.map(CoreRequest::Subscriptions), text)
+    }
+
+    /// Adds subscriptions that the client had at the previous leader, without a confirmation.
+    pub(crate) fn resubscribe<'a>(
+        &mut self,
+        context: &mut Context,
+        connection: &mut Connection,
+        kind: Kind,
+        names: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let subscriptions = connection.subscriptions.get_or_insert_default();
+        let mut added = Vec::from_iter(names.map(Name::from));
+        added.retain(|name| subscriptions.add(kind, name));
+        if let Some(change) = self.update_directory(context, connection.id, kind, true, added) {
+            context.broadcast_to_cores(&CoreRequest::Subscriptions(change));
+        }
+    }
+
+    /// A proxied subscriber gets the keyspace events that its own node is configured for.
+    pub(crate) fn update_proxied_classes(
+        &mut self,
+        context: &mut Context,
+        shards: &mut Shards,
+        connection: &mut Connection,
+    ) {
+        let is_proxied = connection.is_subscribed() && connection.is_tunnelled();
+        let classes = is_proxied.then_some(connection.listening.classes);
+        self.update_observer(context, shards, connection, |listener| {
+            listener.classes = classes.unwrap_or_default();
+        });
     }
 
     /// Ends all subscriptions, on disconnect or RESET.

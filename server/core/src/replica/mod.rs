@@ -135,7 +135,7 @@ impl Replication {
 
     /// Whether this core must neither begin nor remove a checkpoint now.
     pub(crate) fn blocks_checkpoints(&self) -> bool {
-        self.catch_up.is_receiving() || self.handover.is_splitting
+        self.catch_up.is_receiving() || self.handover.is_splitting()
     }
 
     /// Whether each shard has its own leader.

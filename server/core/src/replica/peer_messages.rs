@@ -62,6 +62,7 @@ impl Replication {
             TLS_PORT | REPLICA_PORT => self.membership.on_port(context, from, kind, body),
             CORE_PORTS => self.membership.on_core_ports(context, from, body),
             HAND_OVER => self.on_handover_request(context, (body == [1]).then_some(from)),
+            crate::mesh::kinds::SUBSCRIBERS => self.on_subscriber_notice(body),
             HEALTH => self.membership.health.on_report(from, body),
             STALL_WARNING => self.stall_warnings.on_received(context, from, shard),
             CHECKPOINT_CHUNK | TRANSFER_PROGRESS => {

@@ -109,7 +109,8 @@ impl Store {
     ) -> ShardSet {
         let mut needed = ShardSet::new();
         if matches!(spec.run, Run::Server(ServerCommand::Watch)) {
-            for key in args.iter_from(1) {
+            // Inside MULTI it only fails.
+            for key in args.iter_from(1).filter(|_| connection.transaction.is_none()) {
                 add_shard(&mut needed, self.shards.shard_of(key) as u16);
             }
             return needed;

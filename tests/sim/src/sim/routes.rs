@@ -62,6 +62,54 @@ fn a_round_sees_keys_with_one_deadline_both_or_neither() {
 }
 
 #[test]
+fn a_round_has_no_earlier_time_than_a_command_before_it() {
+    let is_accepted = |turns: u16| {
+        let driver = &mut ManualDriver::start(config(2), 1);
+        driver.node.add(1, QueuedInput::Accepted(client(1)));
+        run(driver, 0, "TS.INCRBY FAR 1");
+        send(driver, 0, "MULTI; INCR NEAR; TS.INCRBY FAR 1; EXEC");
+        (0..turns).for_each(|turn| _ = driver.turn(turn % 2));
+        let early_ns = driver.now_ns;
+        driver.now_ns += 5_000_000;
+        let command = encode(&["TS.INCRBY", &key(1, "key"), "1"]);
+        driver.node.add(1, QueuedInput::Received(client(1), command));
+        driver.turn(1);
+        // The coordinator has read its clock before that turn.
+        driver.now_ns = early_ns;
+        driver.turn(0);
+        driver.now_ns += 10_000_000;
+        !run(driver, 0, "PING").contains("TSDB")
+    };
+    assert_finds(Fault::ReservedKeysExpire, || is_accepted(6));
+}
+
+#[test]
+fn login_in_a_transaction_applies_to_its_later_commands_on_every_route() {
+    let transaction = "MULTI; SET NEAR 1; HELLO 3 AUTH reader p; GET none; SET FAR 1; ACL WHOAMI";
+    // The script makes a job. The large command makes it pause after the login, and start again.
+    for extra in ["PING", "EVAL_RO return(1) 0", "EVAL_RO return(#redis.call('KEYS','*')) 0"] {
+        let mut config = config(2);
+        config.large.command_elements = 1;
+        let driver = &mut ManualDriver::start(config, 1);
+        run(driver, 0, "ACL SETUSER reader on >p ~* +@all -@write");
+        let replies = run(driver, 0, &format!("{transaction}; {extra}; GET FAR; EXEC; GET FAR"));
+        assert!(replies.contains(" *7 +OK %7 ") && replies.contains(" _ -NOPERM "), "{replies}");
+        assert!(replies.contains(" $6 reader ") && replies.ends_with(" _ _ "), "{replies}");
+    }
+    let driver = &mut ManualDriver::start(config(2), 1);
+    run(driver, 0, "ACL SETUSER reader on >p ~* +@all -@write; CLIENT ROLLBACK ON");
+    let replies = run(driver, 0, "MULTI; AUTH reader p; SET FAR 1; EXEC; ACL WHOAMI");
+    assert!(replies.contains("rolled back") && replies.ends_with("default "), "{replies}");
+}
+
+#[test]
+fn skipped_reset_has_no_reply() {
+    let driver = &mut ManualDriver::start(config(1), 1);
+    assert_eq!(run(driver, 0, "CLIENT REPLY SKIP; RESET; PING"), "+PONG ");
+    assert_eq!(run(driver, 0, "CLIENT REPLY OFF; RESET; PING"), "+RESET +PONG ");
+}
+
+#[test]
 fn a_scattered_read_sees_fields_with_one_deadline_both_or_neither() {
     let setup = "HSETEX NEAR PX 1000 FIELDS 1 f alive; HSETEX FAR PX 1000 FIELDS 1 f alive";
     assert!(sees_one_time(setup, "MULTI; HGET NEAR f; HGET FAR f; EXEC", 0));

@@ -1,7 +1,6 @@
 //! A follower's record of whether its proxied client uses tracking or MONITOR at the leader.
 //!
-//! It is inferred from the proxied commands, regardless of their replies. A false positive only
-//! disconnects the client at a failover.
+//! It changes when the leader's reply shows that such a command has run.
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
@@ -20,6 +19,11 @@ pub struct UpstreamObserver {
 impl UpstreamObserver {
     pub fn any(self) -> bool {
         self.is_tracking || self.monitors || self.is_target
+    }
+
+    /// Whether a command must be recorded after its reply, and not when it is sent.
+    pub(crate) fn awaits_reply_to(spec: &CommandSpec) -> bool {
+        matches!(spec.full_name, "monitor" | "client|tracking")
     }
 
     /// Records a proxied command. One queued in MULTI may never run, so it switches nothing off.

@@ -3,6 +3,7 @@
 
 pub mod listens;
 pub mod queue;
+mod results;
 pub mod scanner;
 pub mod words;
 
@@ -16,6 +17,7 @@ use replication::link::LinkError;
 use replication::link::hello::Hello;
 use replication::link::proof::{Caller, Step};
 use scanner::Scanner;
+use words::RESOLVED_LETTER;
 
 #[derive(Debug, Default)]
 pub struct Tunnel {
@@ -23,14 +25,21 @@ pub struct Tunnel {
     pub(crate) upstream: Upstream,
     pub(crate) scanner: Scanner,
     pub(crate) observer: UpstreamObserver,
-    /// An incomplete push, buffered so that no local reply lands in the middle of it.
-    pub(crate) partial_push: Vec<u8>,
-    /// `partial_push` is a blocked command as rewritten by the leader, not client output.
-    pub(crate) is_resolving: bool,
+    /// The incomplete value that is being received. No local reply may land in the middle of a
+    /// push, and a read whose reply the client has not seen can be repeated.
+    pub(crate) partial_value: Vec<u8>,
+    /// That value is no client output, but belongs to the leader's message with this letter.
+    pub(crate) inner_letter: Option<u8>,
+    /// The commands that restore the client's subscriptions, as they arrive from the old leader.
+    pub(crate) incoming_subscriptions: Vec<u8>,
+    /// All of those, until the next leader has confirmed them.
+    pub(crate) resubscription: Vec<u8>,
+    /// This node leads, and the client waits for the old leader's last message.
+    pub(crate) is_retiring: bool,
     /// The session state last queued for the leader, and whether it may have changed since.
     pub(crate) session: Vec<u8>,
     pub(crate) session_stale: bool,
-    /// Commands of an answered EXEC that change the session here too.
+    /// Answered commands that change the session here too.
     pub(crate) session_changes: Vec<OwnedArgs>,
     /// Bytes to send before any command.
     pub(crate) preface: Vec<u8>,
@@ -53,15 +62,23 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    /// Completes the leader's rewrite of a blocked read (`$` resolved to IDs), to use on a resend.
-    pub(crate) fn finish_resolving(&mut self, piece: &[u8]) {
-        self.is_resolving = false;
-        self.partial_push.extend_from_slice(piece);
-        self.queue.replace_first(std::mem::take(&mut self.partial_push));
+    /// Takes the value of a message of the leader, whose last piece this is.
+    pub(crate) fn finish_inner_value(&mut self, piece: &[u8]) {
+        let mut command = std::mem::take(&mut self.partial_value);
+        command.extend_from_slice(piece);
+        match self.inner_letter.take() {
+            Some(RESOLVED_LETTER) => self.queue.replace_first(command),
+            _ => self.incoming_subscriptions.append(&mut command),
+        }
+    }
+
+    /// Whether a connection to the leader is needed.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.queue.is_empty() || !self.resubscription.is_empty()
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.queue.memory_bytes() + self.partial_push.capacity()
+        self.queue.memory_bytes() + self.partial_value.capacity() + self.resubscription.capacity()
     }
 }
 
@@ -135,8 +152,10 @@ impl Tunnel {
     pub(crate) fn reset_upstream(&mut self) {
         self.upstream = Upstream::None;
         self.scanner = Default::default();
-        self.partial_push = Vec::new();
-        self.is_resolving = false;
+        self.partial_value = Vec::new();
+        self.inner_letter = None;
+        self.incoming_subscriptions = Vec::new();
+        self.is_retiring = false;
         self.preface = Vec::new();
         self.handshake_input = Vec::new();
         self.is_sending = false;

@@ -9,8 +9,9 @@ use std::collections::VecDeque;
 use engine::args::OwnedArgs;
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 
+use super::results::ReplyResults;
 use super::words::{find_word, write_command, write_mode, write_say, write_word};
 use crate::connection::timeout::BlockingTimeout;
 
@@ -37,6 +38,8 @@ pub struct ProxiedCommand {
     pub harmless: bool,
     /// A read, which might overload the leader.
     pub reads: bool,
+    /// A read that is too cheap to have overloaded the leader. It is resent once if that is lost.
+    pub(crate) is_cheap: bool,
     pub blocking: bool,
     /// The leader reported this read as blocked, so it cannot have caused a leader failure.
     pub is_blocked: bool,
@@ -46,8 +49,10 @@ pub struct ProxiedCommand {
     pub hidden: usize,
     /// The protocol for locally generated replies.
     pub protocol: Protocol,
-    /// A transaction's session changes, applied locally once it has run.
+    /// Session changes, which this node applies once the reply shows that they have run.
     pub after: Vec<OwnedArgs>,
+    /// The position of each of those in its transaction.
+    pub(crate) after_positions: Box<[usize]>,
     /// A local reply that replaces the leader's.
     pub(crate) local_reply: Option<Box<[u8]>>,
     pub(crate) bytes: usize,
@@ -69,6 +74,7 @@ pub struct Queue {
     watches_at_back: bool,
     /// Part of the first command's reply has gone to the client.
     has_partial_reply: bool,
+    results: ReplyResults,
     /// The clients that the first command has killed at this node, and the leader's reply so far.
     killed: Option<(u64, Vec<u8>)>,
 }
@@ -175,7 +181,7 @@ impl Queue {
             end += item.bytes;
             is_sent
         });
-        !self.has_partial_reply && sent.into_iter().all(|item| item.harmless)
+        !self.has_partial_reply && sent.into_iter().all(|item| item.harmless || item.bytes == 0)
     }
 
     /// Appends a command. `session`: the session state, if it has changed.
@@ -232,7 +238,11 @@ impl Queue {
             return false;
         }
         let Some(first) = self.commands.front() else { return false };
-        if first.replies_to_skip == 0 && !first.silent && first.local_reply.is_none() {
+        if first.replies_to_skip > 0 {
+            return true;
+        }
+        self.results.on_piece(bytes, !first.after_positions.is_empty());
+        if !first.silent && first.local_reply.is_none() {
             self.has_partial_reply = true;
             self.killed.as_mut().map_or(out, |(_, reply)| reply).extend_from_slice(bytes);
         }
@@ -247,19 +257,33 @@ impl Queue {
         })
     }
 
+    /// Whether the reply that is being received shows the leader's data to the client.
+    pub(crate) fn shows_data(&self) -> bool {
+        self.has_partial_reply
+            && !self.results.is_error()
+            && self.commands.front().is_some_and(|first| first.reads)
+    }
+
     /// Records that the client has seen output of the first command.
     pub fn note_begun(&mut self) {
         self.has_partial_reply = true;
     }
 
-    /// Handles the end of a reply. Returns a transaction's session changes.
+    /// Handles the end of a reply. Returns the session changes that have run.
     pub fn on_reply_end(&mut self, is_array: bool, out: &mut Vec<u8>) -> Vec<OwnedArgs> {
         let Some(first) = self.commands.front_mut() else { return Vec::new() };
         if first.replies_to_skip > 0 {
             first.replies_to_skip -= 1;
             return Vec::new();
         }
-        let session_changes = if is_array { std::mem::take(&mut first.after) } else { Vec::new() };
+        let has_run = if first.kind == Kind::Exec { is_array } else { !self.results.is_error() };
+        let mut session_changes =
+            if has_run { std::mem::take(&mut first.after) } else { Vec::new() };
+        if !ExtraFault::FailedChangeApplied.is_injected() {
+            let mut positions = first.after_positions.iter();
+            session_changes
+                .retain(|_| positions.next().is_none_or(|at| !self.results.is_element_error(*at)));
+        }
         self.pop(out);
         while self.commands.front().is_some_and(|item| item.bytes == 0) {
             self.pop(out);
@@ -274,9 +298,10 @@ impl Queue {
             write_kill_reply(out, count, &reply);
         }
         out.extend_from_slice(first.local_reply.as_deref().unwrap_or_default());
+        let results = std::mem::take(&mut self.results);
         match first.kind {
             Kind::Plain | Kind::Subscribe => {}
-            Kind::Watch => self.watches_at_front = true,
+            Kind::Watch => self.watches_at_front |= !results.is_error(),
             Kind::Unwatch | Kind::Exec => self.watches_at_front = false,
         }
         if first.session_bytes > 0 {
@@ -295,15 +320,16 @@ impl Queue {
         }
     }
 
-    /// After losing the leader, fails the reads in flight instead of resending them: one may have
-    /// overloaded that leader. Each becomes a no-op that keeps its error in reply order.
+    /// After losing the leader, fails the costly reads in flight instead of resending them: one may
+    /// have overloaded that leader. Each becomes a no-op that keeps its error in reply order.
     pub fn give_up_reads(&mut self, error: &str) {
         let (text, sent) = (std::mem::take(&mut self.buffer), self.sent);
         let mut start = std::mem::take(&mut self.answered);
         for item in &mut self.commands {
-            let is_suspect = item.reads && !std::mem::take(&mut item.is_blocked);
-            let (encoded, should_fail) =
-                (&text[start..start + item.bytes], start < sent && is_suspect);
+            let is_cleared = std::mem::take(&mut item.is_blocked);
+            let is_suspect = start < sent && item.reads && !is_cleared;
+            let should_fail = is_suspect && !std::mem::take(&mut item.is_cheap);
+            let encoded = &text[start..start + item.bytes];
             start += item.bytes;
             if !should_fail {
                 self.buffer.extend_from_slice(encoded);
@@ -338,6 +364,7 @@ impl Queue {
     /// Returns whether a future EXEC has lost its watches; a queued one fails as if keys changed.
     pub fn rewind(&mut self) -> bool {
         self.sent = self.answered;
+        self.results = ReplyResults::default();
         self.commands.iter_mut().for_each(|item| item.replies_to_skip = item.hidden);
         if !std::mem::take(&mut self.watches_at_front) || is_injected(Fault::WatchForgotten) {
             return false;
@@ -350,7 +377,8 @@ impl Queue {
             }
             Some(_) => false,
             None => {
-                self.watches_at_back = false;
+                self.watches_at_back = self.commands.iter().any(|item| item.kind == Kind::Watch)
+                    && !ExtraFault::ResentWatchForgotten.is_injected();
                 true
             }
         }
@@ -379,6 +407,11 @@ impl Queue {
     /// The session state to send first to a new leader.
     pub fn session(&self) -> &[u8] {
         &self.session
+    }
+
+    /// Records a session state that no command has carried to the leader. None may be queued.
+    pub(crate) fn set_session(&mut self, session: Vec<u8>) {
+        self.session = session;
     }
 
     /// Answers every queued command with an error.

@@ -2,7 +2,7 @@
 
 use memchr::memchr;
 
-use super::words::{PUSH_LETTER, RESOLVED_LETTER};
+use super::words::{MOVED_LETTER, PUSH_LETTER, RESOLVED_LETTER};
 
 /// The kind of a scanned part of the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +109,8 @@ impl Scanner {
                 }
                 State::ControlEnd { letter } => {
                     self.state = State::TypeByte;
-                    self.next_is_push = matches!(letter, PUSH_LETTER | RESOLVED_LETTER);
+                    self.next_is_push =
+                        matches!(letter, PUSH_LETTER | RESOLVED_LETTER | MOVED_LETTER);
                     return (offset + 1, ScanResult::Inner(Some(letter)));
                 }
             }

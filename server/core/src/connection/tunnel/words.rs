@@ -5,6 +5,10 @@
 //! | --- | --- |
 //! | `\0client id peer local age_ms` | identifies the client; sent once, first |
 //! | `\0session db protocol name lib-name lib-ver flags` | session state for the next commands |
+//! | `\0resubscribe term kind more name…` | restores subscriptions that left the leader of `term` |
+//!
+//! `kind` is 0 for channels, 1 for patterns and 2 for shard channels. `more` is 0 in a client's
+//! last such command, and 1 in the others.
 //!
 //! The flags are `e` (NO-EVICT), `t` (NO-TOUCH), `u` (ROLLBACK), `r` (CAPA redirect), `k` (the
 //! follower has applied the next CLIENT KILL) or `-`. Others are ignored. A subscriber's flags end
@@ -13,8 +17,8 @@
 //! The user's name and generation follow the flags, except for an unrestricted `default` user.
 //! An older binary without ACLs disconnects such a client, whose permissions it could not check.
 //!
-//! Neither command has a reply. When the follower itself becomes the leader, it replays its
-//! clients' queued commands as local input, using `\0session` and:
+//! These commands have no reply. When the follower itself becomes the leader, it replays its
+//! clients' queued commands as local input, using `\0resubscribe` and:
 //!
 //! | command | meaning |
 //! | --- | --- |
@@ -26,8 +30,10 @@
 //!
 //! | message | meaning |
 //! | --- | --- |
+//! | `\0A\n` | all subscriptions of `\0resubscribe` are restored |
 //! | `\0B\n` | unanswered commands were not run: resend them to the new leader |
 //! | `\0C\n` | disconnect this client |
+//! | `\0M\n` | the next value is a `\0resubscribe` for the new leader; cluster version 10 |
 //! | `\0P\n` | the next value is a push, even if it looks like a reply |
 //! | `\0R\n` | the next value replaces the blocked command on a resend |
 //! | `\0S\n` or `\0U\n` | a subscription command is done; the client is subscribed, or not |
@@ -56,12 +62,19 @@ pub const UNSUBSCRIBED_LETTER: u8 = b'U';
 /// Sent only for XREAD, which older binaries that lack this message never proxy.
 pub const RESOLVED_LETTER: u8 = b'R';
 
+/// Sent before [`GO_ON`] to a subscriber, after a planned hand-over.
+pub(crate) const MOVED: &[u8] = b"\0M\n";
+pub(crate) const MOVED_LETTER: u8 = b'M';
+pub(crate) const ARRIVED: &[u8] = b"\0A\n";
+pub(crate) const ARRIVED_LETTER: u8 = b'A';
+
 /// Sent for the target of CLIENT TRACKING REDIRECT, unless it is a subscriber.
 pub const TARGETED: &[u8] = b"\0T\n";
 pub const TARGETED_LETTER: u8 = b'T';
 
 pub(crate) const CLIENT: &[u8] = b"\0client";
 pub(crate) const SESSION: &[u8] = b"\0session";
+pub(crate) const RESUBSCRIBE: &[u8] = b"\0resubscribe";
 pub(crate) const MODE: &[u8] = b"\0mode";
 pub(crate) const SAY: &[u8] = b"\0say";
 pub(crate) const END: &[u8] = b"\0end";

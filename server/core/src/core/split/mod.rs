@@ -14,6 +14,7 @@ pub(super) use switch::{on_message_during_switch, untag};
 use super::{Core, spread};
 use crate::context::COORDINATOR;
 use crate::mesh::split::{CoreStatus, Goal, Order, Parent, ShardEnd, Step};
+use crate::replica::lead::barrier::Reason;
 
 /// A slice moves this many keys, in about 0.3 ms. Slices leave most of the time to clients.
 const SLICE_KEYS: usize = 1500;
@@ -74,7 +75,8 @@ pub(super) fn on_step(core: &mut Core, step: Step) {
         }
         Step::Order(Order::Poll(poll, goal)) => {
             state.was_busy |= state.goal.replace(goal).is_none();
-            (state.poll, replication.handover.is_splitting) = (Some(poll), true);
+            state.poll = Some(poll);
+            replication.handover.barrier.hold(Reason::Split);
         }
         Step::Order(Order::Resume { is_bound }) => {
             state.is_bound = is_bound;
@@ -98,16 +100,14 @@ pub(super) fn on_step(core: &mut Core, step: Step) {
 }
 
 fn resume(core: &mut Core) {
-    let replication = &mut core.replication;
-    (replication.split.goal, replication.split.poll, replication.handover.is_splitting) =
-        (None, None, false);
+    (core.replication.split.goal, core.replication.split.poll) = (None, None);
+    core.release_barrier(Reason::Split);
     for shard in core.context.local_shards() {
         if core.replication.is_spread() {
             spread::broadcast_leader_state(core, shard, core.replication.local_lead_state(shard).0);
         }
         core.waiting.wake_keys(&core.store.shards, &[shard]);
     }
-    core.context.backpressure.mark_stalled();
     core.refresh_serving();
 }
 
@@ -199,15 +199,14 @@ fn answer_poll(core: &mut Core) {
 
 /// Whether nothing in progress on this core refers to a shard by its number.
 fn is_idle(core: &Core) -> bool {
-    let Core { checkpoints, replication, clients, read_points, searches, pubsub, .. } = core;
-    !core.has_pending_operations()
+    let Core { checkpoints, replication, clients, read_points, searches, .. } = core;
+    core.is_drained()
         && !checkpoints.uses_directory()
         && !replication.catch_up.is_receiving()
         && !replication.replicas.has_large_entries()
         && !read_points.is_limited
         && searches.pending.is_empty()
         && searches.tasks.is_empty()
-        && !pubsub.has_unreleased_events()
         && clients.migrations.by_client.is_empty()
 }
 

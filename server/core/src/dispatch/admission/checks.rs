@@ -110,7 +110,7 @@ fn must_wait(core: &Core, operation: Operation<'_>) -> bool {
     is_held_by_pause(core, operation)
 }
 
-/// CLIENT PAUSE.
+/// CLIENT PAUSE, and the barrier of a final cut or of arriving subscribers.
 #[inline(always)]
 fn is_held_by_pause(Core { context, scripts, .. }: &Core, operation: Operation<'_>) -> bool {
     context.pause.is_on()

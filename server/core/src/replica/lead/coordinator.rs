@@ -24,6 +24,7 @@ impl Replication {
             Some(epoch) => self.leadership.open_epoch_if_entered(context, epoch),
             None => self.resolve_or_begin_epoch(context, store),
         };
+        self.drive_subscriber_wait(context);
         self.leadership.broadcast_lease(&self.replicas, context);
         self.leadership.broadcast_leader(&self.replicas, &self.handover, context);
         made_progress
@@ -105,6 +106,7 @@ impl Replication {
         let epochs =
             self.leadership.coordinator.statuses.iter().flatten().map(|status| status.period);
         let epoch = epochs.max().unwrap_or_default().next();
+        self.expect_subscribers(context, epoch);
         self.leadership.coordinator.opening_epoch = Some(epoch);
         self.leadership.coordinator.announced_lease_ns = 0;
         for core in 0..context.config.cores as u16 {

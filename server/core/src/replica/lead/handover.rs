@@ -162,14 +162,16 @@ impl Replication {
         targets.filter_map(|node| self.replicas.max_lag_of(node)).min()
     }
 
-    /// Advances the hand-over. `is_drained`: this core has nothing in flight.
-    pub(crate) fn drive_handover(&mut self, context: &mut Context, is_drained: bool) {
+    /// Advances the hand-over. `subscribers`: how many are to move, once nothing is in flight here.
+    pub(crate) fn drive_handover(&mut self, context: &mut Context, subscribers: Option<usize>) {
         let now_ns = context.now.mono_ns;
 
         match self.handover.stage {
             Stage::Idle | Stage::Growing => {}
+            // A pause would keep the previous leader's subscribers from arriving.
+            Stage::CatchingUp { .. } if self.handover.subscribers.wait.is_some() => {}
             Stage::CatchingUp { deadline_ns } => match self.min_candidate_lag(context) {
-                Some(lag) if lag <= HANDOVER_CLOSE_ENTRIES => {
+                Some(lag) if lag <= HANDOVER_CLOSE_ENTRIES && !self.has_subscriber_notice() => {
                     self.handover.drained.clear();
                     self.broadcast_handover_step(
                         context,
@@ -182,7 +184,7 @@ impl Replication {
                 _ => {}
             },
             Stage::Draining { deadline_ns } => {
-                self.report_if_drained(context, is_drained);
+                self.report_if_drained(context, subscribers);
                 let deadline_ns = match takes_rare_path(Point::HandoverGivenUp) {
                     true => now_ns,
                     false => deadline_ns,
@@ -231,8 +233,8 @@ impl Replication {
     }
 
     /// Reports to the coordinator that this core has drained, and which followers are caught up.
-    fn report_if_drained(&mut self, context: &mut Context, is_drained: bool) {
-        if !is_drained && !is_injected(Fault::HandoverUndrained) {
+    fn report_if_drained(&mut self, context: &mut Context, subscribers: Option<usize>) {
+        if subscribers.is_none() && !is_injected(Fault::HandoverUndrained) {
             return;
         }
         let caught_up: Vec<NodeId> = self
@@ -243,7 +245,12 @@ impl Replication {
             return;
         }
         self.handover.reported_caught_up = Some(caught_up.clone());
-        let drained = Drained { from: context.id, pause_id: self.handover.pause_id, caught_up };
+        let drained = Drained {
+            from: context.id,
+            pause_id: self.handover.pause_id,
+            caught_up,
+            subscriber_count: subscribers.unwrap_or(0) as u64,
+        };
         match context.is_coordinator() {
             true => self.handover.record_drained(drained),
             false => context.outbox.send(COORDINATOR, Message::Drained(Box::new(drained))),
@@ -267,6 +274,7 @@ impl Replication {
             false => None,
         };
         let Some(&to) = to else { return false };
+        self.announce_subscribers(context, to, drained.iter().map(|it| it.subscriber_count).sum());
         self.broadcast_handover_step(context, &HandoverStep::Transfer { to });
         true
     }

@@ -5,9 +5,11 @@
 //! - [`transitions`]: a replica's state machine. [`aside`]: avoids a reload after losing
 //!   leadership.
 //! - [`serving`]: what clients may do. [`handover`]: planned failover. [`stopping`]: shutdown.
+//! - `barrier`: pauses clients. `subscribers`: a new leader waits for its predecessor's.
 //! - [`growth`]: a standalone server becomes a one-node cluster.
 
 pub mod aside;
+pub(crate) mod barrier;
 pub mod coordinator;
 pub mod growth;
 pub mod handover;
@@ -15,14 +17,16 @@ pub mod serving;
 mod shard_handover;
 pub mod single_leader;
 pub mod stopping;
+mod subscribers;
 pub mod transitions;
 
 use std::collections::BTreeMap;
 
 use base::machine::founding::Founding;
 use replication::group::NodeId;
-use replication::ids::Index;
+use replication::ids::{Index, Term};
 
+use self::barrier::{Barrier, Reason};
 use crate::mesh::growth::IdleReport;
 use crate::mesh::lead::{CoreStatus, Drained, LeaderEpoch};
 use crate::routes::fan_out::messages::Requester;
@@ -120,8 +124,8 @@ pub struct Handover {
     target: Option<NodeId>,
     /// No transfer: the epoch ends in order to switch to per-shard leaders or to split shards.
     is_layout_change: bool,
-    /// Commands are paused for an online split.
-    pub(crate) is_splitting: bool,
+    pub(crate) barrier: Barrier,
+    subscribers: Subscribers,
     /// The node shuts down afterwards, whatever the outcome.
     is_shutdown: bool,
     /// When commands were paused.
@@ -151,7 +155,13 @@ impl Handover {
     /// Whether commands are paused for draining, as opposed to a missing lease.
     #[inline]
     pub fn holds_commands(&self) -> bool {
-        self.is_splitting || self.is_draining()
+        self.barrier.stops_input()
+    }
+
+    /// Whether commands are paused for an online split.
+    #[inline]
+    pub(crate) fn is_splitting(&self) -> bool {
+        self.barrier.holds(Reason::Split)
     }
 
     /// Whether a hand-over or the conversion into a cluster has paused commands.
@@ -210,6 +220,13 @@ impl Handover {
     }
 
     fn enter(&mut self, stage: Stage) {
+        self.barrier.release(Reason::Handover);
+        self.barrier.release(Reason::Growth);
+        match stage {
+            Stage::Draining { .. } => self.barrier.hold(Reason::Handover),
+            Stage::Growing => self.barrier.hold(Reason::Growth),
+            _ => {}
+        }
         self.stage = stage;
         self.wants_turn = true;
     }
@@ -229,6 +246,31 @@ impl Handover {
     pub(crate) fn shutdown_since_ns(&self) -> u64 {
         self.shutdown.since_ns
     }
+}
+
+/// The subscribers that move with a hand-over.
+#[derive(Default)]
+struct Subscribers {
+    /// At the old leader: the epoch that was handed over, and its term.
+    departure: Option<(LeaderEpoch, Term)>,
+    /// At the next leader's coordinator: that term, and the number of subscribers.
+    notice: Option<(Term, u64)>,
+    /// At the new leader: the epoch in which this core accepts the subscribers of a term.
+    accepted: Option<(LeaderEpoch, Term)>,
+    /// The last epoch whose commands were held.
+    held_epoch: LeaderEpoch,
+    wait: Option<SubscriberWait>,
+}
+
+/// The coordinator's wait for the subscribers.
+struct SubscriberWait {
+    epoch: LeaderEpoch,
+    missing_count: u64,
+    /// It ends if no subscriber arrives until the first time, and at the second in any case.
+    quiet_until_ns: u64,
+    deadline_ns: u64,
+    /// The cores that have yet to confirm the end. `None` before they were asked.
+    open_cores: Option<usize>,
 }
 
 /// Shutdown progress of the node's cores. A core is quiet when it owes no replies.

@@ -3,7 +3,6 @@
 use base::machine::io::ConnId;
 
 use crate::connection::Connection;
-use crate::mesh::lead::LeaderEpoch;
 
 #[non_exhaustive]
 pub enum MoveMessage {
@@ -22,6 +21,5 @@ pub enum MoveMessage {
     /// The socket follows through the runtime.
     State {
         connection: Box<Connection>,
-        epoch: LeaderEpoch,
     },
 }

@@ -56,8 +56,8 @@ pub(crate) fn on_message(core: &mut Core, message: MoveMessage) {
             }
         }
         MoveMessage::Cancel => finish_arrival(core),
-        MoveMessage::State { connection, epoch } => {
-            core.client_moves.awaiting_socket.insert(connection.client_id, (connection, epoch));
+        MoveMessage::State { connection } => {
+            core.client_moves.awaiting_socket.insert(connection.client_id, connection);
         }
     }
 }
@@ -74,8 +74,7 @@ pub(crate) fn hand_over(core: &mut Core) {
         };
         core.clients.connections.on_moved_out(&connection);
         let bytes = MovedClient::encode(connection.client_id);
-        let epoch = core.replication.leadership.epoch();
-        send(core, to, MoveMessage::State { connection, epoch });
+        send(core, to, MoveMessage::State { connection });
         // The state must reach the target before the socket.
         core.context.flush_outbox();
         core.context.outputs.push(Output::HandOver { conn, to, bytes });
@@ -86,12 +85,11 @@ pub(crate) fn hand_over(core: &mut Core) {
 #[cold]
 pub(crate) fn on_socket(core: &mut Core, conn: ConnId, client_id: u64) {
     let arrived = core.client_moves.awaiting_socket.remove(&client_id);
-    let (mut connection, epoch) = arrived.expect("the state precedes the socket");
+    let mut connection = arrived.expect("the state precedes the socket");
     let auth = &mut core.context.auth;
     auth.tokens.next_expiry_ns = auth.tokens.next_expiry_ns.min(connection.login.expires_ns);
-    let may_stay = is_injected(Fault::MovedClientUnchecked)
-        || refresh_login(&auth.users, &mut connection)
-            && epoch == core.replication.leadership.epoch();
+    let may_stay =
+        is_injected(Fault::MovedClientUnchecked) || refresh_login(&auth.users, &mut connection);
     (connection.id, connection.waiting) = (conn, Waiting::Nothing);
     (connection.dirty, connection.runnable, connection.receive_paused) = (false, false, false);
     core.clients.connections.on_moved_in(*connection);

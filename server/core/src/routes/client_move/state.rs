@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use base::machine::io::ConnId;
 
 use crate::connection::Connection;
-use crate::mesh::lead::LeaderEpoch;
 use crate::routes::fan_out::messages::{CoreRequest, Requester};
 
 #[derive(Default)]
@@ -16,7 +15,7 @@ pub(crate) struct ClientMoves {
     /// Accepted offers whose clients are not yet in this core's table.
     pub(super) expected: usize,
     /// By client id.
-    pub(super) awaiting_socket: BTreeMap<u64, (Box<Connection>, LeaderEpoch)>,
+    pub(super) awaiting_socket: BTreeMap<u64, Box<Connection>>,
     /// While there are any, no client leaves and no offer is accepted.
     pub(super) deferred_requests: Vec<(Requester, CoreRequest)>,
 }

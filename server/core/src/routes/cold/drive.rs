@@ -50,6 +50,11 @@ pub(crate) fn run(core: &mut Core) {
 pub(crate) fn on_message(core: &mut Core, step: Step) {
     match step {
         Step::Backfill(message) => crate::core::archive::on_backfill_message(core, message),
+        Step::Subscribers(epoch, step) => {
+            if core.replication.on_subscriber_step(&mut core.context, epoch, step) {
+                core.release_barrier(crate::replica::lead::barrier::Reason::Subscribers);
+            }
+        }
         Step::Loaded(read) => reads::install(core, read),
         Step::Peer { from, body } => peers::on_message(core, from, &body),
     }

@@ -298,7 +298,7 @@ impl Core {
             }
             CoreRequest::Failover(request) => replication.obey_failover(context, *request),
             CoreRequest::ResetStats => self.reset_stats(),
-            CoreRequest::Unpause => self.unpause(),
+            CoreRequest::Unpause => self.end_pause(),
             CoreRequest::Refused(refusal) => record_denial(context, refusal),
             CoreRequest::ResetAclLog => context.auth.acl_log.reset(),
             CoreRequest::ResetSizeLog(log) => context.measures.size_logs[*log].reset(),

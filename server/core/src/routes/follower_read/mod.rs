@@ -32,7 +32,7 @@ const BEHIND_CLIENT: &str = "CLUSTERDOWN This node has lost its primary, and may
 /// Such reads go one at a time, since the leader's cores would run them concurrently.
 pub(crate) fn needs_leader(
     core: &mut Core,
-    connection: &mut Connection,
+    connection: &Connection,
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> bool {
@@ -45,9 +45,7 @@ pub(crate) fn needs_leader(
     }
     core.read_points.last_read_ns = Some(core.context.now.mono_ns);
     let needed = core.shards_of_operation(connection, spec, args);
-    let is_behind = !is_in_order(core, connection, only_shard(connection, spec, &needed));
-    connection.replies.order.has_read_ahead = is_behind;
-    is_behind
+    !is_in_order(core, connection, only_shard(connection, spec, &needed))
 }
 
 /// Admits a command that this follower answers. The leader owes the client no reply.

@@ -28,7 +28,7 @@ pub(crate) fn on_message(core: &mut Core, ReadPointMessage(step): ReadPointMessa
         Step::Collected { node, indexes } => {
             leader::on_collected(points, replication, node, indexes)
         }
-        Step::Response { .. } if replication.handover.is_splitting => {}
+        Step::Response { .. } if replication.handover.is_splitting() => {}
         Step::Response { asked_ns, point } => points.exchange.on_response(context, asked_ns, point),
         Step::Prepare { attempt, point: Some(point) } => {
             (points.preparing, points.is_limited) = (Some((attempt, point)), true)

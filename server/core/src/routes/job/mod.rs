@@ -29,6 +29,7 @@ use replication::fault::{Fault, is_injected};
 
 use self::slice::{Halt, JobClient, JobSlice};
 use self::state::job::{Job, JobKind, LongJob, ShardHold, WatchState};
+use crate::admin::hello::apply_login;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
@@ -304,7 +305,11 @@ impl Core {
             _ => reply.array(job.ends.len()),
         });
         let mut start = 0;
-        for (command, &end) in transaction.commands().iter().zip(&job.ends) {
+        for (position, (command, &end)) in transaction.commands().iter().zip(&job.ends).enumerate()
+        {
+            if transaction.logins.binary_search(&position).is_ok() && job.has_succeeded(position) {
+                connection.closing |= !apply_login(&self.context, connection, command.as_args());
+            }
             match &job.replies[start..end] {
                 [] => self.exec_queued_command(connection, command),
                 reply => connection.replies.begin().0.extend_from_slice(reply),

@@ -3,6 +3,7 @@
 //! A long job is one that keeps its shards exclusively across several slices.
 
 mod client;
+mod logins;
 mod memory;
 mod rollback;
 mod survey;
@@ -113,7 +114,10 @@ impl<'a> JobSlice<'a> {
         let mut result = match transaction {
             _ if self.job.rollback.is_some() => Ok(()),
             Some(transaction) => {
-                let result = self.run_transaction(transaction);
+                let result = match transaction.logins.is_empty() {
+                    true => self.run_transaction(transaction),
+                    false => self.run_with_logins(transaction),
+                };
                 self.core.context.close_draft();
                 result
             }
@@ -195,7 +199,7 @@ impl<'a> JobSlice<'a> {
     }
 
     fn run_queued(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
-        use ServerCommand::{Eval, Function, Publish, Script, Search, Select};
+        use ServerCommand::{Auth, Eval, Function, Hello, Publish, Script, Search, Select};
         if self.job.run.is_none()
             && let Some(reply) = self.job.large_reply.take()
         {
@@ -223,7 +227,8 @@ impl<'a> JobSlice<'a> {
                 self.core.context.complete_command(started, (spec, args), bytes, client);
             }
             Run::Server(Function | Script) if spec.has(ALLOW_BUSY) => {}
-            Run::Engine(_) | Run::Server(Function | Publish | Script | Search | Select) => {
+            Run::Engine(_)
+            | Run::Server(Auth | Function | Hello | Publish | Script | Search | Select) => {
                 self.prepare_command(spec, args, true)?;
                 self.feed_monitors(spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);

@@ -172,14 +172,12 @@ impl Core {
         self.store.custody.deposit(Holder::Round, loan);
     }
 
-    /// Suspends the reserved shards whose keys could expire, once the clock has moved on. The round
-    /// has a time after their reservation, but perhaps before this one.
+    /// Suspends the reserved shards once the clock has moved on. The round has a time after their
+    /// reservation, but perhaps before this one, and a shard's time must not go back.
     #[inline(never)]
-    pub(crate) fn suspend_volatile_reserved(&mut self) {
+    pub(crate) fn suspend_all_reserved(&mut self) {
         for shard in ShardSet::from_slice(self.store.custody.reserved()) {
-            if self.store.shards.get(shard.into()).is_some_and(Shard::has_volatile)
-                && !is_injected(Fault::ReservedKeysExpire)
-            {
+            if self.store.shards.holds(shard.into()) && !is_injected(Fault::ReservedKeysExpire) {
                 self.suspend_reserved(shard);
             }
         }

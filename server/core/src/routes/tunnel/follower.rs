@@ -3,13 +3,17 @@
 //!
 //! Invariant: while a client's proxy queue is not empty, none of its replies is held locally.
 //! Immediate local replies take a slot in the queue; slower commands wait until it is empty.
+//!
+//! Invariant: all queued commands have the connection's present session state (ADR 103). A command
+//! that changes it here waits for an empty queue. One that changes it at the leader is the last in
+//! the queue, and takes effect here with its reply.
 
 use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX};
-use engine::args::Args;
+use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::place::{ClientState, Place};
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::BLOCKING;
+use engine::command::spec::flag::{BLOCKING, FAST, SYSTEM};
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 
@@ -19,6 +23,7 @@ use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::order::Seen;
 use crate::connection::timeout::BlockingTimeout;
+use crate::connection::tunnel::listens::UpstreamObserver;
 use crate::connection::tunnel::queue::{Kind, ProxiedCommand};
 use crate::connection::tunnel::words::write_command;
 use crate::connection::tunnel::{Tunnel, TunnelWait};
@@ -43,30 +48,45 @@ impl Tunnels {
             Run::Server(ServerCommand::Subscribe) => Kind::Subscribe,
             _ => Kind::Plain,
         };
-        if kind == Kind::Subscribe {
+        if kind == Kind::Subscribe && connection.listening.classes != context.config.notified {
+            if connection.is_tunnel_busy() {
+                return waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
+            }
             connection.listening.classes = context.config.notified;
             connection.tunnel.iter_mut().for_each(|tunnel| tunnel.session_stale = true);
         }
+        connection.watch_lost &= kind != Kind::Unwatch;
+        let is_observer_change = UpstreamObserver::awaits_reply_to(spec);
         let proxied = ProxiedCommand {
             kind,
             silent: connection.is_silent(),
-            harmless: spec.is_read() || spec.waits_for_nodes() || spec.is_subscribe(),
-            reads: spec.is_read(),
+            harmless: is_repeatable(spec),
+            reads: shows_data(spec),
+            is_cheap: spec.has(FAST),
             blocking: spec.has(BLOCKING),
             patience: BlockingTimeout::of(spec, args).map(Box::new),
             protocol: connection.protocol,
+            after: Vec::from_iter(is_observer_change.then(|| OwnedArgs::copy_of(args))),
             ..ProxiedCommand::default()
         };
         self.enqueue_for_leader(context, waiting, connection, proxied, |text| {
             write_command(text, args.iter_from(0))
         });
-        if let Some(tunnel) = &mut connection.tunnel {
+        if let Some(tunnel) = connection.tunnel.as_mut().filter(|_| !is_observer_change) {
             tunnel.observer.note(spec, args, false);
         }
-        if spec.is_subscribe() && !connection.closing {
-            // Later local replies depend on the client's subscriptions.
+        // This node checks later commands against the client's subscriptions and rights.
+        if (is_observer_change || spec.is_subscribe() || spec.has(SYSTEM)) && !connection.closing {
             waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
         }
+    }
+
+    /// The client's tunnel, taken out of its connection.
+    pub(crate) fn take_tunnel(&mut self, connection: &mut Connection) -> Box<Tunnel> {
+        connection.tunnel.take().unwrap_or_else(|| {
+            self.clients.insert(connection.id);
+            Box::new(Tunnel { session_stale: true, ..Tunnel::default() })
+        })
     }
 
     /// Queues a command for the leader.
@@ -82,10 +102,7 @@ impl Tunnels {
             connection.replies.order.seen = Seen::Leader;
         }
         let id = connection.id;
-        let mut tunnel = connection.tunnel.take().unwrap_or_else(|| {
-            self.clients.insert(id);
-            Box::new(Tunnel { session_stale: true, ..Tunnel::default() })
-        });
+        let mut tunnel = self.take_tunnel(connection);
         if tunnel.is_half_closed {
             // This connection to the leader is already half-closed.
             assert!(tunnel.queue.is_empty(), "a half-closed tunnel must have no queued commands");
@@ -152,6 +169,22 @@ impl Tunnels {
             });
         }
     }
+}
+
+/// Whether a command changes nothing outside its connection, so that another leader may run it too.
+pub(super) fn is_repeatable(spec: &CommandSpec) -> bool {
+    use ServerCommand::{Echo, Ping, Pubsub, Subscribe, Time, Tracking, Unwatch, Watch};
+    spec.is_read()
+        || spec.waits_for_nodes()
+        || spec.changes_session()
+        || matches!(
+            spec.run,
+            Run::Server(Echo | Ping | Pubsub | Subscribe | Time | Tracking | Unwatch | Watch)
+        )
+}
+
+pub(super) fn shows_data(spec: &CommandSpec) -> bool {
+    spec.is_read() || spec.is_script()
 }
 
 /// Refuses CLIENT REPLY in MULTI: the follower handles it, but the leader runs the transaction.

@@ -26,25 +26,29 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::place::Place;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::SETS_REPLY_MODE;
+use engine::command::spec::flag::{FAST, SETS_REPLY_MODE};
 use engine::command::table::find_command;
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::channel::Channel;
 
-use self::follower::{affects_tracking, execution_site, refuse_in_transaction};
+use self::follower::{
+    affects_tracking, execution_site, is_repeatable, refuse_in_transaction, shows_data,
+};
 use self::redirect::{old_leader_scope_error, redirect_to_leader};
 use self::session::session_of;
 use self::upstream::resume_upstream;
+use crate::admin::hello::apply_login;
 use crate::connection::Connection;
 use crate::connection::login::Login;
 use crate::connection::query::QueryBuffer;
+use crate::connection::tunnel::listens::UpstreamObserver;
 use crate::connection::tunnel::queue::{Kind, ProxiedCommand, write_transaction};
 use crate::connection::tunnel::words::{CLOSE, GO_ON, write_command};
 use crate::connection::tunnel::{TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
-use crate::core::Core;
+use crate::core::{Core, subscribers};
 use crate::mesh::message::Message;
 use crate::replica::lead::Serving;
 use crate::routes::follower_read;
@@ -81,8 +85,14 @@ impl Core {
                 false => self.queue_command(connection, spec, args),
             });
         }
-        if is_login(spec) && !self.prepare_login(connection) {
+        if (spec.changes_session() || is_login(spec))
+            && connection.is_tunnel_busy()
+            && !ExtraFault::SessionChangedEarly.is_injected()
+        {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
+        }
+        if is_login(spec) {
+            self.prepare_login(connection);
         }
         let target = self.choose_node(connection, spec, args);
         if target != Place::Primary
@@ -133,24 +143,14 @@ impl Core {
         }
     }
 
-    /// Whether a login may run now. It waits for proxied commands if the client's token can expire,
-    /// since it would lift that deadline from them. Without a lease on the ACL users, this node may
-    /// accept a revoked password, so the client must also open a new tunnel.
-    fn prepare_login(&mut self, connection: &mut Connection) -> bool {
+    /// Without a lease on the ACL users, this node may accept a revoked password. The client must
+    /// then open a new tunnel, which waits for the lease.
+    fn prepare_login(&mut self, connection: &mut Connection) {
+        let Core { context, replication, waiting, tunnels, .. } = self;
         let is_open = connection.tunnel.as_ref().is_some_and(|it| it.upstream.conn().is_some());
-        let is_in_doubt = is_open && self.replication.lacks_system_lease(&self.context);
-        if connection.is_tunnel_busy() {
-            return !is_in_doubt && connection.login.expires_ns == u64::MAX;
+        if is_open && replication.lacks_system_lease(context) {
+            tunnels.disconnect_upstream(context, waiting, connection, true);
         }
-        if is_in_doubt {
-            self.tunnels.disconnect_upstream(
-                &mut self.context,
-                &mut self.waiting,
-                connection,
-                true,
-            );
-        }
-        true
     }
 
     fn cache_proxied_script(&mut self, spec: &CommandSpec, args: Args<'_>) {
@@ -179,10 +179,10 @@ impl Core {
             self.context.measures.calls.reject(spec);
             return self.reject_command(connection, args, text.as_bytes().into());
         }
+        follower_read::admit(self, connection, spec, args);
         if let Some(tunnel) = &mut connection.tunnel {
             tunnel.session_stale = true;
         }
-        follower_read::admit(self, connection, spec, args);
     }
 
     /// Changes the session of a client subscribed at the leader. Pushes before the reply must use
@@ -253,7 +253,6 @@ impl Core {
             execution_site(connection, spec) == Place::Primary
                 || connection.hears_upstream() && spec.changes_session()
         };
-        let harmless = queued().all(CommandSpec::is_read);
         let may_run_here = !watches && !queued().any(needs_leader);
         if may_run_here && !follower_read::needs_leader(self, connection, spec, args) {
             return self.run_without_proxy(connection, spec, args);
@@ -262,55 +261,64 @@ impl Core {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
         }
         let Some(transaction) = connection.transaction.take() else { return };
-        let changes_session =
-            |command: &&OwnedArgs| spec_of(command).is_some_and(CommandSpec::changes_session);
-        let session_changes: Vec<OwnedArgs> =
-            transaction.commands().iter().filter(changes_session).cloned().collect();
+        let commands = transaction.commands();
+        let is_change =
+            |spec: &CommandSpec| spec.changes_session() || UpstreamObserver::awaits_reply_to(spec);
+        let positions =
+            (0..commands.len()).filter(|at| spec_of(&commands[*at]).is_some_and(is_change));
+        let positions: Box<[usize]> = positions.collect();
+        let is_barrier = !positions.is_empty() || transaction.edits_system;
+        let specs = || transaction.specs.iter().copied();
         let proxied = ProxiedCommand {
             kind: Kind::Exec,
             silent: connection.is_silent(),
-            harmless,
-            reads: true,
-            hidden: 1 + transaction.commands().len(),
+            harmless: specs().all(is_repeatable),
+            reads: specs().any(shows_data),
+            is_cheap: specs().all(|spec| spec.has(FAST)),
+            hidden: 1 + commands.len(),
             protocol: connection.protocol,
-            after: session_changes,
+            after: positions.iter().map(|at| commands[*at].clone()).collect(),
+            after_positions: positions,
             ..ProxiedCommand::default()
         };
-        let has_session_changes = !proxied.after.is_empty();
-        self.tunnels.enqueue_for_leader(
-            &mut self.context,
-            &mut self.waiting,
-            connection,
-            proxied,
-            |text| write_transaction(text, transaction.commands()),
-        );
-        for command in transaction.commands() {
-            if let (Some(tunnel), Some(spec)) = (&mut connection.tunnel, spec_of(command)) {
-                tunnel.observer.note(spec, command.as_args(), true);
+        let Core { context, waiting, tunnels, .. } = self;
+        tunnels.enqueue_for_leader(context, waiting, connection, proxied, |text| {
+            write_transaction(text, commands)
+        });
+        connection.tunnel.iter_mut().for_each(|tunnel| tunnel.observer.is_caching_given = false);
+        for command in commands.iter() {
+            if let Some(spec) = spec_of(command) {
                 self.cache_proxied_script(spec, command.as_args());
             }
         }
-        if has_session_changes {
+        if is_barrier {
             self.waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
         }
     }
 
-    /// Applies locally the session changes of a transaction that ran at the leader.
-    pub(crate) fn apply_session_changes(&mut self, connection: &mut Connection) {
-        let Some(tunnel) = &mut connection.tunnel else { return };
-        let commands = std::mem::take(&mut tunnel.session_changes);
-        if !commands.is_empty() {
-            // The leader no longer has the state that was last sent to it.
-            tunnel.session.clear();
-            tunnel.session_stale = true;
-        }
+    /// Applies the session changes that the leader has run.
+    #[cold]
+    fn apply_session_changes(&mut self, connection: &mut Connection, commands: Vec<OwnedArgs>) {
         for command in commands {
             let args = command.as_args();
             let Ok(spec) = find_command(args) else { continue };
-            let Run::Server(server) = spec.run else { continue };
-            let (_, start) = connection.replies.begin();
-            self.run_server_command(connection, server, spec, args, true);
-            connection.replies.discard_from(start);
+            match (spec.run, &mut connection.tunnel) {
+                (Run::Server(ServerCommand::Auth | ServerCommand::Hello), _) => {
+                    connection.closing |= !apply_login(&self.context, connection, args);
+                }
+                (Run::Server(server), _) if spec.changes_session() => {
+                    let (_, start) = connection.replies.begin();
+                    self.run_server_command(connection, server, spec, args, true);
+                    connection.replies.discard_from(start);
+                }
+                (_, Some(tunnel)) => tunnel.observer.note(spec, args, false),
+                (_, None) => {}
+            }
+        }
+        let session = session_of(connection);
+        if let Some(tunnel) = &mut connection.tunnel {
+            tunnel.session.clone_from(&session);
+            tunnel.queue.set_session(session);
         }
     }
 
@@ -417,7 +425,11 @@ impl Core {
         let Some(client) = self.tunnels.client_by_upstream.get(&conn).copied() else { return };
         let Some(mut connection) = self.clients.connections.take(client) else { return };
         self.tunnels.read_upstream(&mut self.context, &mut self.waiting, &mut connection, bytes);
-        self.apply_session_changes(&mut connection);
+        if let Some(tunnel) = connection.tunnel.as_mut().filter(|it| !it.session_changes.is_empty())
+        {
+            let commands = std::mem::take(&mut tunnel.session_changes);
+            self.apply_session_changes(&mut connection, commands);
+        }
         self.tunnels.drive_tunnel(
             &mut self.context,
             &self.replication,
@@ -490,7 +502,7 @@ impl Core {
             }
             self.cancel_wait(&mut connection);
             self.unwatch_all(&mut connection);
-
+            subscribers::send_to_follower(self, &mut connection);
             connection.query = QueryBuffer::default();
             connection.farewell = Some(GO_ON);
             connection.closing = true;

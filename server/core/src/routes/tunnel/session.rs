@@ -1,7 +1,7 @@
 //! Internal commands that transfer a proxied client's session state from follower to leader.
 //!
-//! A follower that becomes leader replays its queued commands locally, and uses the same internal
-//! commands to restore each one's session.
+//! A follower that becomes leader replays its queued commands locally, under the state that the
+//! connection has.
 
 use std::net::SocketAddr;
 
@@ -77,7 +77,8 @@ pub fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
 pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
     let result = match (args.at(0), args.len()) {
         (CLIENT, 5) if connection.is_tunnelled() => set_client(connection, args, context.now),
-        (SESSION, 7 | 9) => set_session(context, connection, args),
+        (SESSION, 7 | 9) if connection.is_tunnelled() => set_session(context, connection, args),
+        (SESSION, _) if connection.replays_own() => Some(()),
         (MODE, 2) if connection.replays_own() => {
             connection.reply_mode =
                 if args.at(1) == b"on" { ReplyMode::On } else { ReplyMode::Off };

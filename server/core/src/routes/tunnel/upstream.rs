@@ -1,9 +1,10 @@
 //! A tunnel (a proxied client's connection to the leader): connecting, sending and reconnecting.
 //!
 //! Commands are sent after the leader's hello. If the connection then breaks, their outcome is
-//! unknown and the client is disconnected, unless only reads were in flight. Those get an error and
-//! no retry, since a command that crashed one leader must not crash the next. A leader that hands
-//! over reports that the rest did not run, and the rest is resent to its successor.
+//! unknown and the client is disconnected, unless all that were in flight can be repeated. A costly
+//! read gets an error instead, since a command that crashed one leader must not crash the next. A
+//! leader that hands over reports that the rest did not run, and the rest is resent to its
+//! successor.
 
 use base::limits::{
     TUNNEL_DRAIN_NS_MAX, TUNNEL_FAREWELL_NS_MAX, TUNNEL_PRIMARY_NS_MAX, TUNNEL_SEND_BYTES_MAX,
@@ -15,15 +16,15 @@ use replication::fault::{Fault, is_injected};
 use replication::link::hello::HELLO_BYTES;
 
 use super::follower::fail_proxied_commands;
-use super::session::{session_of, write_client, write_end};
+use super::session::{write_client, write_end};
 use super::state::ATTEMPTS_FROM;
 use super::state::Tunnels;
 use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::tunnel::scanner::ScanResult;
 use crate::connection::tunnel::words::{
-    CLOSE_LETTER, GO_ON_LETTER, PUSH_LETTER, RESOLVED_LETTER, SUBSCRIBED_LETTER, TARGETED_LETTER,
-    UNSUBSCRIBED_LETTER, write_command, write_mode,
+    ARRIVED_LETTER, CLOSE_LETTER, GO_ON_LETTER, MOVED_LETTER, PUSH_LETTER, RESOLVED_LETTER,
+    SUBSCRIBED_LETTER, TARGETED_LETTER, UNSUBSCRIBED_LETTER, write_command, write_mode,
 };
 use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
@@ -37,6 +38,9 @@ const NO_LEADER_ERROR: &str = "CLUSTERDOWN No primary was found in time. The com
 
 const LEADER_LOST_ERROR: &str = "CLUSTERDOWN The primary was lost while this command read from it. \
                             It was not retried";
+
+/// An incomplete reply is passed on once it exceeds this size. Its command cannot be repeated then.
+const HELD_REPLY_BYTES_MAX: usize = 64 << 10;
 
 impl Tunnels {
     /// Advances a tunnel's state machine.
@@ -53,7 +57,7 @@ impl Tunnels {
             Serving::Everything => return self.retire_tunnel(context, waiting, connection),
         };
         let Some(tunnel) = &mut connection.tunnel else { return };
-        tunnel.is_scheduled = false;
+        (tunnel.is_scheduled, tunnel.is_retiring) = (false, false);
         let has_no_leader = leader.is_none() || tunnel.failures > 0;
         if connection.ended && has_no_leader && tunnel.queue.will_wait_for_key() {
             // A blocked client has disconnected or half-closed. End the wait, as the leader would.
@@ -76,7 +80,7 @@ impl Tunnels {
         match tunnel.upstream {
             Upstream::None if replication.delays_new_tunnels(context) => {}
             // No new connection is opened during shutdown.
-            Upstream::None if !tunnel.queue.is_empty() && !context.lifecycle.is_draining() => {
+            Upstream::None if tunnel.has_work() && !context.lifecycle.is_draining() => {
                 let Some((leader, address)) =
                     leader.and_then(|node| Some((node, replication.links.address_of(node)?)))
                 else {
@@ -113,7 +117,7 @@ impl Tunnels {
     ) {
         let now_ns = context.now.mono_ns;
         let Some(tunnel) = &mut connection.tunnel else { return };
-        if tunnel.queue.is_empty() || matches!(tunnel.upstream, Upstream::Open { .. }) {
+        if !tunnel.has_work() || matches!(tunnel.upstream, Upstream::Open { .. }) {
             tunnel.waits_since_ns = None;
             return;
         }
@@ -123,6 +127,7 @@ impl Tunnels {
             return self.wake_by(deadline_ns);
         }
         tunnel.waits_since_ns = None;
+        tunnel.resubscription = Vec::new();
         fail_proxied_commands(context, connection, NO_LEADER_ERROR);
         // Abandon a handshake that is still pending, so that it can be retried.
         self.disconnect_upstream(context, waiting, connection, true);
@@ -137,11 +142,11 @@ impl Tunnels {
         connection: &mut Connection,
     ) -> bool {
         let now_ns = context.now.mono_ns;
-        let Some(tunnel) = &mut connection.tunnel else { return false };
-        if !tunnel.queue.is_under_way() {
+        if !awaits_old_leader(connection) {
             self.disconnect_upstream(context, waiting, connection, true);
             return true;
         }
+        let Some(tunnel) = &mut connection.tunnel else { return false };
         let deadline_ns =
             *tunnel.stale_leader_since_ns.get_or_insert(now_ns) + TUNNEL_FAREWELL_NS_MAX;
         if now_ns < deadline_ns {
@@ -160,7 +165,7 @@ impl Tunnels {
         connection: &mut Connection,
     ) {
         // A postponed command must not overtake those that were proxied before it.
-        if connection.is_tunnel_busy()
+        if (connection.is_tunnel_busy() || connection.subscribed_upstream)
             && let Some(command) = connection.waiting.postponed_command().cloned()
         {
             waiting.leave(connection);
@@ -169,21 +174,21 @@ impl Tunnels {
                 Waiting::Tunnel { command: Some(command), until: TunnelWait::Empty },
             );
         }
-        let Some(tunnel) = &connection.tunnel else { return };
-        if tunnel.queue.is_under_way() {
+        self.drain_old_leader(context, waiting, connection);
+        let must_wait = awaits_old_leader(connection);
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        if must_wait {
+            tunnel.is_retiring = true;
             if matches!(connection.waiting, Waiting::Nothing) {
                 waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
             }
-            self.drain_old_leader(context, waiting, connection);
-            if connection.tunnel.as_ref().is_none_or(|tunnel| tunnel.queue.is_under_way()) {
-                return;
-            }
-        } else {
-            self.disconnect_upstream(context, waiting, connection, true);
+            return;
         }
-        let Some(tunnel) = &mut connection.tunnel else { return };
         tunnel.queue.shorten_wait(context.now.mono_ns);
-        let mut replay = tunnel.queue.unroll();
+        let has_work = tunnel.has_work();
+        let mut replay = std::mem::take(&mut tunnel.resubscription);
+        replay.append(&mut tunnel.queue.unroll());
+        connection.subscribed_upstream = false;
         let next = match std::mem::take(&mut connection.waiting) {
             Waiting::Tunnel { command, .. } => command,
             other => {
@@ -191,12 +196,11 @@ impl Tunnels {
                 None
             }
         };
-        if !tunnel.queue.is_empty() || next.is_some() {
+        if has_work || next.is_some() {
             connection.replays.push(match is_injected(Fault::WaitingQueued) {
                 true => None,
                 false => connection.transaction.take(),
             });
-            replay.extend_from_slice(&session_of(connection));
             let is_skipping = connection.reply_mode == ReplyMode::Skipping;
             if is_skipping {
                 write_mode(&mut replay, false);
@@ -251,6 +255,7 @@ impl Tunnels {
             write_client(&mut preface, connection, context.now);
             let Some(tunnel) = &mut connection.tunnel else { return };
             preface.extend_from_slice(tunnel.queue.session());
+            preface.extend_from_slice(&tunnel.resubscription);
             tunnel.preface = preface;
         }
         while !bytes.is_empty() && self.read_next_item(context, waiting, connection, &mut bytes) {}
@@ -270,52 +275,76 @@ impl Tunnels {
         *bytes = rest;
         let (out, _) = connection.replies.begin();
         match item {
-            ScanResult::Part | ScanResult::Reply { .. } if !tunnel.queue.on_piece(chunk, out) => {
-                // An unsolicited reply is the leader's reason for refusing the connection.
-                out.extend_from_slice(chunk);
+            ScanResult::Part
+                if tunnel.partial_value.len() + chunk.len() <= HELD_REPLY_BYTES_MAX =>
+            {
+                tunnel.partial_value.extend_from_slice(chunk)
+            }
+            ScanResult::Part | ScanResult::Reply { .. } if !pass_on_reply(tunnel, chunk, out) => {
                 self.close_after_replies(context, waiting, connection);
                 return false;
             }
             ScanResult::Part => {}
             ScanResult::Reply { array } => {
+                let has_read_ahead = connection.reads_replica && tunnel.queue.shows_data();
                 tunnel.reset_backoff();
                 tunnel.session_changes.extend(tunnel.queue.on_reply_end(array, out));
+                connection.replies.order.has_read_ahead |= has_read_ahead;
             }
             ScanResult::Push if !tunnel.scanner.is_between() => {
-                tunnel.partial_push.extend_from_slice(chunk)
+                tunnel.partial_value.extend_from_slice(chunk)
             }
-            ScanResult::Inner(Some(RESOLVED_LETTER)) => tunnel.is_resolving = true,
-            ScanResult::Push if tunnel.is_resolving => tunnel.finish_resolving(chunk),
+            ScanResult::Push if tunnel.inner_letter.is_some() => tunnel.finish_inner_value(chunk),
             ScanResult::Push => {
-                out.append(&mut std::mem::take(&mut tunnel.partial_push));
+                out.append(&mut std::mem::take(&mut tunnel.partial_value));
                 out.extend_from_slice(chunk);
                 if !connection.subscribed_upstream {
                     // This may be one of several confirmations, which a retry must not duplicate.
                     tunnel.queue.note_begun();
                 }
             }
-            ScanResult::Inner(None | Some(PUSH_LETTER)) => {}
-            ScanResult::Inner(Some(TARGETED_LETTER)) => tunnel.observer.is_target = true,
-            ScanResult::Inner(Some(letter @ (SUBSCRIBED_LETTER | UNSUBSCRIBED_LETTER)))
-                if tunnel.queue.is_asked() =>
-            {
+            ScanResult::Inner(None) => {}
+            ScanResult::Inner(letter) => {
+                return self.on_inner_message(context, waiting, connection, letter);
+            }
+            ScanResult::Broken => return self.on_inner_message(context, waiting, connection, None),
+        }
+        true
+    }
+
+    /// Handles a message of the leader; `None` for invalid output. Returns false to stop reading.
+    fn on_inner_message(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        letter: Option<u8>,
+    ) -> bool {
+        let Some(tunnel) = &mut connection.tunnel else { return false };
+        match letter {
+            Some(PUSH_LETTER) => {}
+            Some(RESOLVED_LETTER | MOVED_LETTER) => tunnel.inner_letter = letter,
+            Some(TARGETED_LETTER) => tunnel.observer.is_target = true,
+            Some(SUBSCRIBED_LETTER | UNSUBSCRIBED_LETTER) if tunnel.queue.is_asked() => {
                 tunnel.reset_backoff();
-                tunnel.queue.on_reply_end(false, out);
-                connection.subscribed_upstream = letter == SUBSCRIBED_LETTER;
+                tunnel.queue.on_reply_end(false, connection.replies.begin().0);
+                connection.subscribed_upstream = letter == Some(SUBSCRIBED_LETTER);
             }
-            ScanResult::Inner(Some(GO_ON_LETTER)) => {
+            Some(ARRIVED_LETTER) => tunnel.resubscription = Vec::new(),
+            Some(GO_ON_LETTER) => {
+                tunnel.resubscription.append(&mut tunnel.incoming_subscriptions);
                 self.disconnect_upstream(context, waiting, connection, true);
                 return false;
             }
-            ScanResult::Inner(Some(CLOSE_LETTER)) if tunnel.is_drained() => {
+            Some(CLOSE_LETTER) if tunnel.is_drained() => {
                 self.disconnect_upstream(context, waiting, connection, true);
                 return false;
             }
-            ScanResult::Inner(Some(CLOSE_LETTER)) => {
+            Some(CLOSE_LETTER) => {
                 self.close_after_replies(context, waiting, connection);
                 return false;
             }
-            ScanResult::Inner(Some(_)) | ScanResult::Broken => {
+            _ => {
                 tracing::error!("cannot parse replies from the leader; closing the connection");
                 self.disconnect_upstream(context, waiting, connection, false);
                 return false;
@@ -376,8 +405,9 @@ impl Tunnels {
         let is_outcome_known = known_not_run || !has_in_flight || is_injected(Fault::TunnelRepeats);
         let had_pushes = tunnel.observer.any() && tunnel.node().is_some();
         tunnel.reset_upstream();
-        if connection.subscribed_upstream || had_pushes && !is_injected(Fault::CacheOutlivesLeader)
-        {
+        let has_lost_subscriptions =
+            connection.subscribed_upstream && tunnel.resubscription.is_empty();
+        if has_lost_subscriptions || had_pushes && !is_injected(Fault::CacheOutlivesLeader) {
             tracing::info!(
                 client = %connection.peer,
                 "subscriber disconnected: the leader changed"
@@ -431,6 +461,32 @@ impl Tunnels {
         }
         must_wait
     }
+}
+
+/// Whether the connected node still owes replies, or may yet send the client's subscriptions.
+fn awaits_old_leader(connection: &Connection) -> bool {
+    connection.tunnel.as_ref().is_some_and(|tunnel| {
+        let is_subscriber = connection.subscribed_upstream && !tunnel.observer.any();
+        tunnel.queue.is_under_way() || is_subscriber && tunnel.node().is_some()
+    })
+}
+
+/// Passes on a piece of a reply, after the earlier ones that were held. False if no command awaits
+/// it: it is then the leader's reason for refusing the connection.
+#[inline]
+fn pass_on_reply(tunnel: &mut Tunnel, piece: &[u8], out: &mut Vec<u8>) -> bool {
+    let mut whole;
+    let mut bytes = piece;
+    if !tunnel.partial_value.is_empty() {
+        whole = std::mem::take(&mut tunnel.partial_value);
+        whole.extend_from_slice(piece);
+        bytes = &whole;
+    }
+    let is_awaited = tunnel.queue.on_piece(bytes, out);
+    if !is_awaited {
+        out.extend_from_slice(bytes);
+    }
+    is_awaited
 }
 
 /// Passes a client's half-close on to the leader after its commands, which may be blocked or paused

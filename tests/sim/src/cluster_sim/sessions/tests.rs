@@ -1,7 +1,18 @@
+//! Searches with these clients, finds planted faults, and scripts cases that they cannot reach.
+
+use replication::fault::ExtraFault;
+
+use crate::cluster_sim::bounds::{MS, leader, others};
 use crate::cluster_sim::plan::{Plan, Trouble};
 use crate::cluster_sim::planted::plan;
-use crate::cluster_sim::world::run;
+use crate::cluster_sim::scripted::{on_seeds, quiet_plan};
+use crate::cluster_sim::world::{World, run};
 use crate::features::{Feature, Features};
+use crate::planted::is_expected;
+use crate::sim::client::Reply;
+use crate::sim::node::QueuedInput;
+
+const SEEDS: u64 = 6;
 
 fn run_seed(seed: u64, only: Trouble) -> Result<(), String> {
     let plan = Plan { nodes: 3, clients: 2, only: Some(only), ..plan(seed) };
@@ -12,13 +23,190 @@ fn run_seed(seed: u64, only: Trouble) -> Result<(), String> {
 }
 
 #[test]
+fn sessions_equal_a_lone_server_through_hand_overs_and_kills() {
+    for (seed, only) in [(4, Trouble::Failover), (7, Trouble::Stop), (8, Trouble::Kill)] {
+        run_seed(seed, only).unwrap();
+    }
+}
+
+#[test]
 #[ignore = "a long search"]
-fn survey() {
-    for seed in 0..40 {
-        for only in [Trouble::Failover, Trouble::Kill] {
-            if let Err(error) = run_seed(seed, only) {
-                println!("{:.3000}", error);
-            }
+fn sessions_equal_a_lone_server_in_many_seeds() {
+    let troubles = [Trouble::Failover, Trouble::Stop, Trouble::Kill, Trouble::Isolation];
+    let runs = (0..30).flat_map(|seed| troubles.map(|only| run_seed(seed, only)));
+    let violations = Vec::from_iter(runs.filter_map(Result::err));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+#[ignore = "a long search"]
+fn planted_session_faults_are_found() {
+    for (fault, violation) in [
+        (ExtraFault::SessionChangedEarly, "lone server"),
+        (ExtraFault::FailedChangeApplied, "lone server"),
+        (ExtraFault::ResentWatchForgotten, "lone server"),
+        (ExtraFault::SubscribersUnawaited, "subscriber"),
+    ] {
+        let finds = |seed: &u64| {
+            let result = fault.plant_in(|| run_seed(*seed, Trouble::Failover));
+            result.is_err_and(|error| is_expected(&error, violation))
+        };
+        let seed = (0..400).find(finds).unwrap_or_else(|| panic!("no seed finds {fault:?}"));
+        println!("seed {seed} finds {fault:?}");
+    }
+}
+
+fn cluster(seed: u64) -> Result<World, String> {
+    World::with_leader(Plan { shards: 4, cores: 2, ..quiet_plan(seed) })
+}
+
+fn hand_over(world: &mut World) -> Result<(), String> {
+    world.pass_time(200 * MS)?;
+    let before = leader(world);
+    world.add_to_all(before, || QueuedInput::Failover);
+    world.pass_time(1_000 * MS)?;
+    (leader(world) != before).then_some(()).ok_or("the leader has not changed".into())
+}
+
+/// Reads replies, which must begin with these texts when they are shown with `{:?}`.
+fn expect(world: &mut World, client: usize, starts: &[&str]) -> Result<(), String> {
+    for start in starts {
+        let reply = format!("{:?}", world.next_reply(client)?);
+        if !reply.starts_with(start) {
+            return Err(format!("client {client} gets {reply}, not {start}"));
         }
     }
+    Ok(())
+}
+
+/// The same pipeline waits at the old leader, at the new one and at the third node.
+fn pipeline_spans_hand_over(
+    seed: u64,
+    [setup, pipeline]: [&str; 2],
+    replies: &[&str],
+) -> Result<(), String> {
+    let mut world = cluster(seed)?;
+    let clients = [0, 1, 2].map(|machine| world.open_client(machine));
+    world.run_ok(clients[0], "CONFIG SET requirepass secret")?;
+    for client in clients {
+        world.run_ok(client, "AUTH secret")?;
+        world.run_ok(client, setup)?;
+        world.send_commands(client, pipeline)?;
+    }
+    hand_over(&mut world)?;
+    clients.into_iter().try_for_each(|client| expect(&mut world, client, replies))
+}
+
+#[test]
+fn reset_logs_out_only_the_commands_after_it() {
+    let commands = ["SELECT 1", "BLPOP gate 1; INCR a; RESET; INCR a"];
+    let replies = ["Null", "Integer", "Simple(\"RESET", "Error(\"NOAUTH"];
+    (0..SEEDS).for_each(|seed| pipeline_spans_hand_over(seed, commands, &replies).unwrap());
+}
+
+#[test]
+fn unwatch_ends_a_watch_that_was_resent() {
+    let pipeline = "BLPOP gate 1; WATCH b; SELECT 0; UNWATCH; INCR b; MULTI; INCR n; EXEC";
+    let replies = ["Null", "Simple", "Simple", "Simple", "Integer", "Simple", "Simple", "Many"];
+    let commands = ["WATCH a", pipeline];
+    let run = || (0..SEEDS).try_for_each(|seed| pipeline_spans_hand_over(seed, commands, &replies));
+    run().unwrap();
+    assert!(ExtraFault::ResentWatchForgotten.plant_in(run).is_err());
+}
+
+/// Its cache would get no invalidations until the leader has run the command.
+fn tracking_is_about_to_end(seed: u64) -> Result<(), String> {
+    let mut world = cluster(seed)?;
+    let clients = others(leader(&world)).into_iter().map(|machine| world.open_client(machine));
+    let clients = Vec::from_iter(clients);
+    for &client in &clients {
+        world.run_ok(client, "CLIENT TRACKING ON")?;
+        world.send_commands(client, "BLPOP gate 0; CLIENT TRACKING OFF")?;
+    }
+    hand_over(&mut world)?;
+    let are_closed = clients.iter().all(|client| world.clients[*client].wire.is_none());
+    are_closed.then_some(()).ok_or("a tracking client stays connected".into())
+}
+
+#[test]
+fn client_is_tracking_until_the_leader_has_ended_that() {
+    on_seeds(SEEDS, tracking_is_about_to_end).unwrap();
+}
+
+/// The leader stops just before the reads reach it.
+fn leader_dies_under_reads(seed: u64) -> Result<(), String> {
+    let mut world = cluster(seed)?;
+    let first = leader(&world);
+    let clients = Vec::from_iter(others(first).into_iter().map(|at| world.open_client(at)));
+    clients.iter().try_for_each(|client| world.run_ok(*client, "SET a 1"))?;
+    world.machines[first].paused_until_ns = u64::MAX / 2;
+    for &client in &clients {
+        world.send_commands(client, "GET a; KEYS *; WATCH a; MULTI; GET a; EXEC")?;
+    }
+    world.pass_time(100 * MS)?;
+    world.machines[first].is_lost = true;
+    world.stop(first, false, 1);
+    let replies = ["Bulk", "Error(\"CLUSTERDOWN", "Simple", "Simple", "Simple", "Many"];
+    clients.into_iter().try_for_each(|client| expect(&mut world, client, &replies))
+}
+
+#[test]
+fn cheap_reads_are_resent_when_the_leader_dies() {
+    on_seeds(SEEDS, leader_dies_under_reads).unwrap();
+}
+
+fn leader_is_deposed(seed: u64) -> Result<(), String> {
+    let mut world = cluster(seed)?;
+    let first = leader(&world);
+    let [idle, blocked, writer] = [(); 3].map(|()| world.open_client(first));
+    world.run_ok(idle, "SELECT 2")?;
+    world.run_ok(idle, "SET a 1")?;
+    world.send_commands(blocked, "BLPOP list 0")?;
+    world.pass_time(100 * MS)?;
+    world.cut_off(first);
+    world.send_commands(writer, "SET lost 1")?;
+    world.pass_time(1_500 * MS)?;
+    world.mend()?;
+    world.send_commands(idle, "GET a; SELECT 0; RPUSH list x")?;
+    expect(&mut world, idle, &["Bulk", "Simple", "Integer"])?;
+    expect(&mut world, blocked, &["Many"])?;
+    world.clients[writer].wire.is_none().then_some(()).ok_or("the writer stays connected".into())
+}
+
+#[test]
+fn deposed_leader_closes_only_clients_with_commands_in_flight() {
+    on_seeds(SEEDS, leader_is_deposed).unwrap();
+}
+
+/// A follower's disk stalls, the leader answers a read for it, and the follower is cut off.
+fn leader_answers_for_a_lagging_follower(seed: u64) -> Result<(), String> {
+    let mut world = cluster(seed)?;
+    let (first, follower) = (leader(&world), others(leader(&world))[0]);
+    let (writer, reader) = (world.open_client(first), world.open_client(follower));
+    world.run_ok(writer, "SET k old")?;
+    world.send_commands(reader, "GET x; READONLY; GET k")?;
+    expect(&mut world, reader, &["Null", "Simple", "Bulk"])?;
+    for wire in world.wires.of_machine(follower) {
+        let is_tunnel = Some(&wire) == world.wires.ids().last();
+        let connection = world.wires.get_mut(wire).expect("it was listed");
+        connection.stalled = !is_tunnel && connection.machine(0).is_some();
+    }
+    world.run_ok(writer, "SET k new")?;
+    let read = ["WATCH k; GET k; UNWATCH", "MULTI; GET k; PUBLISH c m; EXEC"][seed as usize % 2];
+    world.send_commands(reader, read)?;
+    let replies: Vec<_> = read.split("; ").map(|_| world.next_reply(reader)).collect();
+    if !format!("{replies:?}").contains(&format!("{:?}", b"new")) {
+        return Err(format!("the leader has not answered: {replies:?}"));
+    }
+    world.cut_off(follower);
+    world.pass_time(3_000 * MS)?;
+    match world.run_command(reader, "GET k")? {
+        Reply::Error(text) if text.starts_with("CLUSTERDOWN ") => Ok(()),
+        other => Err(format!("the connection goes back to {other:?}")),
+    }
+}
+
+#[test]
+fn readonly_connection_never_goes_back_behind_a_read_at_the_leader() {
+    on_seeds(SEEDS, leader_answers_for_a_lagging_follower).unwrap();
 }

@@ -58,6 +58,15 @@ pub struct Job {
     pub rollback: Option<Box<Rollback>>,
 }
 
+impl Job {
+    /// Whether the transaction's command at this position has run without an error.
+    pub(crate) fn has_succeeded(&self, position: usize) -> bool {
+        let Some(&end) = self.ends.get(position) else { return false };
+        let start = position.checked_sub(1).map_or(0, |before| self.ends[before]);
+        self.replies[start..end].first().is_some_and(|byte| *byte != b'-')
+    }
+}
+
 /// The failure of a script or transaction that asked for a rollback.
 #[derive(Clone)]
 pub struct Rollback {

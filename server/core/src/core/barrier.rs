@@ -1,0 +1,60 @@
+//! The effects of the pause barrier on a core: when it has drained, and how its clients resume.
+
+use super::Core;
+use crate::connection::waiting::Waiting;
+use crate::replica::lead::barrier::Reason;
+
+impl Core {
+    /// Whether no operation is queued, running, waiting to commit, or delivering its messages. A
+    /// hand-over, growth and a split each wait for this on all cores.
+    pub(super) fn is_drained(&self) -> bool {
+        let Core { context, store, clients, waiting, trips, jobs, pubsub, .. } = self;
+        store.touched.is_empty()
+            && store.gate.is_idle()
+            && store.custody.is_idle()
+            && !context.local_shards().any(|shard| store.custody.is_lent(shard))
+            && trips.is_idle()
+            && jobs.is_idle()
+            && self.scatters.is_idle()
+            && self.delegations.is_idle()
+            && self.client_moves.is_idle()
+            && self.cold.is_idle()
+            && waiting.forwards.has_run_all()
+            && !waiting.awaits_shards()
+            && pubsub.has_delivered_all()
+            && !clients.connections.iter().any(|it| matches!(it.waiting, Waiting::Publishing(_)))
+    }
+
+    /// Holds writes for the archive's final cut, until this time or the next call.
+    pub(super) fn hold_for_final_cut(&mut self, until_ns: u64) {
+        let barrier = &mut self.replication.handover.barrier;
+        barrier.final_cut_until_ns = Some(until_ns);
+        barrier.hold(Reason::FinalCut);
+        barrier.apply_to(&mut self.context.pause);
+    }
+
+    /// Ends a final cut's hold that has not been renewed by this time.
+    #[inline]
+    pub(crate) fn expire_final_cut(&mut self, now_ns: u64) {
+        let deadline_ns = &mut self.replication.handover.barrier.final_cut_until_ns;
+        if deadline_ns.take_if(|until_ns| now_ns >= *until_ns).is_some() {
+            self.release_barrier(Reason::FinalCut);
+        }
+    }
+
+    /// The first time at which CLIENT PAUSE or the final cut's hold ends.
+    pub(super) fn pause_wake_ns(&self) -> Option<u64> {
+        let final_cut_ns = self.replication.handover.barrier.final_cut_until_ns;
+        self.context.pause.ends_ns().into_iter().chain(final_cut_ns).min()
+    }
+
+    /// Resumes the clients, as far as no other reason holds them.
+    #[cold]
+    pub(crate) fn release_barrier(&mut self, reason: Reason) {
+        let barrier = &mut self.replication.handover.barrier;
+        barrier.release(reason);
+        barrier.apply_to(&mut self.context.pause);
+        self.context.backpressure.mark_stalled();
+        self.readmit_waiting();
+    }
+}

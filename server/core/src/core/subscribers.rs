@@ -1,0 +1,91 @@
+//! Moves subscribers to the next leader in a planned hand-over (ADR 103).
+//!
+//! The old leader turns each client's subscriptions into internal commands. The client's own node
+//! sends those to the new leader, which runs no other command meanwhile. So no message is missed.
+//! `replica::lead::subscribers` decides when that wait ends.
+
+use base::limits::RESUBSCRIBED_NAMES_MAX;
+use engine::args::Args;
+use engine::number::parse_i64;
+use replication::ids::Term;
+
+use super::Core;
+use crate::connection::Connection;
+use crate::connection::subscriptions::Kind;
+use crate::connection::tunnel::words::{ARRIVED, MOVED, RESUBSCRIBE, write_command};
+use crate::routes::tunnel::session::session_of;
+
+/// The number of this core's subscribers that the next leader is to wait for.
+pub(crate) fn count_movable(core: &Core) -> usize {
+    core.clients.connections.iter().filter(|it| is_movable(core, it)).count()
+}
+
+/// At the old leader: proxies the subscriptions of its own client from now on. False if it cannot.
+pub(crate) fn move_to_leader(core: &mut Core, connection: &mut Connection) -> bool {
+    let Some(commands) = encode(core, connection, b"") else { return false };
+    let Core { context, pubsub, tunnels, .. } = core;
+    pubsub.unsubscribe_all(context, connection);
+    connection.subscribed_upstream = true;
+    connection.listening.classes = context.config.notified;
+    let mut tunnel = tunnels.take_tunnel(connection);
+    tunnel.session = session_of(connection);
+    tunnel.queue.set_session(tunnel.session.clone());
+    tunnel.resubscription = commands;
+    connection.tunnel = Some(tunnel);
+    tunnels.dirty.push(connection.id);
+    true
+}
+
+/// At the old leader: returns the subscriptions of a proxied client to its follower.
+pub(crate) fn send_to_follower(core: &Core, connection: &mut Connection) {
+    if let Some(commands) = encode(core, connection, MOVED) {
+        connection.replies.begin().0.extend(commands);
+    }
+}
+
+/// At the new leader: runs one of those commands. A client that is too late is disconnected.
+#[cold]
+pub(crate) fn resubscribe(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
+    let Core { context, store, replication, pubsub, .. } = core;
+    let number = |at| args.get(at).and_then(parse_i64).and_then(|it| u64::try_from(it).ok());
+    let is_awaited = number(1).is_some_and(|term| replication.awaits_subscribers_of(Term(term)));
+    let kind = number(2).and_then(|it| Kind::ALL.get(it as usize));
+    connection.commands_total -= 1;
+    let Some(&kind) = kind.filter(|_| is_awaited && args.len() > 4) else {
+        return connection.closing = true;
+    };
+    pubsub.resubscribe(context, connection, kind, args.iter_from(4));
+    pubsub.update_proxied_classes(context, &mut store.shards, connection);
+    context.budget.spend_time(args.len());
+    if number(3) == Some(0) {
+        replication.report_subscriber(context);
+        if connection.is_tunnelled() {
+            connection.replies.begin().0.extend_from_slice(ARRIVED);
+        }
+    }
+}
+
+/// The clients of a leader that shuts down have to connect elsewhere.
+fn is_movable(core: &Core, connection: &Connection) -> bool {
+    connection.can_move_subscriptions()
+        && (connection.is_tunnelled() || !core.replication.handover.stops())
+}
+
+/// The commands that restore a client's subscriptions, each after `marker`.
+fn encode(core: &Core, connection: &Connection, marker: &[u8]) -> Option<Vec<u8>> {
+    let term = core.replication.handed_over_term().filter(|_| is_movable(core, connection))?;
+    let (term, subscriptions) = (term.0.to_string(), connection.subscriptions.as_ref()?);
+    let mut left_count: usize = Kind::ALL.iter().map(|kind| subscriptions.count(*kind)).sum();
+    let mut out = Vec::new();
+    for kind in Kind::ALL {
+        let names = Vec::from_iter(subscriptions.names(kind).iter().map(|name| &name[..]));
+        for names in names.chunks(RESUBSCRIBED_NAMES_MAX) {
+            left_count -= names.len();
+            let [kind, more] = [kind as u8, u8::from(left_count > 0)].map(|it| [b'0' + it]);
+            let head: [&[u8]; 4] = [RESUBSCRIBE, term.as_bytes(), &kind, &more];
+            out.extend_from_slice(marker);
+            write_command(&mut out, [&head[..], names].concat().into_iter());
+        }
+    }
+    Some(out)
+}
