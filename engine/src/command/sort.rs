@@ -334,7 +334,10 @@ fn reply_with(
     for element in elements {
         for pattern in &patterns {
             let value = pattern.look_up(&mut call.space, element)?;
+            let len_before = call.reply.position();
             call.reply.bulk_or_null(value.as_deref());
+            // The values may come from disk, so the data in memory does not bound the reply.
+            call.space.settings.check_growth(len_before, call.reply.position())?;
         }
     }
     Ok(())
