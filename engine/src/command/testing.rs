@@ -280,6 +280,10 @@ fn describe(value: ValueRef<'_>) -> String {
             let pairs = hash.iter().map(|(f, v)| format!("{}={}", text(f), text(v)));
             format!("hash {}", sorted(pairs.collect()))
         }
+        // Such a hash may return from disk as a plain one.
+        ValueRef::ExpiringHash(hash) if hash.earliest().is_none() => {
+            describe(ValueRef::Hash(hash.fields().view()))
+        }
         ValueRef::ExpiringHash(hash) => crate::image::parts_of(hash).map(describe).collect(),
         ValueRef::Extension(_) => format!("dump {}", text(&crate::rdb::dump(value))),
         other @ (ValueRef::List(_) | ValueRef::ZSet(_) | ValueRef::Stream(_)) => {

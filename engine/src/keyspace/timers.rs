@@ -50,7 +50,7 @@ impl Shard {
     }
 
     /// Removes up to `max` expired parts. Returns the number of parts and keys examined.
-    pub(super) fn expire_parts(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
+    pub(crate) fn expire_parts(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
         let mut work = 0;
         while work < max && self.effects.len() < ENTRY_CLOSED_BYTES {
             let first = self.database(db).timers.as_ref().and_then(|timers| timers.iter().next());
@@ -66,7 +66,9 @@ impl Shard {
         let hash = self.table(db).hash(key);
         self.before_change(db, hash, key);
         let Shard { databases, effects, .. } = self;
-        let Some(entry) = databases[usize::from(db)].table.get_mut(hash, key) else { return 0 };
+        // A hash may have moved to disk since its last deadline was removed.
+        let entry = databases[usize::from(db)].table.get_mut(hash, key).filter(|it| !it.is_cold());
+        let Some(entry) = entry else { return 0 };
         let before = entry.memory_bytes() as isize;
         let slice = Slice { effects, db, key, now_ms, max };
         let (count, is_watched, is_empty) = match entry.value_mut() {

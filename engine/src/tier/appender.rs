@@ -40,9 +40,9 @@ impl Appender {
 
     /// Buffers a value. The reference is valid once [`Appender::flush`] has succeeded.
     pub(crate) fn add_value(&mut self, value: ValueRef<'_>) -> Result<Reference, String> {
-        let mut image = Vec::new();
+        let (mut image, (value, form)) = (Vec::new(), record::stored_form(value));
         image::write(value, &mut image);
-        self.add_image(Summary::of(value), record::form_of(value), &image)
+        self.add_image(Summary::of(value), form, &image)
     }
 
     pub(super) fn add_image(

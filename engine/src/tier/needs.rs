@@ -28,12 +28,22 @@ pub fn needs_values(spec: &CommandSpec, args: Args<'_>) -> bool {
         "set" => args
             .iter_from(3)
             .any(|option| matches!(option.first(), Some(b'g' | b'G' | b'i' | b'I'))),
-        "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "del" | "unlink" | "exists"
-        | "touch" | "type" => false,
+        "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "msetex" | "del" | "unlink"
+        | "exists" | "touch" | "type" => false,
         "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" | "restore" | "watch" => false,
         "ttl" | "pttl" | "expiretime" | "pexpiretime" | "memory|usage" | "object|idletime"
         | "object|freq" => false,
         _ => spec.names_keys(),
+    }
+}
+
+/// The position of a key whose value the command replaces without reading it.
+fn destination_of(spec: &CommandSpec) -> Option<u32> {
+    match spec.full_name {
+        "rename" | "renamenx" | "copy" | "bitop" => Some(2),
+        "sunionstore" | "sinterstore" | "sdiffstore" | "geosearchstore" => Some(1),
+        "zunionstore" | "zinterstore" | "zdiffstore" | "zrangestore" => Some(1),
+        _ => None,
     }
 }
 
@@ -103,6 +113,7 @@ impl Shards {
             for entry in key_positions(spec, args)
                 .iter()
                 .flatten()
+                .filter(|at| args.len() < 3 || destination_of(spec) != Some(**at))
                 .filter_map(|at| self.entry(db, args.at(*at as usize)))
             {
                 residency = residency.max(entry.residency());

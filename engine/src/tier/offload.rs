@@ -98,10 +98,11 @@ pub fn can_store(value: ValueRef<'_>) -> bool {
         // Queries and rules find these without a key, also right after a restart.
         _ if Series::in_value(value).is_some_and(Series::has_labels_or_rules) => false,
         strings!() => value.plain_bytes() <= TIERED_STRING_BYTES_MAX,
-        collections!() | ValueRef::Extension(_) => {
+        ValueRef::Stream(_) => false,
+        ValueRef::ExpiringHash(hash) if hash.earliest().is_some() => false,
+        collections!() | ValueRef::ExpiringHash(_) | ValueRef::Extension(_) => {
             value.plain_bytes() <= TIERED_COLLECTION_BYTES_MAX
         }
-        ValueRef::Stream(_) | ValueRef::ExpiringHash(_) => false,
     }
 }
 
@@ -549,9 +550,9 @@ impl Offload {
         let (batch, value) =
             (&mut self.batch, entry.resident().expect("a value without a reference is in memory"));
         let shared = if let ValueRef::Raw(text) = value { text.shared().cloned() } else { None };
-        let start = batch.images.len();
+        let (start, (stored, form)) = (batch.images.len(), record::stored_form(value));
         if shared.is_none() {
-            image::write(value, &mut batch.images);
+            image::write(stored, &mut batch.images);
         }
         let (image, leaving_bytes) =
             (start..batch.images.len(), if leaves_memory { value.memory_bytes() } else { 0 });
@@ -559,8 +560,7 @@ impl Offload {
         batch.leaving_bytes += leaving_bytes;
         self.leaving_bytes += leaving_bytes;
         self.last_ticket += 1;
-        let (key, summary, form) =
-            (batch.keys.push(entry.key()), Summary::of(value), record::form_of(value));
+        let (key, summary) = (batch.keys.push(entry.key()), Summary::of(stored));
         batch.items.push(Item {
             key,
             ticket: self.last_ticket,

@@ -13,9 +13,8 @@ use crate::image;
 use crate::keyspace::{Entry, Value, ValueRef};
 use crate::limits::TIERED_STRING_BYTES_MAX;
 use crate::types::{self, Extension};
-use crate::value::Set;
-use crate::value::Text;
 use crate::value::limits::EncodingLimits;
+use crate::value::{ExpiringHash, Set, Text};
 
 const LENGTH_BYTES: usize = 4;
 const TAG_BYTES: usize = 16;
@@ -28,12 +27,27 @@ const EXPANDED: u8 = 2;
 /// A string or set whose members may read as integers, but were kept as text.
 const TEXT: u8 = 4;
 
-/// The bits that restore a value's encoding, which clients see in the order of elements.
-pub(super) fn form_of(value: ValueRef<'_>) -> u8 {
-    match (value, encoding_of(value)) {
+/// The value to write, and the bits that restore its encoding, which clients see in the order of
+/// elements. A hash whose deadlines have all ended is stored as a plain one.
+pub(super) fn stored_form(value: ValueRef<'_>) -> (ValueRef<'_>, u8) {
+    let form = match (value, encoding_of(value)) {
         (ValueRef::Embedded(_), _) | (_, "listpack") => TEXT,
-        (_, "int" | "intset") => 0,
+        (_, "int" | "intset" | "listpackex") => 0,
         _ => EXPANDED,
+    };
+    match value {
+        ValueRef::ExpiringHash(hash) => (ValueRef::Hash(hash.fields().view()), form),
+        _ => (value, form),
+    }
+}
+
+/// The content of a record for an image that comes from another node or from the archive.
+pub(super) fn content_of_copy(image: &[u8]) -> Vec<u8> {
+    match image {
+        // The last byte is the number of deadlines.
+        [image::EXPIRING_HASH, fields @ .., 0] => [&[0, image::HASH], fields].concat(),
+        [image::HASH, ..] => [&[TEXT], image].concat(),
+        _ => [&[0], image].concat(),
     }
 }
 
@@ -169,7 +183,12 @@ pub(super) fn entry_of(
             Entry::new(key, Value::Set(set), None)
         }
         ([image::STREAM | image::EXPIRING_HASH, ..], _) => return None,
-        _ => Entry::new(key, image::read(&image, &limits, hasher).ok()?, None),
+        _ => match image::read(&image, &limits, hasher).ok()? {
+            Value::Hash(fields) if form == 0 => {
+                Entry::new(key, Value::ExpiringHash(Box::new(ExpiringHash::new(fields))), None)
+            }
+            value => Entry::new(key, value, None),
+        },
     })
 }
 

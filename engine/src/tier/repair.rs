@@ -131,18 +131,15 @@ impl Shard {
 
     /// Returns whether `image` has replaced an unreadable value of this key. It may be corrupt.
     pub fn repair_value(&mut self, key: &[u8], image: &[u8], limits: &EncodingLimits) -> bool {
+        let content = record::content_of_copy(image);
         let repair = |shard: &mut Shard, tier: &mut super::Tier| {
             let is_match = |slot: &Slot| {
                 slot.has(Flag::Unreadable)
-                    && slot.reference().map(|it| it.summary.digest) == record::digest(image)
+                    && slot.reference().map(|it| it.summary.digest) == record::digest(&content[1..])
             };
             let (db, ..) = shard.find_slot(key, is_match)?;
-            let loaded = record::entry_of(
-                key,
-                &[&[0], image].concat(),
-                limits,
-                shard.database(db).table.hasher(),
-            )?;
+            let loaded =
+                record::entry_of(key, &content, limits, shard.database(db).table.hasher())?;
             shard.make_resident(tier, db, loaded, None);
             shard.reindex(db, key);
             if shard.find_slot(key, |slot| slot.has(Flag::Unreadable)).is_none() {

@@ -41,6 +41,12 @@ fn usage(fixture: &mut Fixture) -> Usage {
     shard(fixture).tier.as_ref().map(|tier| tier.usage()).unwrap_or_default()
 }
 
+/// Runs a command without comparing all values with a follower's, which would read them.
+fn call(fixture: &mut Fixture, line: &str) -> String {
+    let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+    String::from_utf8(fixture.call(&words).unwrap()).unwrap()
+}
+
 fn keys() -> impl Iterator<Item = &'static str> {
     VALUES.iter().filter_map(|line| line.split(' ').nth(1))
 }
@@ -59,6 +65,59 @@ fn cold_values_keep_type_encoding_and_order() {
         keys().flat_map(|key| ["TYPE", "OBJECT ENCODING", "DUMP"].map(|it| format!("{it} {key}")))
     {
         assert_eq!(cold.run(&line), hot.run(&line), "{line}");
+    }
+}
+
+#[test]
+fn hash_moves_to_disk_once_its_deadlines_have_ended() {
+    let long_field = format!("HSET h {} 1", "f".repeat(100));
+    for (growth, encoding) in [("HLEN h", "listpackex"), (&*long_field, "hashtable")] {
+        for ending in ["HPERSIST h FIELDS 1 a", "HDEL h a", "HSET h a 3"] {
+            let (mut fixture, volume) = (Fixture::new(1), MemoryVolume::default());
+            fixture.settings.tiering = Tiering::in_memory(&volume);
+            for line in ["HSET h a 1 b 2", growth, "HEXPIRE h 9 FIELDS 1 a"] {
+                fixture.run(line);
+            }
+            run_turns(&mut fixture, 0);
+            assert_eq!(usage(&mut fixture).cold_count, 0);
+            fixture.run(ending);
+            let image = image_of(&fixture, "h");
+            run_turns(&mut fixture, 0);
+            assert_eq!(usage(&mut fixture).cold_count, 1, "{ending}");
+            // The timer of the former deadline is still listed.
+            shard(&mut fixture).expire_parts(0, i64::MAX, 9);
+            volume.state().files.values_mut().for_each(|file| file.fill(0));
+            (1..=2).for_each(|days| run_turns(&mut fixture, days * 86_400_000));
+            assert!(call(&mut fixture, "HGET h b").starts_with("-IOERR"), "{ending}");
+            let limits = fixture.settings.encoding;
+            assert!(shard(&mut fixture).repair_value(b"h", &image, &limits), "{image:?}");
+            run_turns(&mut fixture, 3 * 86_400_000);
+            assert_eq!(usage(&mut fixture).cold_count, 1);
+            assert!(call(&mut fixture, "OBJECT ENCODING h").contains(encoding));
+            assert_eq!(call(&mut fixture, "HGET h b"), "$1\r\n2\r\n");
+        }
+    }
+}
+
+#[test]
+fn overwritten_values_are_not_read() {
+    for line in [
+        "MSETEX 2 list x long y EX 9",
+        "RENAME new list",
+        "RENAMENX new list",
+        "COPY new list REPLACE",
+        "BITOP NOT list new",
+        "SUNIONSTORE list missing",
+        "ZDIFFSTORE list 1 missing",
+        "ZRANGESTORE list missing 0 1",
+    ] {
+        let (mut cold, volume) = cold_fixture();
+        let mut hot = Fixture::new(1);
+        VALUES.iter().for_each(|line| _ = hot.run(line));
+        volume.state().files.values_mut().for_each(|file| file.fill(0));
+        for line in ["SET new 1", line, "TYPE list"] {
+            assert_eq!(call(&mut cold, line), hot.run(line), "{line}");
+        }
     }
 }
 

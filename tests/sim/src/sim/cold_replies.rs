@@ -22,6 +22,9 @@ const COMMANDS: &str = "SET @s #; SET @s v# GET; SET @s # KEEPTTL; GET @s; GETDE
     ZRANGE @z 0 -1 WITHSCORES; ZUNIONSTORE @z 2 @z @e; ZRANGESTORE @z @z 0 #; PFADD @p # #; \
     PFCOUNT @p @p; PFMERGE @p @p; JSON.SET @j $ [#]; JSON.ARRAPPEND @j $ #; JSON.MGET @j @j $; \
     BF.ADD @b #; TS.ADD @t 1# #; TS.RANGE @t - +; DEL @* @*; EXISTS @* @*; TYPE @*; PERSIST @*; \
+    HPERSIST @h FIELDS 3 f# f# f#; MSETEX 2 @s # @s # KEEPTTL; COPY @l @l REPLACE; \
+    SDIFFSTORE @e @e @e; SINTERSTORE @e @e @e; ZDIFFSTORE @z 2 @z @z; ZINTERSTORE @z 1 @z; \
+    GEOSEARCHSTORE @z @z FROMLONLAT -180 -85 BYRADIUS 9 km; BITOP AND @s @s; \
     RENAME @l @l; RENAMENX @h @h; COPY @z @z DB 1 REPLACE; MOVE @* 1; SWAPDB 0 1; SELECT 0; SELECT 1";
 const BLOCKING: &str = "BLPOP @l @l 0; BLMOVE @l @l LEFT RIGHT 0; BRPOPLPUSH @l @l 0; \
     BLMPOP 0 2 @l @l RIGHT COUNT 3; BZPOPMIN @z @z 0; BZMPOP 0 1 @z MAX";
