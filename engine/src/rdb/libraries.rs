@@ -16,7 +16,7 @@ const EARLY_FUNCTIONS: u8 = 246;
 
 /// Uses the Redis 7.0 format, which every server with functions can read.
 pub fn dump(records: &Records) -> Vec<u8> {
-    let mut out = Output { bytes: Vec::new(), format: Format::Redis70, now_ms: 0 };
+    let mut out = Output::new(Format::Redis70);
     write(&mut out, records);
     seal(&mut out.bytes, out.format.version());
     out.bytes

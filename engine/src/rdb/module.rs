@@ -72,7 +72,7 @@ impl ModuleWriter<'_> {
 
 /// A value without type byte, version and checksum.
 pub(crate) fn encode(value: &Extension) -> Vec<u8> {
-    let mut out = Output { bytes: Vec::new(), format: Format::Redis70, now_ms: 0 };
+    let mut out = Output::new(Format::Redis70);
     write(&mut out, b"", value);
     out.bytes
 }

@@ -87,7 +87,7 @@ fn needs_newer_than_7_0(value: ValueRef<'_>) -> bool {
 
 /// A payload has at most the version of Redis 7.2, unless its encoding is newer.
 pub fn dump_as(format: Format, value: ValueRef<'_>) -> Vec<u8> {
-    let mut out = Output { bytes: Vec::new(), format, now_ms: 0 };
+    let mut out = Output::new(format);
     out.value(None, value);
     let version = if out.bytes[0] > kind::STREAM_3 { format.version() } else { REDIS_7_2 };
     seal(&mut out.bytes, version.min(format.version()));
@@ -99,9 +99,15 @@ pub(super) struct Output {
     pub format: Format,
     /// Fields that have expired by then are left out.
     pub now_ms: i64,
+    /// Listpacks have the back-lengths of Redis 8.8, whatever the format.
+    pub has_new_listpacks: bool,
 }
 
 impl Output {
+    pub fn new(format: Format) -> Output {
+        Output { bytes: Vec::new(), format, now_ms: 0, has_new_listpacks: false }
+    }
+
     /// In a file the key stands between the type byte and the content.
     pub fn value(&mut self, key: Option<&[u8]>, value: ValueRef<'_>) {
         let kind = self.kind_of(value);
@@ -210,7 +216,8 @@ impl Output {
         for (len, ..) in stream.nodes() {
             let node: Vec<_> = entries.by_ref().take(len).collect();
             self.string(&u128::from(node[0].id).to_be_bytes());
-            self.string(&listpack(self.format, &words_of(&node)));
+            let format = if self.has_new_listpacks { Format::Redis88 } else { self.format };
+            self.string(&listpack(format, &words_of(&node)));
         }
         self.count(stream.len());
         self.id(stream.last_id());

@@ -39,7 +39,7 @@ impl FileWriter {
             VALKEY_9 => format!("VALKEY{VALKEY_9:03}"),
             version => format!("REDIS{version:04}"),
         };
-        let mut out = Output { bytes: header.into_bytes(), format, now_ms };
+        let mut out = Output { bytes: header.into_bytes(), now_ms, ..Output::new(format) };
         out.kind(PROPERTY).string(b"ctime");
         out.string((now_ms / 1000).to_string().as_bytes());
         let (digest, counts) = (CHECKSUM.digest(), Counts::default());
@@ -50,6 +50,12 @@ impl FileWriter {
     /// Servers load each encoding that they know, whatever the file's version, and refuse others.
     pub fn portable(now_ms: i64, contents: Contents) -> FileWriter {
         FileWriter { is_portable: true, ..FileWriter::new(Format::Redis70, now_ms, contents) }
+    }
+
+    /// Writes listpacks as Redis 8.8 and Valkey 9.1 do. See [`super::has_disputed_length`].
+    pub fn with_new_listpacks(mut self, is_on: bool) -> FileWriter {
+        self.out.has_new_listpacks = is_on;
+        self
     }
 
     pub fn add(&mut self, head: Head<'_>, value: ValueRef<'_>) {

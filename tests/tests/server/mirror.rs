@@ -318,10 +318,12 @@ fn streams_with_disputed_lengths_arrive_intact_or_are_refused_on_every_route() {
     await_equal(&mut source, &redis);
     // Both forms of the back-length, followed by the next element.
     let (old_form, new_form) = (b"xx\x00\xff\xff\x04", b"xx\x7f\xff\x04");
-    for format in ["redis-7.0", "redis-7.2", "redis-7.4", "valkey-9", "redis-8.8"] {
+    for format in ["redis-7.0", "redis-7.2", "redis-7.4", "valkey-9", "valkey-9.1", "redis-8.8"] {
         let command = format!("export @dump.rdb --format {format}");
-        let (said, is_old) =
-            (source.site.run(&source.server, &command, true), format != "redis-8.8");
+        let (said, is_old) = (
+            source.site.run(&source.server, &command, true),
+            !matches!(format, "redis-8.8" | "valkey-9.1"),
+        );
         let named =
             ["value", "field", "long", "plain"].map(|key| said.contains(&format!("\"{key}\"")));
         assert_eq!(named, [is_old, is_old, is_old, false], "{said}");

@@ -42,17 +42,23 @@ const ATTEMPTS_MAX: usize = 5;
 pub struct Options {
     /// The RDB file to write; an existing RDB file is replaced at the end
     file: PathBuf,
-    /// The oldest server that is to load it: redis-7.0 or redis-7.2 (also Valkey); redis-7.4 or
-    /// valkey-9, with the expiry times of hash fields; redis-8.8, with those and the idempotent ids
-    /// of streams
+    /// The oldest server that is to load it: redis-7.0 or redis-7.2 (also Valkey); redis-7.4,
+    /// valkey-9 or valkey-9.1, with the expiry times of hash fields; redis-8.8, with those and the
+    /// idempotent ids of streams
     #[arg(long, default_value = "redis-7.2", value_parser = parse_format)]
-    format: Format,
+    format: Target,
     /// Rate limit in megabytes per second
     #[arg(long, value_name = "MB")]
     rate: Option<NonZeroU32>,
     /// Comma-separated shards to export, for a cluster that has lost the others
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     only_shards: Vec<usize>,
+}
+
+#[derive(Clone, Copy)]
+struct Target {
+    format: Format,
+    has_new_listpacks: bool,
 }
 
 /// The snapshot that the server holds.
@@ -67,7 +73,7 @@ struct Snapshot {
 struct Output<'a> {
     file: &'a mut File,
     writer: FileWriter,
-    format: Format,
+    has_new_listpacks: bool,
     bar: ProgressBar,
     megabytes_per_second: Option<NonZeroU32>,
     /// By shard: all its keys are in the file, or none is wanted.
@@ -130,15 +136,18 @@ fn may_replace(path: &Path) -> bool {
     start.is_empty() || start.starts_with(b"REDIS") || start == b"VALKEY"
 }
 
-fn parse_format(name: &str) -> Result<Format> {
-    Ok(match name {
+fn parse_format(name: &str) -> Result<Target> {
+    let format = match name {
         "redis-7.0" => Format::Redis70,
         "redis-7.2" => Format::Redis72,
         "redis-7.4" => Format::Redis74,
         "redis-8.8" => Format::Redis88,
-        "valkey-9" => Format::Valkey9,
-        _ => bail!("the formats are redis-7.0, redis-7.2, redis-7.4, redis-8.8 and valkey-9"),
-    })
+        "valkey-9" | "valkey-9.1" => Format::Valkey9,
+        _ => bail!(
+            "the formats are redis-7.0, redis-7.2, redis-7.4, redis-8.8, valkey-9 and valkey-9.1"
+        ),
+    };
+    Ok(Target { format, has_new_listpacks: matches!(name, "redis-8.8" | "valkey-9.1") })
 }
 
 /// With spread leaders, a leader change may interrupt a transfer; the file is then restarted.
@@ -181,10 +190,12 @@ fn write_once(
         sizes.keys.iter_mut().zip(shard.keys).for_each(|(sum, more)| *sum += more);
     }
     let style = ProgressStyle::with_template("exporting {wide_bar} {pos}/{len} keys {eta}")?;
+    let Target { format, has_new_listpacks } = options.format;
     let mut output = Output {
         file,
-        writer: FileWriter::new(options.format, snapshot.at_ms, sizes),
-        format: options.format,
+        writer: FileWriter::new(format, snapshot.at_ms, sizes)
+            .with_new_listpacks(has_new_listpacks),
+        has_new_listpacks,
         bar: ProgressBar::new(0).with_style(style),
         megabytes_per_second: options.rate,
         is_done: (0..count).map(|shard| !only.is_empty() && !only.contains(&shard)).collect(),
@@ -205,7 +216,7 @@ fn write_once(
 impl Output<'_> {
     /// Writes the shards of this snapshot that the file lacks.
     fn write_shards(&mut self, session: &mut Session, snapshot: &Snapshot) -> Result<()> {
-        let Output { file, writer, format, bar, is_done, .. } = self;
+        let Output { file, writer, has_new_listpacks, bar, is_done, .. } = self;
         let led = (0..is_done.len()).filter(|shard| snapshot.shards[*shard].is_some());
         let (done, shards): (Vec<usize>, Vec<usize>) = led.partition(|shard| is_done[*shard]);
         if let ([shard, ..], []) = (&done[..], &shards[..]) {
@@ -220,11 +231,11 @@ impl Output<'_> {
         bar.inc_length(key_count);
         fetch(session, &snapshot.id, &shards, self.megabytes_per_second, |values, block| {
             let read = values.read(block, |head, value| {
-                if *format != Format::Redis88 && has_disputed_length(value) {
+                if !*has_new_listpacks && has_disputed_length(value) {
                     eprintln!(
                         "quoring-ctl: warning: Redis 8.8 and Valkey 9.1 crash when they read the \
                          stream \"{}\" in db{} of this file. For them, use --format redis-8.8 \
-                         (only Redis) or quoring-ctl mirror",
+                         or valkey-9.1",
                         head.key.escape_ascii(),
                         head.db
                     );
