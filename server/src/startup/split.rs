@@ -119,6 +119,7 @@ fn archive_to_continue(
         return Ok(settings.is_on().then_some(settings.location));
     }
     let unreadable = |error| format!("The archive cannot be read: {error}");
+    archive::check_mounted(&settings.location, &config.dir).map_err(unreadable)?;
     // It may be a new one, or a volume that is not mounted yet.
     if archive::is_unused(&settings).map_err(unreadable)? {
         return Ok(Some(settings.location));

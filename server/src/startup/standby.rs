@@ -84,7 +84,10 @@ pub fn look_for_seal(
     let (sender, results) = channel();
     // A request may hang for much longer than the start should wait.
     std::thread::Builder::new().name("seal".into()).spawn(move || {
-        let fetch = || Seal::fetch(&*crate::storage::archive::open(&effective.archive, true)?);
+        let fetch = || {
+            crate::storage::archive::check_mounted(&effective.archive.location, &effective.dir)?;
+            Seal::fetch(&*crate::storage::archive::open(&effective.archive, true)?)
+        };
         while sender.send(fetch()).is_ok() {
             std::thread::sleep(SEAL_RETRY_PAUSE);
         }

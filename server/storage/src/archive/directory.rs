@@ -23,7 +23,34 @@ const FOLDERS: [&str; 4] = ["log", "base", "keys", "holds"];
 /// Older temporary files are considered abandoned.
 const TEMP_FILE_AGE_MAX: Duration = Duration::from_secs(3600);
 
+/// A file in the data directory, with the location of the archive that the node last opened.
+const LAST_OPENED: &str = "archive-location";
+
+const MOUNT_HINT: &str = "Mount the volume again, or make its folder `drafts`";
+
 pub struct Directory(PathBuf);
+
+/// Fails if the node has used this archive before, and its volume is missing. Opening it would
+/// begin another archive under the mount point, and release log that the real one still needs.
+pub fn check_mounted(location: &str, data_directory: &Path) -> Result<()> {
+    let has = |folder: &&str| Path::new(location).join(folder).exists();
+    match is_known(location, data_directory) && !FOLDERS.iter().chain([&DRAFTS]).any(has) {
+        true => Err(format!("the archive at {location} has disappeared. {MOUNT_HINT}")),
+        false => Ok(()),
+    }
+}
+
+/// Call once the node has opened the archive.
+pub(super) fn remember(location: &str, data_directory: &Path) {
+    if !is_known(location, data_directory) && Path::new(location).join(DRAFTS).exists() {
+        // A full data disk must not stop the archiver, which lets the log shrink.
+        let _ = crate::origin::write_whole(data_directory, LAST_OPENED, |_| Ok(location.into()));
+    }
+}
+
+fn is_known(location: &str, data_directory: &Path) -> bool {
+    fs::read(data_directory.join(LAST_OPENED)).is_ok_and(|it| it == location.as_bytes())
+}
 
 impl Directory {
     pub fn open(root: &Path, may_create: bool) -> Result<Directory> {
@@ -109,7 +136,7 @@ impl ObjectStore for Directory {
         linked.map_err(failure("write", &path)).map_err(|error| {
             match self.0.join(DRAFTS).exists() {
                 true => error,
-                false => format!("{error}. Mount the volume again, or make its folder `{DRAFTS}`"),
+                false => format!("{error}. {MOUNT_HINT}"),
             }
         })
     }

@@ -24,7 +24,7 @@ use archive::catalogue::Catalogue;
 use archive::store::ObjectStore;
 use base::config::archive::Archive;
 use base::config::encryption::Encryption;
-pub use directory::Directory;
+pub use directory::{Directory, check_mounted};
 use encrypted::ArchiveKeys;
 use engine::hash::Hasher64;
 pub use files::Files;
@@ -120,7 +120,11 @@ fn open_url(settings: &Archive) -> Result<Option<S3>> {
 
 pub fn run(step: &mut ArchiveStep) {
     runtime::placement::move_to_background();
-    let open = || open_for_node(&step.settings, &step.encryption, &step.directory, true);
+    let open = || {
+        check_mounted(&step.settings.location, &step.directory)?;
+        open_for_node(&step.settings, &step.encryption, &step.directory, true)
+            .inspect(|_| directory::remember(&step.settings.location, &step.directory))
+    };
     match step.store.take().map_or_else(open, Ok) {
         Ok(store) => {
             let policy = &mut step.situation.policy;
