@@ -3,13 +3,15 @@
 //! Invariant: an event is in the log entry of its change, and is undone with it.
 //! Invariant: an event that a consumer group can no longer receive is counted as lost.
 
+use std::collections::BTreeSet;
+
 use super::entry::{Entry, Value, ValueMut, ValueRef};
 use super::notices::Notice;
 use super::shard::Shard;
 use super::value::STREAMS_VERSION;
 use crate::classes::Classes;
 use crate::effect::Kind;
-use crate::slot::{first_slot_of, tag_of_slot};
+use crate::slot::{first_slot_of, shard_of_slot, tag_of_slot};
 use crate::value::limits::EncodingLimits;
 use crate::value::stream::{Edit, Id, Stream, Word, Words, pack};
 
@@ -78,6 +80,7 @@ pub struct EventStreams {
 pub(crate) struct EventStream {
     settings: EventStreams,
     key: Box<[u8]>,
+    shard_count: usize,
 }
 
 impl Default for EventStreams {
@@ -110,7 +113,8 @@ impl Shard {
         let wanted = settings.are_on().then_some(settings);
         if self.event_stream.as_ref().map(|stream| stream.settings) != wanted {
             let key = key_of(self.id().into(), shard_count).into_bytes().into();
-            self.event_stream = wanted.map(|settings| Box::new(EventStream { settings, key }));
+            self.event_stream =
+                wanted.map(|settings| Box::new(EventStream { settings, key, shard_count }));
         }
     }
 
@@ -192,8 +196,15 @@ impl Shard {
 
     /// Call before a client flushes the database.
     pub(super) fn count_flushed_events(&mut self, db: u16) {
-        let key = self.event_stream_key().filter(|_| !self.effects.muted());
-        self.event_counts.lost += key.map_or(0, |key| self.unconsumed_events(db, key));
+        let Some(stream) = self.event_stream.as_ref().filter(|_| !self.effects.muted()) else {
+            return;
+        };
+        // Each smaller number of shards may have left one stream here, which a split has retired.
+        let last_slot = first_slot_of(usize::from(self.id()) + 1, stream.shard_count) - 1;
+        let keys = (1..=stream.shard_count).map(|it| key_of(shard_of_slot(last_slot, it), it));
+        let unconsumed = |key: String| self.unconsumed_events(db, key.as_bytes());
+        self.event_counts.lost +=
+            BTreeSet::from_iter(keys).into_iter().map(unconsumed).sum::<u64>();
     }
 
     /// Shrinks a stream whose limit was lowered, by at most `max` entries. Returns their number.

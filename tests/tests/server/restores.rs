@@ -260,6 +260,60 @@ fn event_streams_survive_undo_flush_and_delete_keys() {
 }
 
 #[test]
+fn import_keeps_events_that_are_newer_than_those_of_the_target() {
+    let site = Site::new().unwrap();
+    let [source, whole, trimmed] = ["source", "whole", "trimmed"]
+        .map(|it| site.start(it, "--event-stream-classes A").unwrap());
+    let stream = ask(&source, "EVENTSTREAMS").split(' ').next().unwrap().to_string();
+    let tag = stream.strip_prefix("__events__:").unwrap();
+    for target in [&whole, &trimmed] {
+        ask(target, &format!("SET {tag}smoke 1"));
+        ask(target, &format!("DEL {tag}smoke"));
+    }
+    ask(&trimmed, &format!("XTRIM {stream} MAXLEN 1"));
+    ask(&source, &format!("XGROUP CREATE {stream} g 0 MKSTREAM"));
+    (0..50).for_each(|it| _ = ask(&source, &format!("XADD {stream} * event set key old{it}")));
+    site.run(&source, "export @all.rdb", true);
+    let unread = |server| {
+        ask(server, &format!("XREADGROUP GROUP g c STREAMS {stream} >")).matches("old").count()
+    };
+    assert!(!site.run(&whole, "import @all.rdb", true).contains("unread"));
+    assert_eq!(unread(&whole), 50);
+    site.run(&whole, "import @all.rdb", true);
+    assert_eq!(ask(&whole, &format!("XLEN {stream}")), "52", "a second import adds nothing");
+    assert!(site.run(&trimmed, "import @all.rdb", true).contains("50 unread events"));
+}
+
+#[test]
+fn flush_counts_the_events_of_a_stream_that_a_split_has_retired() {
+    let site = Site::new().unwrap();
+    let start = |shards| site.start("data", &format!("--event-stream-classes A --shards {shards}"));
+    let server = start(2).unwrap();
+    for stream in ask(&server, "EVENTSTREAMS").split(' ') {
+        ask(&server, &format!("XGROUP CREATE {stream} g 0 MKSTREAM"));
+    }
+    (0..100).for_each(|it| _ = ask(&server, &format!("SET key{it} 1")));
+    server.stop().unwrap();
+    let server = start(3).unwrap();
+    ask(&server, "FLUSHALL");
+    server.client().unwrap().await_reply("INFO all", "event_stream_lost_events:100\r").unwrap();
+}
+
+#[test]
+fn restart_while_the_archive_is_unmounted_begins_no_other() {
+    let (site, server, _) = filled();
+    server.stop().unwrap();
+    std::fs::rename(site.path("archive"), site.path("volume")).unwrap();
+    let server = site.start("data", "--archive @archive").unwrap();
+    let mut client = server.client().unwrap();
+    client.await_reply("INFO archive", "archive_status:failing").unwrap();
+    assert!(!site.path("archive").exists());
+    std::fs::rename(site.path("volume"), site.path("archive")).unwrap();
+    client.await_reply("INFO archive", "archive_status:ok").unwrap();
+    site.ctl("restore @archive --to-mark full --dry-run", true);
+}
+
+#[test]
 fn undo_flush_restores_indexes_and_their_aliases() {
     let (site, server, mut client) = filled();
     for command in [

@@ -1,6 +1,7 @@
 -- Puts a restored event stream, KEYS[1], in front of the live one, KEYS[2].
 -- Each call copies some live entries behind the restored ones, and returns 0. The last call
--- replaces the live stream, and returns 1. It returns 2 if the live entries stay as they are.
+-- replaces the live stream, and returns 1. If the live entries stay as they are, it returns 2 plus
+-- the number of unread events that are left out.
 local restored, live = KEYS[1], KEYS[2]
 local BATCH = 1000
 -- This group of the restored stream holds the id of the last live entry that was copied.
@@ -20,22 +21,26 @@ end
 
 local function ms(id) return tonumber(id:match('%d+')) end
 
+local function has_entry(key, entry)
+  return entry and cjson.encode(redis.call('XRANGE', key, entry[1], entry[1])[1]) == cjson.encode(entry)
+end
+
 if redis.call('RENAMENX', restored, live) == 1 then return 1 end
 local old, new = map(redis.call('XINFO', 'STREAM', restored)), map(redis.call('XINFO', 'STREAM', live))
 local old_groups, new_groups = groups(restored), groups(live)
 local last_ms = ms(old['last-generated-id'])
 
 if not old_groups[CURSOR] then
-  local first = new['first-entry']
-  local overlaps = first
-    and (ms(first[1]) < last_ms or cjson.encode(first) == cjson.encode(old['first-entry']))
+  local overlaps = has_entry(restored, new['first-entry']) or has_entry(live, old['first-entry'])
   -- A live stream that has been trimmed has no room for older entries.
   if overlaps or old.length == 0 or new['entries-added'] > new.length then
-    for name in pairs(old_groups) do
-      if not overlaps and not new_groups[name] then redis.call('XGROUP', 'CREATE', live, name, 0) end
+    local unread = 0
+    for name, group in pairs(overlaps and {} or old_groups) do
+      unread = math.max(unread, math.min(old.length, (group.lag or old.length) + group.pending))
+      if not new_groups[name] then redis.call('XGROUP', 'CREATE', live, name, 0) end
     end
     redis.call('DEL', restored)
-    return 2
+    return 2 + unread
   end
   redis.call('XGROUP', 'CREATE', restored, CURSOR, 0)
   return 0

@@ -475,7 +475,15 @@ impl Transfer {
         let merge = [b"EVAL", MERGE_SCRIPT.as_bytes(), b"2", &staged, key.name];
         loop {
             if let outcome @ 1.. = pipeline.query_number(&merge)? {
-                self.existing_count += u64::from(outcome == 2);
+                self.existing_count += u64::from(outcome >= 2);
+                if outcome > 2 {
+                    eprintln!(
+                        "quoring-ctl: warning: {} unread events of {} were left out, since the \
+                         server's own stream has been trimmed",
+                        outcome - 2,
+                        key.name.escape_ascii()
+                    );
+                }
                 return Ok(arrival);
             }
         }
