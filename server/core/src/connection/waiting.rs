@@ -64,10 +64,12 @@ impl Waiting {
         Waiting::Tunnel { command: None, until }
     }
 
-    /// A command that waits before it is known which node runs it.
+    /// A command that has not begun, and is admitted again after its wait.
     pub fn postponed_command(&self) -> Option<&OwnedArgs> {
         match self {
-            Waiting::Pause { command } | Waiting::Login { command, .. } => Some(command),
+            Waiting::Pause { command }
+            | Waiting::Login { command, .. }
+            | Waiting::Release { command } => Some(command),
             _ => None,
         }
     }

@@ -32,6 +32,11 @@ impl Pubsub {
         }
         let count = self.publish_to_cluster(context, Publication::from_command(spec, args));
         connection.reply(|reply| reply.integer(count as i64));
+        if connection.is_subscribed() {
+            // The message is delivered at the end of this turn, before an UNSUBSCRIBE can run.
+            waiting.enter(connection, Waiting::Publishing(Vec::new()));
+            self.has_waiting_publisher = true;
+        }
     }
 
     pub(crate) fn queue_publication(
@@ -136,7 +141,8 @@ impl Pubsub {
                 context.outbox.send(core, Message::Delivered { bytes: delivered_bytes });
             }
         }
-        self.backlog_cleared = was_full && !self.is_full();
+        self.backlog_cleared =
+            std::mem::take(&mut self.has_waiting_publisher) || was_full && !self.is_full();
     }
 }
 

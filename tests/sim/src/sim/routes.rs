@@ -103,6 +103,16 @@ fn login_in_a_transaction_applies_to_its_later_commands_on_every_route() {
 }
 
 #[test]
+fn subscriber_gets_its_own_message_before_its_next_command_runs() {
+    for cores in [1, 2] {
+        let driver = &mut ManualDriver::start(config(cores), 1);
+        run(driver, 0, "HELLO 3; SUBSCRIBE c");
+        let replies = run(driver, 0, "PUBLISH c own; UNSUBSCRIBE c");
+        assert!(replies.starts_with(":1 >3 $7 message $1 c $3 own >3 $11 unsub"), "{replies}");
+    }
+}
+
+#[test]
 fn skipped_reset_has_no_reply() {
     let driver = &mut ManualDriver::start(config(1), 1);
     assert_eq!(run(driver, 0, "CLIENT REPLY SKIP; RESET; PING"), "+PONG ");

@@ -360,35 +360,29 @@ fn who_waits_for_a_key_hears_meanwhile() {
     }
 }
 
-/// Subscribers at all nodes are disconnected, as they may have missed messages, and resubscribe.
+/// After a failure, subscribers at all nodes are disconnected, as they may have missed messages.
 #[test]
-fn who_listens_is_closed_when_the_primary_changes() {
+fn subscribers_survive_a_hand_over_and_are_closed_when_the_leader_dies() {
     let (mut cluster, first, _) = start();
     let mut listeners = everywhere(&cluster);
-    for planned in [true, false] {
-        for listener in &mut listeners {
-            check(listener, "SUBSCRIBE a", confirmation("subscribe", "a", 1));
-        }
-        // A client that has unsubscribed stays connected.
-        let follower = (cluster.leader().unwrap() + 1) % 3;
-        let mut ordinary = client(&cluster, follower);
-        check(&mut ordinary, "SUBSCRIBE b", confirmation("subscribe", "b", 1));
-        check(&mut ordinary, "UNSUBSCRIBE b", confirmation("unsubscribe", "b", 0));
-        check(&mut ordinary, "PUBLISH a x", Value::Integer(listeners.len() as i64));
-        for listener in &mut listeners {
-            assert_eq!(listener.read().unwrap(), words(&["message", "a", "x"]));
-        }
-        let leader = cluster.leader().unwrap();
-        if planned {
-            assert_ne!(cluster.hand_over(leader, "FAILOVER").unwrap(), first);
-        } else {
-            cluster.kill(leader).unwrap();
-            assert_ne!(cluster.leader().unwrap(), leader);
-        }
-        listeners.iter_mut().for_each(assert_closed);
-        await_that("it is served", || ordinary.run("PUBLISH a y").unwrap() == Value::Integer(0));
-        listeners = everywhere(&cluster);
+    for listener in &mut listeners {
+        check(listener, "SUBSCRIBE a", confirmation("subscribe", "a", 1));
     }
+    assert_ne!(cluster.hand_over(first, "FAILOVER").unwrap(), first);
+    // A client that has unsubscribed stays connected.
+    let leader = cluster.leader().unwrap();
+    let mut ordinary = client(&cluster, (leader + 1) % 3);
+    check(&mut ordinary, "SUBSCRIBE b", confirmation("subscribe", "b", 1));
+    check(&mut ordinary, "UNSUBSCRIBE b", confirmation("unsubscribe", "b", 0));
+    check(&mut ordinary, "PUBLISH a x", Value::Integer(listeners.len() as i64));
+    for listener in &mut listeners {
+        assert_eq!(listener.read().unwrap(), words(&["message", "a", "x"]));
+    }
+    cluster.kill(leader).unwrap();
+    assert_ne!(cluster.leader().unwrap(), leader);
+    listeners.iter_mut().for_each(assert_closed);
+    await_that("it is served", || ordinary.run("PUBLISH a y").unwrap() == Value::Integer(0));
+    listeners = everywhere(&cluster);
     let mut names = BTreeSet::new();
     for (n, listener) in listeners.iter_mut().enumerate() {
         check(listener, "SUBSCRIBE a", confirmation("subscribe", "a", 1));

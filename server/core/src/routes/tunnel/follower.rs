@@ -13,7 +13,7 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::place::{ClientState, Place};
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{BLOCKING, FAST, SYSTEM};
+use engine::command::spec::flag::{BLOCKING, FAST, READONLY, SYSTEM};
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 
@@ -173,14 +173,19 @@ impl Tunnels {
 
 /// Whether a command changes nothing outside its connection, so that another leader may run it too.
 pub(super) fn is_repeatable(spec: &CommandSpec) -> bool {
-    use ServerCommand::{Echo, Ping, Pubsub, Subscribe, Time, Tracking, Unwatch, Watch};
+    use ServerCommand::*;
     spec.is_read()
         || spec.waits_for_nodes()
         || spec.changes_session()
-        || matches!(
-            spec.run,
-            Run::Server(Echo | Ping | Pubsub | Subscribe | Time | Tracking | Unwatch | Watch)
-        )
+        || match spec.run {
+            Run::Server(Echo | Info | Ping | Pubsub | Subscribe | Time) => true,
+            Run::Server(Tracking | Unwatch | Watch) => true,
+            Run::Server(Eval) => spec.has(READONLY),
+            Run::Server(Script) => matches!(spec.name, "exists" | "load"),
+            Run::Server(Function) => matches!(spec.name, "dump" | "list" | "stats"),
+            Run::Server(ClientCommand) => matches!(spec.name, "getname" | "id" | "info" | "list"),
+            _ => false,
+        }
 }
 
 pub(super) fn shows_data(spec: &CommandSpec) -> bool {

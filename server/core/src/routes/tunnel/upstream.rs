@@ -164,7 +164,7 @@ impl Tunnels {
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
     ) {
-        // A postponed command must not overtake those that were proxied before it.
+        // A postponed command must not overtake those that were proxied, nor delay resubscribing.
         if (connection.is_tunnel_busy() || connection.subscribed_upstream)
             && let Some(command) = connection.waiting.postponed_command().cloned()
         {
