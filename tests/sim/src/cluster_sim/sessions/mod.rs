@@ -33,7 +33,7 @@ const THINK_NS_MAX: u64 = 100_000_000;
 /// Each connection adds two users to the cluster.
 const CONNECTIONS_MAX: u64 = 25;
 /// These errors say that a node could not run a command, or its transaction.
-const REFUSALS: [&str; 10] = [
+const REFUSALS: [&str; 11] = [
     "-CLUSTERDOWN ",
     "-LOADING ",
     "-MASTERDOWN ",
@@ -44,6 +44,8 @@ const REFUSALS: [&str; 10] = [
     "OOM ",
     "READONLY ",
     "lost the lead",
+    // Other clients of the same address send wrong passwords, which the lone server never sees.
+    "Too many logins",
 ];
 /// A cluster that is still a lone server, or has spread leaders, lacks some commands.
 const LIMITATIONS: [&str; 2] = ["cluster support disabled", "leaders are spread"];
