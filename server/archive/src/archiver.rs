@@ -35,6 +35,8 @@ pub struct Archiver {
     pub wants_base: bool,
     /// With spread leaders, the restore points that are not yet archived.
     pub cuts: WaitingCuts,
+    /// With spread leaders: there has been no cut for too long, and none since this time.
+    pub cuts_overdue_at_ms: Option<i64>,
     pub inspection: Inspection,
     /// A standby has taken over. Archiving continues, so that later writes can still be read.
     pub is_sealed: bool,

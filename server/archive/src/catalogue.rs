@@ -326,7 +326,9 @@ impl Catalogue {
         if clock_went_back && !is_injected(Fault::TimeGoesBack) {
             self.end_range(End::Clock);
         }
+        let is_in_gap = self.is_in_gap();
         match self.ranges.last_mut().filter(|range| range.end == End::Open) {
+            Some(range) if is_in_gap => (range.first, range.last) = (point, point),
             Some(range) => range.last = point,
             None => self.ranges.push(Range { first: point, last: point, end: End::Open }),
         }
@@ -339,10 +341,22 @@ impl Catalogue {
 
     /// Starts a range after lost cuts. No entries were lost, so no new base is needed.
     pub(crate) fn resume_at(&mut self, point: Point) {
-        if self.is_whole() {
+        if self.is_whole() && !self.is_in_gap() {
             self.end_range(End::Gap);
             self.ranges.push(Range { first: point, last: point, end: End::Open });
         }
+    }
+
+    /// Records that cuts are being lost, so that the writer of the next cut need not know it.
+    pub(crate) fn begin_gap(&mut self) {
+        if let Some(range) = self.ranges.last() {
+            self.resume_at(range.last);
+        }
+    }
+
+    /// During a gap, the open range only repeats the last cut before it.
+    fn is_in_gap(&self) -> bool {
+        matches!(&self.ranges[..], [.., before, open] if before.last == open.last)
     }
 
     pub(crate) fn end_range(&mut self, end: End) {

@@ -164,6 +164,11 @@ impl Archiver {
         self.inspection.record_findings(&mut head.catalogue);
         let cut_count = if leads_first_shard { self.add_cuts(&mut head) } else { 0 };
         let next = &mut head.catalogue;
+        if self.cuts.0.len() == cut_count
+            && self.cuts_overdue_at_ms.is_some_and(|it| lacks_cut(next, it))
+        {
+            next.begin_gap();
+        }
         let needs_base = next.request.is_none() && next.is_base_due(input.policy.base_every_ms);
         if self.wants_base || leads_first_shard && needs_base && next.extensible_base().is_none() {
             let indexes = next.shards.iter().map(|position| position.index).collect();
@@ -278,6 +283,14 @@ impl Archiver {
         let base = self.spread.base.get_or_insert_with(|| JointBase::new(request));
         base.step(store, files, input, leads_first_shard)
     }
+}
+
+/// Whether the last cut is older than `time_ms`, and the data has changed since.
+fn lacks_cut(catalogue: &Catalogue, time_ms: i64) -> bool {
+    catalogue.current_cut().is_some_and(|cut| {
+        let mut shards = catalogue.shards.iter().zip(&cut.indexes);
+        cut.point.time_ms < time_ms && shards.any(|(shard, index)| shard.last.0 > *index)
+    })
 }
 
 fn reaches(indexes: &[u64], wanted: &[u64]) -> bool {

@@ -4,7 +4,9 @@
 
 use replication::group::NodeId;
 
+use crate::context::Context;
 use crate::mesh::cuts::ShardCutPoint;
+use crate::replica::spread::limits::CUTS_MISSED_MAX;
 
 #[derive(Default)]
 pub struct CutState {
@@ -12,7 +14,7 @@ pub struct CutState {
     pub part: Option<CutParticipation>,
     /// On the coordinator of the first shard's leader.
     pub attempt: Option<CutAttempt>,
-    /// Attempts in a row in which a core was late.
+    /// The doublings of the next attempt's hold: one more after each attempt with a late core.
     pub late_count: u32,
     /// When this node last learned of a cut, and the wall clock time of the last cut kept.
     pub made_ns: u64,
@@ -88,6 +90,11 @@ impl CutAttempt {
     pub fn is_confirmed(&self) -> bool {
         self.notes.iter().all(|note| matches!(note, Some((_, _, true))))
     }
+}
+
+/// A longer time without a cut is listed as a gap.
+pub(crate) fn max_cut_gap_ns(context: &Context) -> u64 {
+    CUTS_MISSED_MAX * context.config.archive.cut_ms * 1_000_000
 }
 
 #[doc(hidden)]

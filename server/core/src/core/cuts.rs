@@ -16,22 +16,20 @@ use replication::ids::ShardId;
 
 use super::Core;
 use super::archive::{NOT_SERVING, SCRIPT_BUSY, skip_cut};
-use crate::checkpoint::cutting::{CutAttempt, CutParticipation};
-use crate::context::{COORDINATOR, Context};
+use crate::checkpoint::cutting::{CutAttempt, CutParticipation, max_cut_gap_ns};
+use crate::context::COORDINATOR;
 use crate::mesh::cuts::{CutMessage, DeclineReason, ShardCutPoint, Step};
 use crate::mesh::spread::{LocalLeadState, SpreadMessage};
 use crate::replica::leadership::Mode;
 use crate::replica::spread::admission::RoutingDecision;
-use crate::replica::spread::limits::{
-    CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX, CUTS_MISSED_MAX,
-};
+use crate::replica::spread::limits::{CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX};
 use crate::routes::fan_out::messages::CoreResponse;
 
 const SHARD_DOWN: &str = "no cut: a shard has no leader. See quoring-ctl shards";
 const NO_ARCHIVE: &str = "no cut: a node runs without --archive";
-const NO_CUT_RECEIVED: &str =
-    "no cut: see the leader of shard 0. Every node needs the same --archive";
-const PEER_TIMEOUT: &str = "no cut: peer timeout";
+const NO_CUT_RECEIVED: &str = "no cut: see the leader of shard 0, whose status names the cause";
+const PEER_TIMEOUT: &str = "no cut: peer timeout. A node takes over 255 ms to answer: \
+                            check its load and network, or run quoring-ctl leaders together";
 
 /// Starts a cut.
 pub(super) fn begin(core: &mut Core) {
@@ -58,8 +56,7 @@ pub(super) fn begin(core: &mut Core) {
             let (has_mark, notes) = (!archiving.marks.is_empty(), vec![None; shard_count]);
             archiving.cutting.attempt =
                 Some(CutAttempt { id, until_ns, has_mark, notes, time_ms: None });
-            let max_hold_ms =
-                CUT_HOLD_MS_MIN << archiving.cutting.late_count.min(CUT_DOUBLINGS_MAX);
+            let max_hold_ms = hold_ms(archiving.cutting.late_count);
             broadcast_to_nodes(core, &CutMessage::bare(Step::Hold(max_hold_ms), id));
         }
     }
@@ -234,14 +231,18 @@ fn confirm_if_committed(core: &mut Core) {
 /// Broadcasts a confirmed cut, and answers the client that requested it as a mark (named cut).
 fn finish(core: &mut Core) {
     let (context, archiving) = (&core.context, &mut core.checkpoints.archiving);
-    let Some(CutAttempt { id, has_mark, notes, time_ms: Some(time_ms), .. }) =
+    let Some(CutAttempt { id, until_ns, has_mark, notes, time_ms: Some(time_ms) }) =
         archiving.cutting.attempt.take()
     else {
         return;
     };
     let mut notes: Vec<ShardCutPoint> =
         notes.into_iter().flatten().map(|(note, ..)| note).collect();
-    (archiving.cutting.late_count, archiving.due_ns) = (0, 0);
+    // Distant nodes keep their longer hold. Otherwise most of their cuts would be late.
+    let took_ms = (context.now.mono_ns + CUT_NS_MAX - until_ns) / 1_000_000;
+    let doublings = archiving.cutting.late_count.min(CUT_DOUBLINGS_MAX);
+    let enough = (0..doublings).find(|it| u64::from(hold_ms(*it)) > took_ms);
+    (archiving.cutting.late_count, archiving.due_ns) = (enough.unwrap_or(doublings), 0);
     let changes = notes.iter().fold(0, |sum, note| note.index.wrapping_add(sum));
     match archiving.wants_cut(Some(changes)) {
         true => archiving.on_cut(context, changes, time_ms),
@@ -266,8 +267,8 @@ fn store_cut(Core { context, checkpoints, .. }: &mut Core, cut: MadeCut) {
     }
 }
 
-fn max_cut_gap_ns(context: &Context) -> u64 {
-    CUTS_MISSED_MAX * context.config.archive.cut_ms * 1_000_000
+fn hold_ms(late_count: u32) -> u8 {
+    CUT_HOLD_MS_MIN.saturating_mul(1 << late_count.min(CUT_DOUBLINGS_MAX))
 }
 
 /// Sends to core 0 of every node, including this one.

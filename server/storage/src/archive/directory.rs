@@ -40,9 +40,9 @@ pub fn check_mounted(location: &str, data_directory: &Path) -> Result<()> {
     }
 }
 
-/// Call once the node has opened the archive.
+/// Call in each step with an open archive, so that a failed write is repeated.
 pub(super) fn remember(location: &str, data_directory: &Path) {
-    if !is_known(location, data_directory) && Path::new(location).join(DRAFTS).exists() {
+    if Path::new(location).join(DRAFTS).exists() && !is_known(location, data_directory) {
         // A full data disk must not stop the archiver, which lets the log shrink.
         let _ = crate::origin::write_whole(data_directory, LAST_OPENED, |_| Ok(location.into()));
     }

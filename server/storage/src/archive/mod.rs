@@ -123,10 +123,10 @@ pub fn run(step: &mut ArchiveStep) {
     let open = || {
         check_mounted(&step.settings.location, &step.directory)?;
         open_for_node(&step.settings, &step.encryption, &step.directory, true)
-            .inspect(|_| directory::remember(&step.settings.location, &step.directory))
     };
     match step.store.take().map_or_else(open, Ok) {
         Ok(store) => {
+            directory::remember(&step.settings.location, &step.directory);
             let policy = &mut step.situation.policy;
             let wanted_bytes = policy.object_bytes.max(store.preferred_object_bytes());
             policy.object_bytes =

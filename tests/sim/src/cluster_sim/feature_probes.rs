@@ -144,7 +144,8 @@ impl World {
                 } else {
                     usize::MAX
                 };
-                check_events(number, replies, events::len_max(self.plan.seed).min(deviation))?;
+                let len_max = events::len_max(self.plan.seed).min(self.inherited_events_len_max);
+                check_events(number, replies, len_max.min(deviation))?;
             }
             (_, None) => {}
         }

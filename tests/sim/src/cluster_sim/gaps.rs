@@ -79,3 +79,67 @@ fn is_disk_low(host: &Machine) -> bool {
     let needed_bytes = log_bytes + host.capacity_bytes.unwrap_or(0) / 4;
     host.node().is_some_and(|node| node.disk.available.load(Ordering::Relaxed) < needed_bytes)
 }
+
+#[cfg(test)]
+mod tests {
+    use archive::plan::{Plan as Restore, Target};
+
+    use super::super::bounds::MS;
+    use super::super::plan::Plan;
+    use super::*;
+
+    /// Spread leaders with a cut every second. Clients write throughout.
+    fn with_round_trip(seed: u64, round_trip_ms: u64) -> Result<World, String> {
+        let plan =
+            Plan { nodes: 3, shards: 3, cores: 1, kinds: 0, ..super::super::tests::plan(seed) };
+        let plan = Plan { election_timeout_ms: 3_000, retimed: false, upgrades: false, ..plan };
+        let plan = Plan { archives: true, spreads: true, redirects: true, ..plan };
+        let mut world = World::new(Plan { clients: 3, operations: 1_000_000, ..plan })?;
+        world.hosts.store().end_faults();
+        world.keep_spread();
+        for settings in world.machines.iter_mut().map(|machine| &mut machine.config.archive) {
+            (settings.cut_ms, settings.every_ms, settings.log_bytes) = (1_000, 500, 1 << 30);
+            settings.policy.window_ms = u64::MAX;
+        }
+        let operations = std::mem::take(&mut world.left);
+        world.start_all_again()?;
+        world.run_until(60_000 * MS, "shards in their places", World::is_placed)?;
+        world.run_for(3_000 * MS)?;
+        (world.left, world.peer_distance_ns) = (operations, round_trip_ms * MS / 2);
+        world.wake_clients();
+        Ok(world)
+    }
+
+    fn catalogue(world: &World) -> Catalogue {
+        Catalogue::fetch(&world.hosts.store().inner).unwrap().expect("the archive exists")
+    }
+
+    fn last_cut(world: &World) -> archive::catalogue::Point {
+        catalogue(world).last_cut.expect("there is a cut").point
+    }
+
+    #[test]
+    fn distant_nodes_make_a_cut_every_second() {
+        for (seed, round_trip_ms) in [(1, 120), (2, 200)] {
+            let mut world = with_round_trip(seed, round_trip_ms).unwrap();
+            world.run_for(8_000 * MS).unwrap();
+            let before = last_cut(&world).number;
+            world.run_for(10_000 * MS).unwrap();
+            assert!(last_cut(&world).number >= before + 7, "{round_trip_ms} ms");
+            assert_eq!(catalogue(&world).ranges.len(), 1);
+        }
+    }
+
+    #[test]
+    fn period_without_cuts_stays_a_gap_after_a_restart_of_all_nodes() {
+        let mut world = with_round_trip(3, 400).unwrap();
+        world.run_for(20_000 * MS).unwrap();
+        let uncut = Target::TimeMs(last_cut(&world).time_ms + 5_000);
+        (world.left, world.peer_distance_ns) = (0, 0);
+        world.start_all_again().unwrap();
+        world.audit_archive().unwrap();
+        let catalogue = catalogue(&world);
+        assert_eq!(Vec::from_iter(catalogue.ranges.iter().map(|it| it.end)), [End::Gap, End::Open]);
+        assert!(Restore::find(&world.hosts.store().inner, &catalogue, &uncut).unwrap().is_none());
+    }
+}

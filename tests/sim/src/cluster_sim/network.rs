@@ -140,6 +140,8 @@ impl World {
         let delay_ns = took_ns + self.delay_ns();
         let now_ns = self.now_ns;
         let Some(connection) = self.wires.get_mut(wire) else { return };
+        let is_between_nodes = connection.ends.iter().all(|end| matches!(end, End::Node { .. }));
+        let delay_ns = delay_ns + if is_between_nodes { self.peer_distance_ns } else { 0 };
         let direction = &mut connection.ways[to];
         direction.until_ns = direction.until_ns.max(now_ns + delay_ns) + 1;
         let at_ns = direction.until_ns;

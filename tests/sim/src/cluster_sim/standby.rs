@@ -136,6 +136,7 @@ impl Pair {
         swap(&mut primary.transactions, &mut standby.transactions);
         (standby.last_value, standby.last_connection) =
             (primary.last_value, primary.last_connection);
+        standby.inherited_events_len_max = crate::sim::events::len_max(primary.plan.seed);
         swap(primary, standby);
         [Feature::Standby, Feature::Archive].into_iter().for_each(Feature::mark_active);
         Ok(())

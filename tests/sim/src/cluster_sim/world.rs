@@ -181,6 +181,10 @@ pub struct World {
     pub digests: BTreeMap<(u16, u64), Digest>,
     pub(super) digests_before_split: BTreeMap<(u16, u64), Digest>,
     pub(super) gaps: super::gaps::Gaps,
+    /// The length limit of the event streams at the primary that this cluster has replaced.
+    pub(super) inherited_events_len_max: usize,
+    /// Added to the latency of every message between two nodes.
+    pub(super) peer_distance_ns: u64,
     pub(super) evictions: super::evictions::Evictions,
     /// The leader by shard and term.
     pub leaders: BTreeMap<(u16, u64), usize>,
@@ -259,6 +263,8 @@ impl World {
             digests: BTreeMap::new(),
             digests_before_split: BTreeMap::new(),
             gaps: Default::default(),
+            inherited_events_len_max: usize::MAX,
+            peer_distance_ns: 0,
             evictions: Default::default(),
             leaders: BTreeMap::new(),
             unexplained: None,

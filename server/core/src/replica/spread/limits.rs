@@ -47,9 +47,9 @@ pub const MOVES_MAX: usize = 32;
 pub const COPIES_PER_NODE_MAX: usize = 2;
 
 /// How long a cut (a consistent point for the archive) may hold replies: two cross-zone hops and a
-/// busy turn at each end. Each late cut doubles it, up to `CUT_DOUBLINGS_MAX` times.
+/// busy turn at each end. Each late cut doubles it, up to `CUT_DOUBLINGS_MAX` times and 255 ms.
 pub const CUT_HOLD_MS_MIN: u8 = 10;
-pub const CUT_DOUBLINGS_MAX: u32 = 3;
+pub const CUT_DOUBLINGS_MAX: u32 = 5;
 
 /// A cut whose answers have not all come by then is given up.
 pub const CUT_NS_MAX: u64 = 900_000_000;
