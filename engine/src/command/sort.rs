@@ -11,6 +11,7 @@ use super::parse::integer;
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, SYNTAX, WRONG_TYPE};
 use crate::keyspace::{Space, Value, ValueRef};
+use crate::limits::REPLY_BYTES_MAX;
 use crate::number::{Fit, parse_f64_leniently};
 use crate::value::List;
 use crate::value::list::End;
@@ -330,6 +331,10 @@ fn reply_with(
         return Ok(());
     }
     let patterns: Vec<Pattern<'_>> = options.gets.iter().map(|text| Pattern::parse(text)).collect();
+    if call.space.shards.may_have_cold_values && call.space.require_thread().is_ok() {
+        // Measuring a long reply first would read each cold value twice.
+        call.reply.copy_up_to(REPLY_BYTES_MAX);
+    }
     call.reply.array(elements.len() * patterns.len());
     for element in elements {
         for pattern in &patterns {

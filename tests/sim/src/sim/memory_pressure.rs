@@ -135,6 +135,17 @@ fn each_cold_value_is_read_once() {
 }
 
 #[test]
+fn sort_reads_each_cold_value_once_for_a_long_reply() {
+    let driver = &mut start(2, 60, 1_000_000);
+    run(driver, 0, &format!("SADD ids {}", list(0..60, "k#", " ")));
+    let misses = figure(driver, "tiered_ram_misses");
+    send(driver, 0, "SORT ids BY nosort GET *");
+    pass_seconds(driver, 2);
+    assert_eq!(driver.text(0).matches("$1000000").count(), 60);
+    assert!((50..=61).contains(&(figure(driver, "tiered_ram_misses") - misses)));
+}
+
+#[test]
 fn an_oversized_load_is_refused_before_any_read_or_is_streamed() {
     let (driver, keys) = (&mut start(2, 100, 1_000_000), list(0..100, "k#", " "));
     for commands in [format!("MGET {keys}"), format!("MULTI; SET a 1; BITOP OR b {keys}; EXEC")] {
