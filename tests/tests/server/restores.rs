@@ -281,7 +281,11 @@ fn import_keeps_events_that_are_newer_than_those_of_the_target() {
     assert_eq!(unread(&whole), 50);
     site.run(&whole, "import @all.rdb", true);
     assert_eq!(ask(&whole, &format!("XLEN {stream}")), "52", "a second import adds nothing");
-    assert!(site.run(&trimmed, "import @all.rdb", true).contains("50 unread events"));
+    assert!(site.run(&trimmed, "import @all.rdb", false).contains("50 unread events"));
+    site.run(&trimmed, "import @all.rdb --skip-unsupported", true);
+    ask(&source, &format!("XADD {stream} * event set key newer"));
+    site.run(&source, "export @newer.rdb", true);
+    assert!(site.run(&whole, "import @newer.rdb", false).contains("51 unread events"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 -- Puts a restored event stream, KEYS[1], in front of the live one, KEYS[2].
 -- Each call copies some live entries behind the restored ones, and returns 0. The last call
 -- replaces the live stream, and returns 1. If the live entries stay as they are, it returns 2 plus
--- the number of unread events that are left out.
+-- the number of unread events that may be left out.
 local restored, live = KEYS[1], KEYS[2]
 local BATCH = 1000
 -- This group of the restored stream holds the id of the last live entry that was copied.
@@ -35,7 +35,8 @@ if not old_groups[CURSOR] then
   -- A live stream that has been trimmed has no room for older entries.
   if overlaps or old.length == 0 or new['entries-added'] > new.length then
     local unread = 0
-    for name, group in pairs(overlaps and {} or old_groups) do
+    local is_contained = has_entry(live, old['last-entry'])
+    for name, group in pairs(is_contained and {} or old_groups) do
       unread = math.max(unread, math.min(old.length, (group.lag or old.length) + group.pending))
       if not new_groups[name] then redis.call('XGROUP', 'CREATE', live, name, 0) end
     end

@@ -132,11 +132,13 @@ struct Transfer {
     event_streams: Vec<String>,
     /// Values that were deleted since the server had evicted their first parts.
     evicted_count: u64,
+    /// At most so many unread events could not be put into the server's own streams.
+    unmerged_count: u64,
     existing: Option<Existing>,
     existing_count: u64,
 }
 
-/// Imports the file. Returns false if it is refused; then nothing was sent.
+/// Imports the file. Returns false if it is refused, or if unread events were left out.
 pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let paths: Vec<_> = options.paths().collect();
     if paths.iter().any(|path| aof::is_aof(path)) {
@@ -211,6 +213,7 @@ fn load(
         server_evicts: info.evicts(),
         event_streams: event_streams::live_keys(&info),
         evicted_count: 0,
+        unmerged_count: 0,
         existing: options.existing,
         existing_count: 0,
     };
@@ -224,8 +227,8 @@ fn load(
     });
     // Flatten the error, so that a broken server connection is not mistaken for closed stdout.
     let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {RESUME_HINT}"))?;
-    let Transfer { progress, server_evicts, evicted_count, existing, existing_count, .. } =
-        transfer;
+    let Transfer { progress, server_evicts, evicted_count, unmerged_count, .. } = transfer;
+    let Transfer { existing, existing_count, .. } = transfer;
     marker.iter().try_for_each(RestoreMarker::finish)?;
     progress.remove()?;
     let kept_count = if existing == Some(Existing::Keep) { existing_count } else { 0 };
@@ -244,7 +247,14 @@ fn load(
     if server_evicts {
         writeln!(out, "warning: maxmemory-policy may have evicted imported keys; compare DBSIZE")?;
     }
-    Ok(true)
+    if unmerged_count > 0 {
+        writeln!(
+            out,
+            "All keys have arrived, but up to {unmerged_count} unread events were left out: the \
+             server's own streams have been trimmed, or have an earlier copy of them."
+        )?;
+    }
+    Ok(unmerged_count == 0 || options.skip_unsupported)
 }
 
 /// Event streams do not count. Refuses the port of a core, which shows only a part of the keys.
@@ -476,14 +486,7 @@ impl Transfer {
         loop {
             if let outcome @ 1.. = pipeline.query_number(&merge)? {
                 self.existing_count += u64::from(outcome >= 2);
-                if outcome > 2 {
-                    eprintln!(
-                        "quoring-ctl: warning: {} unread events of {} were left out, since the \
-                         server's own stream has been trimmed",
-                        outcome - 2,
-                        key.name.escape_ascii()
-                    );
-                }
+                self.unmerged_count += outcome.saturating_sub(2);
                 return Ok(arrival);
             }
         }
