@@ -11,6 +11,7 @@ use super::pause::client_pause;
 use crate::clients::Clients;
 use crate::clients::listings::Listing;
 use crate::connection::filter::{ClientFilter, flags_of};
+use crate::connection::session::{SessionChange, SessionFlag};
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode, Transaction};
@@ -46,8 +47,9 @@ pub(crate) fn client_command(
             connection.reply_result(result);
         }
         "capa" => {
-            connection.session_flags.accepts_redirects |=
-                (2..args.len()).any(|at| args.is(at, "redirect"));
+            if (2..args.len()).any(|at| args.is(at, "redirect")) {
+                connection.change_session(SessionChange::Flag(SessionFlag::AcceptsRedirects, true));
+            }
             connection.reply_ok();
         }
         "info" => {
@@ -64,8 +66,8 @@ pub(crate) fn client_command(
         "pause" => client_pause(context, fan_outs, connection, args),
         "unpause" => fan_outs.ask(CoreRequest::Unpause, ReplyKind::Ok),
         "kill" => client_kill(context, fan_outs, connection, args),
-        "no-evict" => set_client_flag(connection, args, |c, on| c.no_evict = on),
-        "no-touch" => set_client_flag(connection, args, |c, on| c.no_touch = on),
+        "no-evict" => set_client_flag(connection, args, SessionFlag::NoEvict),
+        "no-touch" => set_client_flag(connection, args, SessionFlag::NoTouch),
         "rollback" => client_rollback(context, replication, connection, args),
         "reply" => client_reply(connection, args),
         "unblock" => client_unblock(fan_outs, connection, args),
@@ -74,7 +76,7 @@ pub(crate) fn client_command(
             if replication.leadership.routes_by_slot()
                 && context.config.discovery.has_move_notices =>
         {
-            set_client_flag(connection, args, |c, on| c.hears_moves = on)
+            set_client_flag(connection, args, SessionFlag::HearsMoves)
         }
         _ => {
             let name = String::from_utf8_lossy(args.at(1));
@@ -84,16 +86,12 @@ pub(crate) fn client_command(
     }
 }
 
-fn set_client_flag(
-    connection: &mut Connection,
-    args: Args<'_>,
-    set: impl FnOnce(&mut Connection, bool),
-) {
+fn set_client_flag(connection: &mut Connection, args: Args<'_>, flag: SessionFlag) {
     let on = args.is(2, "on");
     if !on && !args.is(2, "off") {
         return connection.reply(|reply| reply.error("ERR syntax error"));
     }
-    set(connection, on);
+    connection.change_session(SessionChange::Flag(flag, on));
     connection.reply_ok();
 }
 
@@ -108,7 +106,7 @@ fn client_rollback(
         return connection
             .reply(|it| it.error(engine::error::version_not_raised(Version::ROLLBACK.0).0));
     }
-    set_client_flag(connection, args, |c, on| c.session_flags.rolls_back = on)
+    set_client_flag(connection, args, SessionFlag::RollsBack)
 }
 
 fn client_reply(connection: &mut Connection, args: Args<'_>) {
@@ -265,7 +263,7 @@ fn is_printable(text: &[u8]) -> bool {
 
 pub(crate) fn set_name(connection: &mut Connection, name: &[u8]) -> Result<(), String> {
     check_name(name)?;
-    connection.name = name.to_vec();
+    connection.change_session(SessionChange::Name(name.to_vec()));
     Ok(())
 }
 
@@ -279,10 +277,10 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), String> {
 }
 
 fn set_info(connection: &mut Connection, option: &[u8], value: &[u8]) -> Result<(), String> {
-    let field = if option.eq_ignore_ascii_case(b"lib-name") {
-        &mut connection.library_name
+    let change = if option.eq_ignore_ascii_case(b"lib-name") {
+        SessionChange::LibraryName(value.to_vec())
     } else if option.eq_ignore_ascii_case(b"lib-ver") {
-        &mut connection.library_version
+        SessionChange::LibraryVersion(value.to_vec())
     } else {
         return Err(format!("ERR Unrecognized option '{}'", String::from_utf8_lossy(option)));
     };
@@ -290,6 +288,6 @@ fn set_info(connection: &mut Connection, option: &[u8], value: &[u8]) -> Result<
         let option = String::from_utf8_lossy(option);
         return Err(format!("ERR {option} cannot contain spaces, newlines or special characters."));
     }
-    *field = value.to_vec();
+    connection.change_session(change);
     Ok(())
 }

@@ -11,6 +11,7 @@ use super::login::{credentials_of, log_in};
 use super::modules::write_modules;
 use crate::connection::Connection;
 use crate::connection::login::Login;
+use crate::connection::session::SessionChange;
 use crate::context::Context;
 use crate::replica::Replication;
 
@@ -123,7 +124,7 @@ fn try_hello(
         set_name(connection, name)?;
     }
     if let Some(protocol) = protocol {
-        connection.protocol = protocol;
+        connection.change_session(SessionChange::Protocol(protocol));
     }
     Ok(())
 }
@@ -134,14 +135,14 @@ pub(crate) fn apply_login(context: &Context, connection: &mut Connection, args: 
     let Ok(spec) = find_command(args) else { return false };
     if let Some((name, _)) = credentials_of(spec, args) {
         let Some(user) = context.auth.users.get(name) else { return false };
-        connection.login = Login::new(user, true);
+        connection.change_session(SessionChange::Login(Login::new(user, true)));
     }
     if matches!(spec.run, Run::Server(ServerCommand::Hello))
         && let Ok(Hello { protocol, name, .. }) = Hello::parse(&Vec::from_iter(args.iter_from(0)))
     {
-        connection.protocol = protocol.unwrap_or(connection.protocol);
-        if let Some(name) = name {
-            connection.name = name.into();
+        let name = name.map(|name| SessionChange::Name(name.into()));
+        for change in protocol.map(SessionChange::Protocol).into_iter().chain(name) {
+            connection.change_session(change);
         }
     }
     true

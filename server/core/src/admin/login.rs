@@ -15,6 +15,7 @@ use super::permissions::report_denial;
 use super::tokens::{self, VerifiedToken};
 use crate::connection::Connection;
 use crate::connection::login::Login;
+use crate::connection::session::SessionChange;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
@@ -53,7 +54,7 @@ pub(crate) fn log_in(
     }
     match authenticate(context, name, password, in_exec) {
         Ok((user, token)) => {
-            connection.login = Login::new(&user, true);
+            connection.change_session(SessionChange::Login(Login::new(&user, true)));
             token.iter().for_each(|token| tokens::schedule_expiry(context, connection, token));
             context.audit_client("login", connection, |line| {
                 let line = line.text("method", user.method.name());
@@ -87,7 +88,7 @@ pub fn log_in_by_certificate(
     let is_eligible =
         |user: &User| user.is_enabled && !user.is_open() && user.method.takes_certificate();
     if let Some(user) = candidates.find(|user| is_eligible(user)) {
-        connection.login = Login::new(user, true);
+        connection.change_session(SessionChange::Login(Login::new(user, true)));
         return context.audit_client("login", connection, |it| it.text("method", "certificate"));
     }
     let name = names.first().map_or(&[][..], AsRef::as_ref);

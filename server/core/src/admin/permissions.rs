@@ -15,6 +15,7 @@ use engine::error::{CommandError, CommandResult};
 
 use super::client::client_line;
 use crate::connection::Connection;
+use crate::connection::session::SessionChange;
 use crate::connection::subscriptions::Kind;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::message::Message;
@@ -165,7 +166,7 @@ pub(crate) fn refresh_login(users: &Users, connection: &mut Connection) -> bool 
     if Arc::ptr_eq(old_user, user) {
         return true;
     }
-    connection.login.set_user(user);
+    connection.change_session(SessionChange::Rights(Arc::clone(user)));
     let Some(subscriptions) = connection.subscriptions.as_ref().filter(|_| !connection.is_sentinel)
     else {
         return true;

@@ -8,6 +8,7 @@ use engine::reply::{Protocol, Reply};
 
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
+use crate::connection::session::{SessionChange, SessionFlag};
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::routes::fan_out::messages::CoreRequest;
@@ -88,10 +89,12 @@ pub(crate) fn set_read_mode(
         return connection.reply(|reply| reply.error(NO_CLUSTER.0));
     }
     if !is_asking {
-        connection.reads_replica = spec.name == "readonly";
-        connection.session_flags.reads_follower_shards =
-            connection.reads_replica && connection.is_at_replica_port(&context.config);
-        if connection.reads_replica {
+        let is_on = spec.name == "readonly";
+        let reads_shards = is_on && connection.is_at_replica_port(&context.config);
+        connection.change_session(SessionChange::Flag(SessionFlag::ReadsReplica, is_on));
+        connection
+            .change_session(SessionChange::Flag(SessionFlag::ReadsFollowerShards, reads_shards));
+        if is_on {
             context.announce_readers();
         }
     }
@@ -101,7 +104,7 @@ pub(crate) fn set_read_mode(
 pub(crate) fn select(connection: &mut Connection, args: Args<'_>) {
     match parse::database(args.at(1)) {
         Ok(db) => {
-            connection.db = db;
+            connection.change_session(SessionChange::Database(db));
             connection.reply_ok();
         }
         Err(error) => connection.reply(|reply| reply.error(&error.0)),

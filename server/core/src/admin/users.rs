@@ -12,6 +12,7 @@ use engine::system::{SYSTEM_SHARD, Section};
 
 use super::permissions::refresh_login;
 use crate::clients::Clients;
+use crate::connection::session::SessionChange;
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::store::Store;
@@ -75,7 +76,7 @@ pub(crate) fn apply_user_records(
         } else if made_change && connection.is_tunnel_busy() && stale_users.is_none() {
             let mut powerless_user = User::new(name, Default::default());
             powerless_user.generation = *generation;
-            connection.login.set_user(&Arc::new(powerless_user));
+            connection.change_session(SessionChange::Rights(Arc::new(powerless_user)));
         } else {
             to_disconnect.push(connection.id);
         }

@@ -26,6 +26,7 @@ use table::Connections;
 
 use crate::connection::Connection;
 use crate::connection::query::QueryBuffer;
+use crate::connection::session::SessionChange;
 use crate::connection::watched::Watched;
 use crate::context::Context;
 use crate::metrics::slowlog::SlowCommand;
@@ -124,7 +125,8 @@ impl Clients {
             .any(|local_scope| local_scope == (context.id, local.port()))
         {
             let local_scope = context.local_shards();
-            connection.scope = Some((local_scope.start, local_scope.end));
+            connection
+                .change_session(SessionChange::Scope(Some((local_scope.start, local_scope.end))));
         }
         connection.login.is_proven |=
             connection.is_sentinel && !context.config.discovery.sentinel_auth;

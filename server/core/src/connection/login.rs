@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::acl::user::User;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Login {
     /// Replaced whenever the core's users change.
     user: Arc<User>,

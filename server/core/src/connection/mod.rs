@@ -11,6 +11,7 @@ pub mod publication;
 pub mod query;
 pub mod replies;
 mod reply_check;
+pub(crate) mod session;
 pub mod subscriptions;
 pub mod timeout;
 mod transaction;
@@ -149,6 +150,8 @@ pub struct Connection {
     /// Its script or transaction was rolled back because it needed another shard, and has not
     /// finished since.
     pub job_missed_shard: bool,
+    /// The front of `query` restores its subscriptions at this node, which has become the leader.
+    pub(crate) is_resubscribing: bool,
     /// How often the current command has waited for cold values.
     pub(crate) load_attempts: u8,
     pub created_ns: u64,
@@ -225,6 +228,7 @@ impl Connection {
             queued_ns: None,
             no_scatter_until_ns: 0,
             job_missed_shard: false,
+            is_resubscribing: false,
             load_attempts: 0,
             created_ns: now.mono_ns,
             last_active_ns: now.mono_ns,
@@ -261,7 +265,13 @@ impl Connection {
 
     /// Whether its next commands wait until it has read some of their replies.
     pub fn must_read(&self) -> bool {
-        self.replies.unsent_bytes() > UNSENT_REPLY_BYTES_MAX
+        self.replies.unsent_bytes() > UNSENT_REPLY_BYTES_MAX && !self.is_resubscribing
+    }
+
+    /// Whether a follower stops reading from the leader until this client has read. A subscriber's
+    /// output limit applies instead, so that its subscriptions can follow a hand-over at once.
+    pub(crate) fn pauses_upstream(&self) -> bool {
+        self.must_read() && !self.subscribed_upstream
     }
 
     /// Whether the client is blocked on another client or node.
@@ -442,7 +452,6 @@ impl Connection {
         action(self);
         let output = start.map(|start| self.replies.take_from(start));
         if let Some(tunnel) = &mut self.tunnel {
-            tunnel.session_stale = true;
             tunnel.queue.push_said(output.unwrap_or_default());
         }
     }

@@ -11,6 +11,7 @@ use replication::ids::Term;
 
 use super::Core;
 use crate::connection::Connection;
+use crate::connection::session::SessionChange;
 use crate::connection::subscriptions::Kind;
 use crate::connection::tunnel::words::{ARRIVED, MOVED, RESUBSCRIBE, write_command};
 use crate::routes::tunnel::session::session_of;
@@ -26,7 +27,7 @@ pub(crate) fn move_to_leader(core: &mut Core, connection: &mut Connection) -> bo
     let Core { context, pubsub, tunnels, .. } = core;
     pubsub.unsubscribe_all(context, connection);
     connection.subscribed_upstream = true;
-    connection.listening.classes = context.config.notified;
+    connection.change_session(SessionChange::EventClasses(context.config.notified));
     let mut tunnel = tunnels.take_tunnel(connection);
     tunnel.session = session_of(connection);
     tunnel.queue.set_session(tunnel.session.clone());
@@ -58,6 +59,7 @@ pub(crate) fn resubscribe(core: &mut Core, connection: &mut Connection, args: Ar
     pubsub.update_proxied_classes(context, &mut store.shards, connection);
     context.budget.spend_time(args.len());
     if number(3) == Some(0) {
+        connection.is_resubscribing = false;
         replication.report_subscriber(context);
         if connection.is_tunnelled() {
             connection.replies.begin().0.extend_from_slice(ARRIVED);

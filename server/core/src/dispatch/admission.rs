@@ -546,15 +546,17 @@ impl Core {
         args: Args<'_>,
         error: Cow<'static, [u8]>,
     ) -> Cow<'static, [u8]> {
-        let Some(transaction) = &mut connection.transaction else { return error };
-        transaction.failed = true;
-        let is_exec = |spec: &CommandSpec| matches!(spec.run, Run::Server(ServerCommand::Exec));
-        if !find_command(args).is_ok_and(|spec| is_exec(spec) && spec.arity_fits(args.len())) {
+        if !find_command(args)
+            .is_ok_and(|spec| matches!(spec.run, Run::Server(ServerCommand::Exec)))
+        {
+            connection.transaction.iter_mut().for_each(|transaction| transaction.failed = true);
             return error;
         }
         connection.transaction = None;
         self.unwatch_all(connection);
-        [DISCARDED_BECAUSE.as_bytes(), &error].concat().into()
+        // Redis gives the arity error without its code.
+        let cause = error.strip_prefix(b"ERR ").filter(|_| args.len() > 1).unwrap_or(&error);
+        [DISCARDED_BECAUSE.as_bytes(), cause].concat().into()
     }
 }
 

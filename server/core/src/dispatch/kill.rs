@@ -5,6 +5,7 @@ use engine::args::Args;
 
 use crate::connection::Connection;
 use crate::connection::filter::ClientFilter;
+use crate::connection::session::{SessionChange, SessionFlag};
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::tunnel::queue::ProxiedCommand;
 use crate::connection::tunnel::words::write_command;
@@ -82,14 +83,13 @@ pub(crate) fn forward_to_leader(
     }
     let (silent, protocol) = (connection.is_silent(), connection.protocol);
     let proxied = ProxiedCommand { silent, protocol, ..ProxiedCommand::default() };
-    connection.session_flags.has_killed_at_follower = !responses.is_empty();
-    connection.tunnel.iter_mut().for_each(|tunnel| tunnel.session_stale = true);
+    let has_killed = |is_on| SessionChange::Flag(SessionFlag::HasKilledAtFollower, is_on);
+    connection.change_session(has_killed(!responses.is_empty()));
     tunnels.enqueue_for_leader(context, waiting, connection, proxied, |text| {
         text.extend_from_slice(command)
     });
-    connection.session_flags.has_killed_at_follower = false;
+    connection.change_session(has_killed(false));
     if let Some(tunnel) = &mut connection.tunnel {
-        tunnel.session_stale = true;
         tunnel.queue.add_killed(total_count(responses));
     }
     waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));

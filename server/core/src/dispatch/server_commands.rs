@@ -5,7 +5,6 @@ use engine::command::call::ServerCommand as Command;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SYSTEM;
 use engine::command::table::write_help;
-use engine::reply::Protocol;
 
 use super::users;
 use crate::admin::acl_command::acl_command;
@@ -34,6 +33,7 @@ use crate::admin::session::{
 use crate::admin::slowlog::log_command;
 use crate::admin::transaction::{multi, watch};
 use crate::admin::wait::{parse_wait_args, wait_in_transaction};
+use crate::connection::session::SessionChange;
 use crate::connection::waiting::{AckCounts, NodeWait, Waiting};
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -161,17 +161,10 @@ impl Core {
         self.unwatch_all(connection);
         self.pubsub.remove_client(&mut self.context, &mut self.store.shards, connection);
         self.tunnels.unsubscribe_upstream(&mut self.context, connection);
-        connection.db = 0;
-        connection.protocol = Protocol::Resp2;
         if connection.reply_mode != ReplyMode::Skipping {
             connection.reply_mode = ReplyMode::On;
         }
-        connection.name.clear();
-        connection.no_evict = false;
-        connection.no_touch = false;
-        (connection.hears_moves, connection.session_flags.rolls_back) = (false, false);
-        (connection.reads_replica, connection.session_flags.reads_follower_shards) = (false, false);
-        connection.login = self.context.auth.initial_login();
+        connection.change_session(SessionChange::Reset(self.context.auth.initial_login()));
         connection.reply(|reply| reply.simple("RESET"));
     }
 

@@ -12,6 +12,7 @@ use engine::args::{Args, OwnedArgs};
 
 use crate::admin::replication::reject_replication_stream;
 use crate::clients::note_sending;
+use crate::connection::session::{SessionChange, SessionFlag};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
@@ -64,8 +65,10 @@ fn begin_transfer(core: &mut Core, connection: &mut Connection) {
         return connection.reply(|reply| reply.error(PENDING_OUTPUT_ERROR));
     }
     // Only the leader's shards form a consistent snapshot.
-    (connection.reads_replica, connection.session_flags.reads_follower_shards, connection.scope) =
-        (false, false, None);
+    for flag in [SessionFlag::ReadsReplica, SessionFlag::ReadsFollowerShards] {
+        connection.change_session(SessionChange::Flag(flag, false));
+    }
+    connection.change_session(SessionChange::Scope(None));
     (connection.sync.is_running, connection.reply_mode) = (true, ReplyMode::On);
     let (has_keys, hasher) = (!connection.sync.omits_keys, core.store.shards.hasher());
     let transfer = RdbTransfer::new(connection.id, has_keys, hasher);

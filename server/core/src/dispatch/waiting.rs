@@ -129,7 +129,8 @@ impl Core {
                     }
                 }
                 Waiting::Publishing(publications) => {
-                    self.pubsub.send_publications(&mut self.context, publications)
+                    let Core { context, pubsub, waiting, .. } = self;
+                    pubsub.send_publications(context, waiting, &mut connection, publications)
                 }
                 _ => {}
             },
@@ -150,7 +151,8 @@ impl Core {
                     && !self.replication.are_commands_paused()
             }
             Waiting::Publishing(_) => {
-                !connection.has_unreleased(&self.store.released) && !self.pubsub.is_full()
+                !connection.has_unreleased(&self.store.released)
+                    && !self.pubsub.delays_publisher(connection)
             }
             Waiting::Tunnel { .. } if connection.is_tunnel_ready() => !self.has_core_backpressure(),
             Waiting::Tunnel { until: TunnelWait::Local, .. } => false,

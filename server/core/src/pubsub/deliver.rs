@@ -137,6 +137,12 @@ impl Pubsub {
         });
     }
 
+    /// Whether every subscriber has all messages up to this one.
+    pub(super) fn has_delivered(&self, sequence: u64) -> bool {
+        let oldest = self.pass.unfinished.first().or(self.deliveries.front());
+        oldest.is_none_or(|delivery| delivery.sequence > sequence)
+    }
+
     /// The messages with further subscribers go back to the front of the queue.
     fn advance_window(&mut self, window_clients: u32) {
         let DeliveryPass { window, remaining, unfinished } = &mut self.pass;

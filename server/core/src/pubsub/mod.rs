@@ -68,8 +68,8 @@ pub struct Pubsub {
     undelivered_bytes: usize,
     /// Backpressure ended in this turn; waiting publishers resume in the next.
     backlog_cleared: bool,
-    /// A subscriber has published in this turn, and resumes in the next.
-    has_waiting_publisher: bool,
+    /// Subscribers that have published resume once this message is delivered.
+    awaited_sequence: Option<u64>,
     /// Messages published by the running transaction.
     pub(crate) transaction_messages: Vec<Publication>,
     /// By core: bytes of its publications that this turn has delivered here.

@@ -32,11 +32,21 @@ impl Pubsub {
         }
         let count = self.publish_to_cluster(context, Publication::from_command(spec, args));
         connection.reply(|reply| reply.integer(count as i64));
+        self.await_own_messages(waiting, connection);
+    }
+
+    /// A subscriber gets its own messages before its next command runs, which may be UNSUBSCRIBE.
+    #[inline]
+    fn await_own_messages(&mut self, waiting: &mut WaitingRoom, connection: &mut Connection) {
         if connection.is_subscribed() {
-            // The message is delivered at the end of this turn, before an UNSUBSCRIBE can run.
             waiting.enter(connection, Waiting::Publishing(Vec::new()));
-            self.has_waiting_publisher = true;
+            self.awaited_sequence = Some(self.last_sequence);
         }
+    }
+
+    /// Whether a client in `Waiting::Publishing` must go on waiting for deliveries.
+    pub(crate) fn delays_publisher(&self, connection: &Connection) -> bool {
+        self.is_full() || self.awaited_sequence.is_some() && connection.is_subscribed()
     }
 
     pub(crate) fn queue_publication(
@@ -77,17 +87,20 @@ impl Pubsub {
         if must_await_commit(store, connection) || self.is_full() {
             waiting.enter(connection, Waiting::Publishing(publications));
         } else {
-            self.send_publications(context, publications);
+            self.send_publications(context, waiting, connection, publications);
         }
     }
 
     pub(crate) fn send_publications(
         &mut self,
         context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
         publications: Vec<Publication>,
     ) {
-        for publication in publications {
-            self.publish_to_cluster(context, publication);
+        if !publications.is_empty() {
+            publications.into_iter().for_each(|it| _ = self.publish_to_cluster(context, it));
+            self.await_own_messages(waiting, connection);
         }
     }
 
@@ -141,8 +154,10 @@ impl Pubsub {
                 context.outbox.send(core, Message::Delivered { bytes: delivered_bytes });
             }
         }
-        self.backlog_cleared =
-            std::mem::take(&mut self.has_waiting_publisher) || was_full && !self.is_full();
+        self.backlog_cleared = was_full && !self.is_full();
+        if self.awaited_sequence.is_some_and(|sequence| self.has_delivered(sequence)) {
+            (self.awaited_sequence, self.backlog_cleared) = (None, true);
+        }
     }
 }
 

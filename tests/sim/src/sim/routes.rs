@@ -113,6 +113,29 @@ fn subscriber_gets_its_own_message_before_its_next_command_runs() {
 }
 
 #[test]
+fn subscriber_gets_its_own_message_behind_a_backlog() {
+    let (driver, filler) = (&mut ManualDriver::start(config(1), 12), "x".repeat(500_000));
+    (1..11).for_each(|client| _ = run(driver, client, "SUBSCRIBE large"));
+    run(driver, 0, "HELLO 3");
+    for publish in ["PUBLISH c own", "MULTI; PUBLISH c own; EXEC"] {
+        run(driver, 0, "SUBSCRIBE c");
+        send(driver, 11, &format!("PUBLISH large {filler}"));
+        let replies = run(driver, 0, &format!("{publish}; UNSUBSCRIBE c"));
+        assert!(replies.contains("$3 own >3 $11 unsub"), "{replies}");
+    }
+}
+
+#[test]
+fn rejected_exec_discards_its_transaction() {
+    let driver = &mut ManualDriver::start(config(1), 1);
+    let discarded = "-EXECABORT Transaction discarded because of:";
+    let arity = format!("{discarded} wrong number of arguments for 'exec' command ");
+    assert_eq!(run(driver, 0, "EXEC x; MULTI; EXEC x; PING"), format!("{arity}+OK {arity}+PONG "));
+    run(driver, 0, "ACL SETUSER u on nopass +@all -exec; AUTH u x");
+    assert!(run(driver, 0, "EXEC").starts_with(&format!("{discarded} NOPERM ")));
+}
+
+#[test]
 fn skipped_reset_has_no_reply() {
     let driver = &mut ManualDriver::start(config(1), 1);
     assert_eq!(run(driver, 0, "CLIENT REPLY SKIP; RESET; PING"), "+PONG ");

@@ -1,4 +1,4 @@
-//! Tests Pub/Sub across nodes. The leader holds all subscriptions, so a leader change disconnects
+//! Tests Pub/Sub across nodes. The leader holds all subscriptions, so its failure disconnects
 //! subscribers.
 
 use std::collections::BTreeSet;
@@ -358,6 +358,41 @@ fn who_waits_for_a_key_hears_meanwhile() {
         drop(listener);
         await_that("it is gone", || there.run("PUBLISH a x").unwrap() == Value::Integer(0));
     }
+}
+
+/// Their backlog exceeds the sockets' buffers and the amount at which other clients must read.
+#[test]
+fn subscribers_with_a_backlog_survive_a_hand_over() {
+    const MESSAGES: usize = 24;
+    let (cluster, first, _) = start();
+    let mut listeners = Vec::from_iter((0..3).map(|place| client(&cluster, place)));
+    for listener in &mut listeners {
+        listener.send(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0"]).unwrap();
+        assert_eq!(listener.read().unwrap(), Value::ok());
+        check(listener, "SUBSCRIBE a", confirmation("subscribe", "a", 1));
+    }
+    let (mut publisher, large) = (client(&cluster, first), "x".repeat(1 << 20));
+    (0..MESSAGES).for_each(|_| _ = publisher.run(&format!("PUBLISH a {large}")).unwrap());
+    let leader = cluster.hand_over(first, "FAILOVER").unwrap();
+    check(&mut client(&cluster, leader), "PUBLISH a last", Value::Integer(3));
+    for listener in &mut listeners {
+        for text in [&large[..]; MESSAGES].into_iter().chain(["last"]) {
+            assert!(listener.read().unwrap() == words(&["message", "a", text]));
+        }
+    }
+}
+
+#[test]
+fn subscribers_that_wait_for_a_local_read_survive_a_hand_over() {
+    let (cluster, first, next) = start();
+    let mut listener = modern(&cluster, next);
+    check(&mut listener, "READONLY", Value::ok());
+    check(&mut listener, "SUBSCRIBE a", confirmation("subscribe", "a", 1));
+    listener.send(&["XREAD", "BLOCK", "0", "STREAMS", "s", "$"]).unwrap();
+    let failover = format!("FAILOVER TO 127.0.0.1 {}", cluster.peer_port(next));
+    let leader = cluster.hand_over(first, &failover).unwrap();
+    check(&mut client(&cluster, leader), "PUBLISH a last", Value::Integer(1));
+    assert_eq!(listener.read().unwrap(), words(&["message", "a", "last"]));
 }
 
 /// After a failure, subscribers at all nodes are disconnected, as they may have missed messages.

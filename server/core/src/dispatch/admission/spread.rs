@@ -73,11 +73,8 @@ pub(super) fn admit_by_slot(
         }
         return;
     }
-    if let Some(tunnel) = &mut connection.tunnel {
-        tunnel.session_stale = true;
-        if connection.is_tunnel_busy() {
-            return waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
-        }
+    if connection.is_tunnel_busy() {
+        return waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
     }
     let decision = match replication.spread.time_without_lease_ns(context) {
         None => check_routing(core, connection, spec, args),

@@ -96,7 +96,7 @@ impl<'a> JobSlice<'a> {
 
     /// Runs the slice with the job's own database and time, then restores the previous ones.
     pub fn run(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
-        let (db, unix_ms) = (*self.client.db(), self.core.context.now.unix_ms);
+        let (db, unix_ms) = (self.client.db(), self.core.context.now.unix_ms);
         if self.job.touched.is_empty() {
             self.job.unix_ms = unix_ms;
         }
@@ -134,7 +134,8 @@ impl<'a> JobSlice<'a> {
             (connection.transaction, connection.reply_mode) = (taken, reply_mode);
         }
         self.core.context.settings.is_in_job = false;
-        (*self.client.db(), self.core.context.now.unix_ms) = (db, unix_ms);
+        self.client.set_db(db);
+        self.core.context.now.unix_ms = unix_ms;
         result
     }
 
@@ -161,7 +162,7 @@ impl<'a> JobSlice<'a> {
         while self.job.watches == WatchState::Hold
             && let Some(args) = commands.get(self.job.ends.len()).map(OwnedArgs::as_args)
         {
-            *self.client.db() = self.job.db;
+            self.client.set_db(self.job.db);
             self.run_queued(find_command(args).map_err(Halt::Failed)?, args)?;
             if transaction.rolls_back {
                 self.check_for_failure();
@@ -212,7 +213,7 @@ impl<'a> JobSlice<'a> {
                 self.client.check(context, (spec, args), CheckSite::Exec)?
         {
             context.count_rejected(spec, &error);
-            Reply::new(&mut self.job.replies, *self.client.protocol()).error(error);
+            Reply::new(&mut self.job.replies, self.client.protocol()).error(error);
             return Ok(());
         }
         match spec.run {
@@ -233,7 +234,7 @@ impl<'a> JobSlice<'a> {
                 self.feed_monitors(spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);
                 let result = self.execute(spec, args, false, &mut replies);
-                (self.job.replies, self.job.db) = (replies, *self.client.db());
+                (self.job.replies, self.job.db) = (replies, self.client.db());
                 result?;
             }
             // These cannot be undone, and touch no key: they run at the job's end.
@@ -245,13 +246,13 @@ impl<'a> JobSlice<'a> {
     #[inline]
     fn feed_monitors(&mut self, spec: &CommandSpec, args: Args<'_>) {
         if self.core.pubsub.has_monitors() {
-            let (origin, db) = (Origin::Client(self.client.peer()), *self.client.db());
+            let (origin, db) = (Origin::Client(self.client.peer()), self.client.db());
             self.core.pubsub.feed_monitors(&self.core.context, origin, db, spec, args);
         }
     }
 
     fn run_script(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
-        let (protocol, start) = (*self.client.protocol(), self.job.replies.len());
+        let (protocol, start) = (self.client.protocol(), self.job.replies.len());
         let mut was_long = false;
         if self.job.run.is_none() {
             let is_out_of_memory = self.job.lacks_memory;
@@ -294,7 +295,8 @@ impl<'a> JobSlice<'a> {
         let pace = sandbox.resume(&mut run, self, &mut Reply::new(&mut replies, protocol));
         self.core.context.settings.is_in_script = false;
         self.core.scripts.sandbox = Some(sandbox);
-        (self.job.run, self.job.replies, *self.client.protocol()) = (run, replies, protocol);
+        (self.job.run, self.job.replies) = (run, replies);
+        self.client.set_protocol(protocol);
         match (pace, self.halt.take()) {
             (Pace::Go, None) => Ok(()),
             (_, Some(halt)) => Err(halt),
@@ -458,21 +460,21 @@ impl<'a> JobSlice<'a> {
             Ok(spec) => spec,
             Err(text) => {
                 self.core.context.count_error(text.as_bytes());
-                Reply::new(reply, *self.client.protocol()).error(text);
+                Reply::new(reply, self.client.protocol()).error(text);
                 return Ok(());
             }
         };
         let (context, call_site) = (&mut self.core.context, CheckSite::Script(script.db));
         if let Err(CommandError(error)) = self.client.check(context, (spec, args), call_site)? {
             context.count_rejected(spec, &error);
-            Reply::new(reply, *self.client.protocol()).error(error);
+            Reply::new(reply, self.client.protocol()).error(error);
             return Ok(());
         }
         if self.core.replication.leadership.routes_by_slot()
             && let Some(text) = spread::script_call_error(self.core, self.job, spec, args)
         {
             self.core.context.count_rejected(spec, text.as_bytes());
-            Reply::new(reply, *self.client.protocol()).error(text);
+            Reply::new(reply, self.client.protocol()).error(text);
             return Ok(());
         }
         self.prepare_command(spec, args, can_pause)?;
@@ -486,9 +488,9 @@ impl<'a> JobSlice<'a> {
             && !script.flags.has_shebang
             && !self.job.has_written;
         *self.client.command_count() += 1;
-        *self.client.db() = script.db;
+        self.client.set_db(script.db);
         self.execute(spec, args, is_out_of_memory, reply)?;
-        script.db = *self.client.db();
+        script.db = self.client.db();
         self.job.script = Some(script);
         Ok(())
     }
@@ -506,7 +508,7 @@ impl Host for JobSlice<'_> {
         reply: &mut Vec<u8>,
         can_pause: bool,
     ) -> Pace {
-        *self.client.protocol() = protocol;
+        self.client.set_protocol(protocol);
         self.halt = self.try_call(args, reply, can_pause).err();
         if let Some(text) = reply.strip_prefix(b"-") {
             self.job.last_error = text.trim_ascii_end().to_vec();

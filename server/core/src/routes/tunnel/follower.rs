@@ -22,6 +22,7 @@ use super::state::Tunnels;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::order::Seen;
+use crate::connection::session::SessionChange;
 use crate::connection::timeout::BlockingTimeout;
 use crate::connection::tunnel::listens::UpstreamObserver;
 use crate::connection::tunnel::queue::{Kind, ProxiedCommand};
@@ -52,8 +53,7 @@ impl Tunnels {
             if connection.is_tunnel_busy() {
                 return waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
             }
-            connection.listening.classes = context.config.notified;
-            connection.tunnel.iter_mut().for_each(|tunnel| tunnel.session_stale = true);
+            connection.change_session(SessionChange::EventClasses(context.config.notified));
         }
         connection.watch_lost &= kind != Kind::Unwatch;
         let is_observer_change = UpstreamObserver::awaits_reply_to(spec);

@@ -180,9 +180,6 @@ impl Core {
             return self.reject_command(connection, args, text.as_bytes().into());
         }
         follower_read::admit(self, connection, spec, args);
-        if let Some(tunnel) = &mut connection.tunnel {
-            tunnel.session_stale = true;
-        }
     }
 
     /// Changes the session of a client subscribed at the leader. Pushes before the reply must use
@@ -213,9 +210,6 @@ impl Core {
             local_reply,
             ..ProxiedCommand::default()
         };
-        if let Some(tunnel) = &mut connection.tunnel {
-            tunnel.session_stale = true;
-        }
         self.tunnels.enqueue_for_leader(
             &mut self.context,
             &mut self.waiting,

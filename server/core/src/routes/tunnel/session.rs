@@ -4,6 +4,7 @@
 //! connection has.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use base::acl::user::DEFAULT;
 use base::machine::io::Now;
@@ -13,6 +14,7 @@ use engine::number::parse_i64;
 use engine::reply::Protocol;
 use replication::fault::{Fault, is_injected};
 
+use crate::connection::session::{SessionChange, SessionFlag};
 use crate::connection::tunnel::words::{CLIENT, END, MODE, SAY, SESSION, write_command};
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
@@ -124,25 +126,32 @@ fn set_client(connection: &mut Connection, args: Args<'_>, now: Now) -> Option<(
 
 fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -> Option<()> {
     let generation = args.get(8).map_or(Some(0), parse_i64)? as u64;
-    connection
-        .login
-        .set_user(context.auth.users.get_again(args.get(7).unwrap_or(DEFAULT), generation)?);
-    connection.db = engine::command::parse::database(args.at(1)).ok()?;
-    connection.protocol = if args.at(2) == b"3" { Protocol::Resp3 } else { Protocol::Resp2 };
-    connection.name = args.at(3).to_vec();
-    connection.library_name = args.at(4).to_vec();
-    connection.library_version = args.at(5).to_vec();
-    connection.no_evict = args.at(6).contains(&b'e');
-    connection.no_touch = args.at(6).contains(&b't');
-    connection.session_flags.rolls_back = args.at(6).contains(&b'u');
-    connection.session_flags.accepts_redirects = args.at(6).contains(&b'r');
-    connection.session_flags.has_killed_at_follower = args.at(6).contains(&b'k');
+    let user = context.auth.users.get_again(args.get(7).unwrap_or(DEFAULT), generation)?;
+    let (protocol, letters) = (args.at(2), args.at(6));
     let number = |text| parse_i64(text).and_then(|number| u16::try_from(number).ok());
-    connection.scope = match args.at(6).split(|byte| *byte == b':').collect::<Vec<_>>()[..] {
+    let scope = match letters.split(|byte| *byte == b':').collect::<Vec<_>>()[..] {
         [first, end, _] => Some((number(first)?, number(end)?.min(context.shard_count() as u16))),
         _ => None,
     };
-    let digits = args.at(6).rsplit(|byte| !byte.is_ascii_digit()).next();
-    connection.listening.classes = Classes(digits.and_then(parse_i64).unwrap_or(0) as u16);
+    let digits = letters.rsplit(|byte| !byte.is_ascii_digit()).next();
+    let changes = [
+        SessionChange::Rights(Arc::clone(user)),
+        SessionChange::Database(engine::command::parse::database(args.at(1)).ok()?),
+        SessionChange::Protocol(if protocol == b"3" { Protocol::Resp3 } else { Protocol::Resp2 }),
+        SessionChange::Name(args.at(3).to_vec()),
+        SessionChange::LibraryName(args.at(4).to_vec()),
+        SessionChange::LibraryVersion(args.at(5).to_vec()),
+        SessionChange::Scope(scope),
+        SessionChange::EventClasses(Classes(digits.and_then(parse_i64).unwrap_or(0) as u16)),
+    ];
+    let flags = [
+        (SessionFlag::NoEvict, b'e'),
+        (SessionFlag::NoTouch, b't'),
+        (SessionFlag::RollsBack, b'u'),
+        (SessionFlag::AcceptsRedirects, b'r'),
+        (SessionFlag::HasKilledAtFollower, b'k'),
+    ];
+    let flags = flags.map(|(flag, letter)| SessionChange::Flag(flag, letters.contains(&letter)));
+    changes.into_iter().chain(flags).for_each(|change| connection.change_session(change));
     Some(())
 }

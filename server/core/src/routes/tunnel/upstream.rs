@@ -8,7 +8,6 @@
 
 use base::limits::{
     TUNNEL_DRAIN_NS_MAX, TUNNEL_FAREWELL_NS_MAX, TUNNEL_PRIMARY_NS_MAX, TUNNEL_SEND_BYTES_MAX,
-    UNSENT_REPLY_BYTES_MAX,
 };
 use base::machine::io::{ConnId, Output};
 use replication::buggify::{self, Point};
@@ -187,6 +186,7 @@ impl Tunnels {
         tunnel.queue.shorten_wait(context.now.mono_ns);
         let has_work = tunnel.has_work();
         let mut replay = std::mem::take(&mut tunnel.resubscription);
+        connection.is_resubscribing = !replay.is_empty();
         replay.append(&mut tunnel.queue.unroll());
         connection.subscribed_upstream = false;
         let next = match std::mem::take(&mut connection.waiting) {
@@ -367,7 +367,7 @@ impl Tunnels {
 
     /// Backpressure: stops reading from the leader while the client has too many unread replies.
     pub(crate) fn pause_upstream(&mut self, context: &mut Context, connection: &mut Connection) {
-        if connection.replies.unsent_bytes() <= UNSENT_REPLY_BYTES_MAX {
+        if !connection.pauses_upstream() {
             return;
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
@@ -532,12 +532,12 @@ pub(crate) fn resume_upstream(
     client: ConnId,
 ) -> bool {
     let Some(connection) = clients.connections.get_mut(client) else { return true };
-    let unsent_bytes = connection.replies.unsent_bytes();
+    let stays_paused = connection.pauses_upstream();
     let Some(tunnel) = &mut connection.tunnel else { return true };
     if !tunnel.is_receive_paused {
         return true;
     }
-    if unsent_bytes > UNSENT_REPLY_BYTES_MAX {
+    if stays_paused {
         return false;
     }
     tunnel.is_receive_paused = false;

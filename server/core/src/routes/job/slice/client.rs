@@ -15,6 +15,7 @@ use super::Halt;
 use crate::admin::permissions::{CheckSite, check_permissions, is_granted};
 use crate::admin::session::write_time;
 use crate::connection::Connection;
+use crate::connection::session::SessionChange;
 use crate::context::Context;
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
@@ -35,18 +36,38 @@ pub(crate) enum JobClient<'a> {
 
 impl JobClient<'_> {
     #[inline]
-    pub fn db(&mut self) -> &mut u16 {
+    pub fn db(&self) -> u16 {
         match self {
-            JobClient::Local(connection) => &mut connection.db,
-            JobClient::Remote { head, .. } => &mut head.db,
+            JobClient::Local(connection) => connection.db,
+            JobClient::Remote { head, .. } => head.db,
         }
     }
 
     #[inline]
-    pub fn protocol(&mut self) -> &mut Protocol {
+    pub fn set_db(&mut self, db: u16) {
         match self {
-            JobClient::Local(connection) => &mut connection.protocol,
-            JobClient::Remote { head, .. } => &mut head.protocol,
+            JobClient::Local(connection) if connection.db == db => {}
+            JobClient::Local(connection) => connection.change_session(SessionChange::Database(db)),
+            JobClient::Remote { head, .. } => head.db = db,
+        }
+    }
+
+    #[inline]
+    pub fn protocol(&self) -> Protocol {
+        match self {
+            JobClient::Local(connection) => connection.protocol,
+            JobClient::Remote { head, .. } => head.protocol,
+        }
+    }
+
+    #[inline]
+    pub fn set_protocol(&mut self, protocol: Protocol) {
+        match self {
+            JobClient::Local(connection) if connection.protocol == protocol => {}
+            JobClient::Local(connection) => {
+                connection.change_session(SessionChange::Protocol(protocol))
+            }
+            JobClient::Remote { head, .. } => head.protocol = protocol,
         }
     }
 
@@ -161,11 +182,11 @@ impl JobClient<'_> {
         out: &mut Vec<u8>,
     ) -> Result<(), Halt> {
         let (started, start) = (core.context.start_command(spec, args), out.len());
-        let reply = &mut Reply::new(out, *self.protocol());
+        let reply = &mut Reply::new(out, self.protocol());
         match spec.run {
             Run::Server(ServerCommand::Time) => write_time(&core.context, reply),
             Run::Server(ServerCommand::Select) => {
-                *self.db() = parse::database(args.at(1)).map_err(|_| Halt::restart())?;
+                self.set_db(parse::database(args.at(1)).map_err(|_| Halt::restart())?);
                 reply.ok();
             }
             _ => core.pubsub.publish_in_transaction(spec, args, reply),

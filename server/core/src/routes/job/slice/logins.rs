@@ -6,7 +6,7 @@ use engine::error::CommandError;
 use super::{Halt, JobClient, JobSlice};
 use crate::admin::hello::apply_login;
 use crate::connection::Transaction;
-use crate::connection::login::Login;
+use crate::connection::session::SessionChange;
 
 const USER_DELETED: &str = "NOPERM The user of this transaction has been deleted";
 
@@ -18,9 +18,11 @@ impl JobSlice<'_> {
         let JobClient::Local(connection) = &mut self.client else {
             return self.run_transaction(transaction);
         };
-        let copy = Login::new(connection.login.user(), connection.login.is_proven);
-        let login = std::mem::replace(&mut connection.login, copy);
-        let (protocol, name) = (connection.protocol, connection.name.clone());
+        let before = [
+            SessionChange::Login(connection.login.clone()),
+            SessionChange::Protocol(connection.protocol),
+            SessionChange::Name(connection.name.clone()),
+        ];
         let mut made = transaction.logins.iter().filter(|at| self.job.has_succeeded(**at));
         let context = &self.core.context;
         let has_user =
@@ -30,7 +32,7 @@ impl JobSlice<'_> {
             false => Err(Halt::Failed(CommandError::new(USER_DELETED))),
         };
         if let JobClient::Local(connection) = &mut self.client {
-            (connection.login, connection.protocol, connection.name) = (login, protocol, name);
+            before.into_iter().for_each(|change| connection.change_session(change));
         }
         result
     }

@@ -49,7 +49,7 @@ impl JobSlice<'_> {
         }
         let prefix = format!("{ROLLED_BACK} {} failed: ", rollback.command_number);
         let prefix = if is_transaction { prefix.as_bytes() } else { b"" };
-        Reply::new(&mut self.job.replies, *self.client.protocol())
+        Reply::new(&mut self.job.replies, self.client.protocol())
             .error([prefix, &rollback.error].concat());
         Ok(())
     }

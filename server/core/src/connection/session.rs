@@ -1,0 +1,95 @@
+//! The one function that changes a connection's session state (ADR 103).
+//!
+//! Invariant: the state changes in the order of the replies. While a follower awaits replies from
+//! the leader, its client keeps the database, protocol and user of those commands.
+
+use std::sync::Arc;
+
+use base::acl::user::User;
+use engine::classes::Classes;
+use engine::reply::Protocol;
+use replication::fault::ExtraFault;
+
+use super::Connection;
+use super::login::Login;
+
+pub(crate) enum SessionChange {
+    Database(u16),
+    Protocol(Protocol),
+    Login(Login),
+    /// The rights of the logged-in user have been edited.
+    Rights(Arc<User>),
+    Name(Vec<u8>),
+    LibraryName(Vec<u8>),
+    LibraryVersion(Vec<u8>),
+    Flag(SessionFlag, bool),
+    /// The shard range of a per-core port.
+    Scope(Option<(u16, u16)>),
+    /// The keyspace events that the client's own node is configured for.
+    EventClasses(Classes),
+    /// RESET, with the login of a new connection.
+    Reset(Login),
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum SessionFlag {
+    NoEvict,
+    NoTouch,
+    RollsBack,
+    AcceptsRedirects,
+    HearsMoves,
+    ReadsReplica,
+    ReadsFollowerShards,
+    HasKilledAtFollower,
+}
+
+impl Connection {
+    /// A follower sends the new state to the leader before the client's next command.
+    pub(crate) fn change_session(&mut self, change: SessionChange) {
+        use SessionChange::*;
+        debug_assert!(
+            !matches!(change, Database(_) | Protocol(_) | Login(_))
+                || !self.is_tunnel_busy()
+                || ExtraFault::SessionChangedEarly.is_injected(),
+            "the session changes before the leader has answered the earlier commands"
+        );
+        match change {
+            Database(db) => self.db = db,
+            Protocol(protocol) => self.protocol = protocol,
+            Login(login) => self.login = login,
+            Rights(user) => self.login.set_user(&user),
+            Name(name) => self.name = name,
+            LibraryName(name) => self.library_name = name,
+            LibraryVersion(version) => self.library_version = version,
+            Flag(flag, is_on) => *self.flag_mut(flag) = is_on,
+            Scope(scope) => self.scope = scope,
+            EventClasses(classes) => self.listening.classes = classes,
+            Reset(login) => {
+                use SessionFlag::*;
+                (self.db, self.protocol, self.login) = (0, self::Protocol::Resp2, login);
+                self.name.clear();
+                for flag in
+                    [NoEvict, NoTouch, RollsBack, HearsMoves, ReadsReplica, ReadsFollowerShards]
+                {
+                    *self.flag_mut(flag) = false;
+                }
+            }
+        }
+        if let Some(tunnel) = &mut self.tunnel {
+            tunnel.session_stale = true;
+        }
+    }
+
+    fn flag_mut(&mut self, flag: SessionFlag) -> &mut bool {
+        match flag {
+            SessionFlag::NoEvict => &mut self.no_evict,
+            SessionFlag::NoTouch => &mut self.no_touch,
+            SessionFlag::RollsBack => &mut self.session_flags.rolls_back,
+            SessionFlag::AcceptsRedirects => &mut self.session_flags.accepts_redirects,
+            SessionFlag::HearsMoves => &mut self.hears_moves,
+            SessionFlag::ReadsReplica => &mut self.reads_replica,
+            SessionFlag::ReadsFollowerShards => &mut self.session_flags.reads_follower_shards,
+            SessionFlag::HasKilledAtFollower => &mut self.session_flags.has_killed_at_follower,
+        }
+    }
+}
