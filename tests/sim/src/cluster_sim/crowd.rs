@@ -1,6 +1,6 @@
 //! A large cluster with a leader per shard: a zone is lost, all nodes restart, and machines join.
 //!
-//! `simulate --crowd` prints the figures of `docs/operate/scaling.md`.
+//! `simulate --crowd` prints the figures of `docs/reference/performance.md`.
 
 use server::replica::shard::ReplicaState;
 
