@@ -22,7 +22,7 @@ from pathlib import Path
 QUORING, CTL = (os.path.abspath(path) for path in sys.argv[1:3])
 MAXMEMORY = int(sys.argv[3] if sys.argv[3:] else 32) << 20
 CORES = 2
-# From docs/operate/tiering.md.
+# From docs/operate/server.md.
 PLAN_BYTES = int(1.2 * MAXMEMORY) + (150 + 10 * CORES) * 10**6
 VALUE_BYTES = 4096
 # The keys of a batch share a slot.

@@ -81,7 +81,7 @@ enum Start {
     TimeMs(i64),
 }
 
-/// The fields are a stable interface: see `docs/operate/changes.md`.
+/// The fields are a stable interface: see `docs/reference/changes.md`.
 #[derive(serde::Serialize)]
 struct Line {
     time_ms: i64,
