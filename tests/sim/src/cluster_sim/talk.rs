@@ -481,7 +481,9 @@ impl World {
             self.left += usize::from(!state.scripted && !state.reader && !extra);
             self.history.note(self.now_ns, || format!("client {client}: {operation:?}: {text}"));
             self.retry_scripted(client, operation);
-            let is_out_of_memory = text.contains("OOM ");
+            // EXECABORT does not repeat the error of a queued command.
+            let is_oom = |reply: &Reply| matches!(reply, Reply::Error(it) if it.contains("OOM "));
+            let is_out_of_memory = text.contains("OOM ") || pending.replies.iter().any(is_oom);
             if is_out_of_memory {
                 self.raise_limit();
             }
