@@ -22,6 +22,8 @@ pub enum ExtraFault {
     ResentWatchForgotten,
     /// After a hand-over, the new leader runs commands before the subscribers have arrived.
     SubscribersUnawaited,
+    /// A demoted primary replaces its data from the archive of a standby that is not promoted yet.
+    DemotedReloads,
 }
 
 #[cfg(any(test, feature = "planted-faults"))]

@@ -12,7 +12,7 @@
 use engine::effect::relay::required_version;
 use engine::settings::EntryLimits;
 use engine::system::Records;
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 
 use super::lane::{Batch, Lane, SOURCE_IS_STANDBY, UPGRADE};
 use super::load::Load;
@@ -237,10 +237,7 @@ impl Follower {
             }
             let progress = lane.progress;
             let is_same_source = followed_count(&catalogue, progress.history).is_some();
-            let gap = self
-                .gap
-                .as_ref()
-                .filter(|(at, _)| cursor_order(progress.cursor) <= cursor_order(*at));
+            let gap = self.gap_after(progress.cursor);
             match progress.token.filter(|token| token.history == history) {
                 _ if progress.epoch < role.since && state.has_keys && role.epoch == role.since => {
                     return Err(HAS_OWN_DATA.into());
@@ -263,11 +260,12 @@ impl Follower {
                 _ => {}
             }
             // A standby's archive never finishes loading, so it must not replace readable data.
-            if is_unadopted && progress.history != history && is_standby(store, &catalogue)? {
+            let is_readable = is_unadopted && progress.history != history || is_switching(progress);
+            if is_readable && is_standby(store, &catalogue)? {
                 return Err(NOT_PROMOTED.into());
             }
             let is_in_gap = gap.is_some();
-            match self.plan_after(store, &catalogue, gap.map(|it| it.0), input)? {
+            match self.plan_after(store, &catalogue, gap, input)? {
                 Some(plan) if plan.images.len() == input.shard_count => {
                     self.load = Some(Load::begin(lane, &plan, history, input))
                 }
@@ -288,6 +286,11 @@ impl Follower {
         }
         self.read_or_split(&catalogue, lanes, input, output);
         Ok(())
+    }
+
+    /// The position of the gap, if a shard at `cursor` has yet to pass it.
+    fn gap_after(&self, cursor: Cursor) -> Option<Cursor> {
+        self.gap.as_ref().map(|it| it.0).filter(|at| cursor_order(cursor) <= cursor_order(*at))
     }
 
     /// Starts the reader, unless all shards have reached a split of the source.
@@ -318,7 +321,11 @@ impl Follower {
         input: &Input,
     ) -> Result<Option<Plan>> {
         let is_later = |base: &Base| {
-            gap.is_none_or(|at| cursor_order(Cursor::from_base(base)) > cursor_order(at))
+            let from = Cursor::from_base(base);
+            // A shard that seeks its token knows only an object, and no cut.
+            gap.is_none_or(|at| {
+                cursor_order(from) > cursor_order(at) && from.cut_object >= at.cut_object
+            })
         };
         // Without such a base, the search for a cut could fail at the gap.
         let bridges_gap = |base: &Base| is_later(base) && self.allows(base.from, input);
@@ -450,6 +457,11 @@ fn log_handover_token(lanes: &mut [Lane], Input { role, shard_count, .. }: &Inpu
         lane.seek(token, role.since, 0);
     }
     lanes.iter().any(|lane| !lane.batches.is_empty())
+}
+
+/// Until a planned switch has ended, a shard with its token may have the only copy of the data.
+fn is_switching(progress: Progress) -> bool {
+    progress.token.is_some() && !progress.is_loading() && !ExtraFault::DemotedReloads.is_injected()
 }
 
 fn new_reader(catalogue: &Catalogue, lanes: &[Lane], shard_count: usize) -> Option<Reader> {

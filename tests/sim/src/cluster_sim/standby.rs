@@ -31,6 +31,8 @@ const TICK_NS: u64 = 10_000_000;
 const FAULTY_TICKS: u64 = 600;
 const FAULT_FREE_TICKS: u64 = 9_000;
 const SWITCHES: usize = 2;
+/// Turns the seed of one cluster into that of the other.
+const STANDBY_SEED: u64 = 0x57A4_DB00;
 
 type NextStep<'a> = &'a dyn Fn(&Status, &Status) -> archive::Result<Step>;
 
@@ -42,6 +44,8 @@ struct Pair {
     /// The standby's shards when its promotion was requested.
     promoted: Vec<(Stage, Option<Digest>)>,
     is_primary_down: bool,
+    /// The standby of the present switch has been told to take over.
+    is_promotion_ordered: bool,
 }
 
 /// Gives some standbys a limit under which they would evict every key.
@@ -63,17 +67,7 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     if plan.buggify {
         buggify::begin(plan.seed);
     }
-    let [first, second] = Hosts::for_two_regions();
-    let primary = World::with_hosts(plan, first)?;
-    let standby = World::with_hosts(Plan { seed: plan.seed ^ 0x57A4_DB00, ..plan }, second)?;
-    let mut pair = Pair {
-        primary,
-        standby,
-        now_ns: 0,
-        promoted: Vec::new(),
-        rng: Rng::new(!plan.seed),
-        is_primary_down: false,
-    };
+    let mut pair = Pair::new(plan)?;
     if splits {
         pair.split()?;
     }
@@ -88,6 +82,19 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
 }
 
 impl Pair {
+    fn new(plan: Plan) -> Result<Pair, String> {
+        let [first, second] = Hosts::for_two_regions();
+        Ok(Pair {
+            primary: World::with_hosts(plan, first)?,
+            standby: World::with_hosts(Plan { seed: plan.seed ^ STANDBY_SEED, ..plan }, second)?,
+            now_ns: 0,
+            promoted: Vec::new(),
+            rng: Rng::new(!plan.seed),
+            is_primary_down: false,
+            is_promotion_ordered: false,
+        })
+    }
+
     /// Splits the primary online, and waits until the standby has followed by itself.
     fn split(&mut self) -> Result<(), String> {
         (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
@@ -138,6 +145,7 @@ impl Pair {
             (primary.last_value, primary.last_connection);
         standby.inherited_events_len_max = crate::sim::events::len_max(primary.plan.seed);
         swap(primary, standby);
+        self.is_promotion_ordered = false;
         [Feature::Standby, Feature::Archive].into_iter().for_each(Feature::mark_active);
         Ok(())
     }
@@ -287,6 +295,7 @@ impl Pair {
             let (world, machine, role) = match next(&standby_status, &primary) {
                 Ok(Step::Done) => return Ok(None),
                 Ok(Step::AtStandby(role)) => {
+                    self.is_promotion_ordered |= role.mode == Mode::Primary;
                     // A repeated command may follow the promotion, after which keys expire.
                     if role.mode == Mode::Primary
                         && sent_revision.replace(role.revision) != sent_revision
@@ -323,7 +332,21 @@ impl Pair {
         [&mut self.primary, &mut self.standby].into_iter().for_each(World::review_limit);
         self.primary.run_to(self.now_ns).map_err(|error| format!("primary: {error}"))?;
         self.standby.run_to(self.now_ns).map_err(|error| format!("standby: {error}"))?;
+        self.check_demoted_data()?;
         self.check_standby_data()
+    }
+
+    /// Until the promotion, the switch can be cancelled, so the old primary must keep its data.
+    fn check_demoted_data(&self) -> Result<(), String> {
+        let Some((_, primary)) = status(&self.primary).filter(|_| !self.is_promotion_ordered)
+        else {
+            return Ok(());
+        };
+        let since = primary.role.standby().map_or(u64::MAX, |it| it.since);
+        match primary.shards.iter().find(|(_, it)| it.epoch >= since && it.is_loading()) {
+            Some(shard) => Err(format!("a demoted primary has given up its data: {shard:?}")),
+            None => Ok(()),
+        }
     }
 
     /// A shard of the standby has what the primary had at its position.
@@ -384,12 +407,61 @@ fn newest_digest(world: &World, shard: u16) -> Option<Digest> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::OnceCell;
+
+    use archive::catalogue::log_name;
     use archive::reader::Cursor;
     use archive::standby::progress::Progress;
     use archive::standby::role::{Role, Standby};
-    use replication::fault::{Fault, plant};
+    use replication::fault::{ExtraFault, Fault, plant};
 
     use super::*;
+
+    /// The standby's archive is damaged at the point from which the old primary is to follow it.
+    /// With `has_new_base`, a base lies beyond the damage.
+    fn cancel_switch_at_gap(has_new_base: bool) -> Result<(), String> {
+        let base_every_ms = if has_new_base { 300 } else { u64::MAX };
+        let is_fit = |plan: &Plan| {
+            [plan.seed, plan.seed ^ STANDBY_SEED].into_iter().all(|seed| {
+                let settings = super::super::archives::settings(&Plan { seed, ..*plan });
+                let keeps_all = settings.log_bytes > 0 && settings.policy.window_ms == u64::MAX;
+                keeps_all && settings.policy.base_every_ms == base_every_ms && seed % 4 != 3
+            })
+        };
+        let plan =
+            (0..).map(super::super::planted::plan).find(is_fit).expect("the range is endless");
+        let plan = Plan { nodes: 3, kinds: 0, archives: true, operations: 0, ..plan };
+        let mut pair = Pair::new(plan)?;
+        [&pair.primary, &pair.standby].into_iter().for_each(|it| it.hosts.store().end_faults());
+        let demotion = OnceCell::new();
+        pair.drive_to_completion(
+            &|standby, primary| match promotion::planned(standby, primary)? {
+                Step::AtPrimary(role) => {
+                    demotion.get_or_init(|| role);
+                    Ok(Step::Done)
+                }
+                step => Ok(step),
+            },
+        )?;
+        let demotion = demotion.into_inner().ok_or("no demotion")?;
+        let token = demotion.standby().and_then(|it| it.handover).ok_or("no token")?;
+        (0..300).try_for_each(|_| pair.tick())?;
+        pair.standby.hosts.store().inner.objects().insert(log_name(token.object), vec![0; 99]);
+        let (leader, _) = status(&pair.primary).ok_or("no leader")?;
+        pair.primary.add_to_all(leader, || QueuedInput::Role(demotion.clone()));
+        (0..300).try_for_each(|_| pair.tick())?;
+        pair.primary.is_standby().then_some(()).ok_or("the primary is not demoted")?;
+        pair.drive_to_completion(&|standby, primary| Ok(promotion::cancel(standby, primary)))?;
+        (0..200).try_for_each(|_| pair.tick())?;
+        pair.primary.check_history()
+    }
+
+    #[test]
+    fn demoted_primary_keeps_its_data_although_the_next_archive_has_a_gap() {
+        [false, true].into_iter().try_for_each(cancel_switch_at_gap).unwrap();
+        let found = ExtraFault::DemotedReloads.plant_in(|| cancel_switch_at_gap(true));
+        assert!(found.unwrap_err().contains("given up its data"));
+    }
 
     #[test]
     fn forced_promotion_waits_until_all_shards_are_at_one_cut() {
