@@ -62,6 +62,9 @@ pub const MARKS_MAX: usize = 256;
 /// whether the clients had stopped writing.
 pub const CUTS_AFTER_MARK: u64 = 2;
 
+/// With spread leaders, after this many missed cuts the interval is listed as not restorable.
+pub const CUTS_MISSED_MAX: u64 = 10;
+
 /// Bound on header counters and times, so that adding or subtracting two cannot overflow.
 pub const NUMBER_MAX: u64 = 1 << 61;
 

@@ -23,7 +23,7 @@ use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
-use super::cutting::{CutState, max_cut_gap_ns};
+use super::cutting::{CutState, CutWatch};
 use super::shutdowns::ShutdownTracker;
 use crate::context::Context;
 use crate::mesh::archive::Polled;
@@ -87,8 +87,7 @@ pub struct Archiving {
     next_inspection_ns: u64,
 
     next_cut_ns: u64,
-    /// Since when this node has led a shard, as far as its steps have seen.
-    leads_since_ns: Option<u64>,
+    watch: CutWatch,
     /// The change count of all shards at the last cut, and the cuts skipped since.
     changes_at_last_cut: Option<u64>,
     skipped_cuts: u64,
@@ -372,16 +371,6 @@ impl Archiving {
         }
     }
 
-    /// A shard's leader takes part in every cut, so it knows when there has been none.
-    fn cuts_overdue_at_ms(&mut self, context: &Context, cores: &[CoreView]) -> Option<i64> {
-        let now_ns = context.now.mono_ns;
-        let leads = cores.iter().any(|view| !view.points.is_empty());
-        self.leads_since_ns = leads.then(|| self.leads_since_ns.unwrap_or(now_ns));
-        let uncut_ns = now_ns - self.leads_since_ns?.max(self.cutting.made_ns);
-        (uncut_ns > max_cut_gap_ns(context))
-            .then(|| context.now.unix_ms - (max_cut_gap_ns(context) / 2_000_000) as i64)
-    }
-
     /// Starts one background run of the archiver.
     pub fn start_step(
         &mut self,
@@ -406,7 +395,8 @@ impl Archiving {
         archiver.wants_base |= std::mem::take(&mut self.wants_base);
         let (settings, directory) = (context.config.archive.clone(), context.config.dir.clone());
         archiver.cuts.take_from(&mut self.cuts);
-        archiver.cuts_overdue_at_ms = self.cuts_overdue_at_ms(context, &cores);
+        archiver.cuts_overdue_at_ms =
+            self.watch.overdue_at_ms(context, &cores, self.cutting.made_ns);
         let is_due = context.now.mono_ns >= self.next_object_ns;
         if is_due {
             self.next_object_ns = context.now.mono_ns + settings.every_ms * 1_000_000;

@@ -2,11 +2,12 @@
 //! briefly withholds replies and sends a note of each shard's log position to the leader of shard
 //! 0. See `core/cuts.rs`.
 
+use archive::limits::CUTS_MISSED_MAX;
+use archive::node::CoreView;
 use replication::group::NodeId;
 
 use crate::context::Context;
 use crate::mesh::cuts::ShardCutPoint;
-use crate::replica::spread::limits::CUTS_MISSED_MAX;
 
 #[derive(Default)]
 pub struct CutState {
@@ -89,6 +90,30 @@ impl CutAttempt {
 
     pub fn is_confirmed(&self) -> bool {
         self.notes.iter().all(|note| matches!(note, Some((_, _, true))))
+    }
+}
+
+/// Notices when cuts have stopped. A shard's leader takes part in every cut, so it can tell.
+#[derive(Default)]
+pub(super) struct CutWatch {
+    /// Since when this node has led a shard, as far as the archiver's steps have seen.
+    leads_since_ns: Option<u64>,
+}
+
+impl CutWatch {
+    /// If cuts are overdue, a time after which there has been none. Call for each step.
+    pub fn overdue_at_ms(
+        &mut self,
+        context: &Context,
+        cores: &[CoreView],
+        made_ns: u64,
+    ) -> Option<i64> {
+        let (now_ns, gap_ns) = (context.now.mono_ns, max_cut_gap_ns(context));
+        let leads = cores.iter().any(|view| !view.points.is_empty());
+        self.leads_since_ns = leads.then(|| self.leads_since_ns.unwrap_or(now_ns));
+        let is_overdue = now_ns > self.leads_since_ns?.max(made_ns) + gap_ns;
+        // Half of the time allows for the clock of the node that made the last cut.
+        is_overdue.then(|| context.now.unix_ms - (gap_ns / 2_000_000) as i64)
     }
 }
 

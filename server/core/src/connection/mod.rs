@@ -150,8 +150,6 @@ pub struct Connection {
     /// Its script or transaction was rolled back because it needed another shard, and has not
     /// finished since.
     pub job_missed_shard: bool,
-    /// The front of `query` restores its subscriptions at this node, which has become the leader.
-    pub(crate) is_resubscribing: bool,
     /// How often the current command has waited for cold values.
     pub(crate) load_attempts: u8,
     pub created_ns: u64,
@@ -228,7 +226,6 @@ impl Connection {
             queued_ns: None,
             no_scatter_until_ns: 0,
             job_missed_shard: false,
-            is_resubscribing: false,
             load_attempts: 0,
             created_ns: now.mono_ns,
             last_active_ns: now.mono_ns,
@@ -265,7 +262,7 @@ impl Connection {
 
     /// Whether its next commands wait until it has read some of their replies.
     pub fn must_read(&self) -> bool {
-        self.replies.unsent_bytes() > UNSENT_REPLY_BYTES_MAX && !self.is_resubscribing
+        self.replies.unsent_bytes() > UNSENT_REPLY_BYTES_MAX && !self.replies.allows_backlog
     }
 
     /// Whether a follower stops reading from the leader until this client has read. A subscriber's

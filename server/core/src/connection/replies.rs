@@ -100,6 +100,8 @@ pub struct Part(u64);
 #[derive(Debug, Default)]
 pub struct Replies {
     ready: Vec<u8>,
+    /// The next commands restore the client's subscriptions, so they do not wait for it to read.
+    pub(crate) allows_backlog: bool,
     held: VecDeque<Segment>,
     /// The bytes of all held replies, except early answers.
     held_buffer: Vec<u8>,

@@ -59,7 +59,7 @@ pub(crate) fn resubscribe(core: &mut Core, connection: &mut Connection, args: Ar
     pubsub.update_proxied_classes(context, &mut store.shards, connection);
     context.budget.spend_time(args.len());
     if number(3) == Some(0) {
-        connection.is_resubscribing = false;
+        connection.replies.allows_backlog = false;
         replication.report_subscriber(context);
         if connection.is_tunnelled() {
             connection.replies.begin().0.extend_from_slice(ARRIVED);

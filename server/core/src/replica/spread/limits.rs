@@ -59,8 +59,7 @@ pub const CUT_NS_MAX: u64 = 900_000_000;
 pub const MOVE_WAITS_MAX: u64 = 720;
 pub const REPAIR_WAITS_MAX: u64 = 12;
 
-/// After this many missed cuts, the archive marks the interval as not restorable.
-pub const CUTS_MISSED_MAX: u64 = 10;
+pub use archive::limits::CUTS_MISSED_MAX;
 
 /// Backpressure threshold for publishers: an eighth of a link's send queue.
 pub const LINK_PUBLISHED_BYTES_MAX: usize = replication::link::LINK_BYTES_MAX / 8;

@@ -186,7 +186,7 @@ impl Tunnels {
         tunnel.queue.shorten_wait(context.now.mono_ns);
         let has_work = tunnel.has_work();
         let mut replay = std::mem::take(&mut tunnel.resubscription);
-        connection.is_resubscribing = !replay.is_empty();
+        connection.replies.allows_backlog = !replay.is_empty();
         replay.append(&mut tunnel.queue.unroll());
         connection.subscribed_upstream = false;
         let next = match std::mem::take(&mut connection.waiting) {
