@@ -40,6 +40,7 @@ for n = 1, 1500 do
   redis.call('JSON.ARRAPPEND', 'long:json', '$.list', n / 7)
   redis.call('JSON.STRAPPEND', 'long:json', '$.text', cjson.encode(text))
 end
+redis.call('TS.MADD', 'long:series', 3, 0.5, 'long:series', 2, 7)
 redis.call('EXPIRE', 'long:list', 9000)
 redis.call('XGROUP', 'CREATE', 'long:stream', 'g', 0)
 redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 'long:stream', '>')

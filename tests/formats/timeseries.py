@@ -105,6 +105,8 @@ class Series:
                     data.take("v" * 12 if state else "")
             case 2:
                 self.samples.update([data.take("qQ")])
+            case 6:
+                self.samples.update(data.rows("qQ"))
             case 3:
                 low, high = data.take("vv")
                 self.samples = {at: it for at, it in self.samples.items() if not low <= at <= high}

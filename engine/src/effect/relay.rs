@@ -10,7 +10,7 @@ use crate::keyspace::{Shard, Shards, ValueRef};
 use crate::limits::DATABASE_COUNT;
 use crate::settings::Settings;
 use crate::system::Section;
-use crate::types::ValueType;
+use crate::types::{ValueType, series};
 use crate::value::Stream;
 use crate::{image, types};
 
@@ -47,6 +47,7 @@ pub fn relay(
 /// cannot. It ignores the formats before version 8, which every standby has.
 pub fn required_version(payload: &[u8]) -> u16 {
     let required = |effect: Effect<'_>| match effect.change {
+        Change::Extension { id, edit } if id == series::TYPE.id => series::required_version(edit),
         Change::Extension { id, .. } | Change::Put { image: &[image::EXTENSION, id, ..], .. } => {
             ValueType::by_id(id).map_or(u16::MAX, |kind| kind.cluster_version)
         }

@@ -355,3 +355,16 @@ fn feed_outlasts_the_store_and_refuses_gaps_and_foreign_positions() {
     source.expire_history();
     source.spawn("changes @archive --position @old").ends(2, "are lost or expired");
 }
+
+#[test]
+fn a_batch_of_late_samples_has_a_line_for_each() {
+    let mut source = Source::start();
+    source.run("TS.ADD t 9 1; MULTI; TS.MADD t 2 2 t 1 1; SET {t}\u{9b} v; EXEC");
+    source.mark();
+    let said = source.site.ctl("changes @archive", true);
+    assert!(said.contains("\\u009b") && !said.contains('\u{9b}'), "{said}");
+    let lines = source.changes("");
+    let last =
+        lines[lines.len() - 3..].iter().map(|it| json!([it["ordinal"], it["args"]["timestamp"]]));
+    assert_eq!(Json::from_iter(last), json!([[0, 1], [1, 2], [2, null]]));
+}

@@ -248,12 +248,20 @@ impl Options {
         let first_slot = |shard: u16| first_slot_of(shard.into(), cut.indexes.len());
         let slots = [first_slot(shard), first_slot(shard + 1) - 1];
         let (time_ms, cut) = (cut.point.time_ms, cut.point.number);
-        for (ordinal, effect) in Decoder::new(&entry.effects).enumerate() {
+        let mut next_ordinal = 0;
+        for effect in Decoder::new(&entry.effects) {
             let effect = effect.with_context(unreadable)?;
-            if self.selects(&effect)
-                && let Some((op, args)) =
-                    operation::from_effect(&effect, slots).with_context(unreadable)?
-                && (self.op.is_empty() || self.op.iter().any(|it| it.eq_ignore_ascii_case(op)))
+            let first_ordinal = next_ordinal;
+            next_ordinal += operation::place_count(&effect);
+            if !self.selects(&effect) {
+                continue;
+            }
+            let operations = operation::from_effect(&effect, slots).with_context(unreadable)?;
+            let is_wanted = |op: &str| {
+                self.op.is_empty() || self.op.iter().any(|it| it.eq_ignore_ascii_case(op))
+            };
+            for (ordinal, (op, args)) in
+                (first_ordinal..).zip(operations).filter(|it| is_wanted(it.1.0))
             {
                 let (db, key) = match effect.change {
                     Change::System(_) => (None, None),
@@ -261,7 +269,7 @@ impl Options {
                     _ => (Some(effect.db), Some(operation::text(effect.key))),
                 };
                 let line = Line { time_ms, cut, shard, index, ordinal, db, key, op, args };
-                out.write_all((serde_json::to_string(&line)? + "\n").as_bytes())?;
+                out.write_all((escape_c1(serde_json::to_string(&line)?) + "\n").as_bytes())?;
             }
         }
         Ok(())
@@ -292,4 +300,14 @@ fn await_poll() -> Result<()> {
         Ok(1) => Err(std::io::Error::from(std::io::ErrorKind::BrokenPipe).into()),
         _ => Ok(()),
     }
+}
+
+/// JSON leaves DEL and the C1 controls as they are, and a terminal would obey them.
+fn escape_c1(json: String) -> String {
+    if !json.contains(char::is_control) {
+        return json;
+    }
+    let escape =
+        |it: char| if it.is_control() { format!("\\u{:04x}", u32::from(it)) } else { it.into() };
+    json.chars().map(escape).collect()
 }

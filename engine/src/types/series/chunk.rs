@@ -20,6 +20,8 @@ const ARC_BYTES: usize = 16;
 /// save little, and more samples would be decoded at the edges of buckets.
 const ALLOCATION_BYTES: usize = if cfg!(test) { 128 } else { 2560 };
 pub const BODY_BYTES_MAX: usize = ALLOCATION_BYTES - ARC_BYTES - HEADER_BYTES;
+/// New chunks have at most so many samples, since a late sample rewrites its whole chunk.
+pub const SEALED_LEN_MAX: usize = 1024;
 /// Gorilla needs at least two bits for a sample.
 pub const LEN_MAX: usize = 4 * BODY_BYTES_MAX;
 

@@ -6,9 +6,9 @@
 use std::borrow::Cow;
 
 use super::data::{Details, RULE_KEY_BYTES_MAX, RULES_MAX, Series};
+use super::late::Adjustment;
 use super::options::{Words, parse_aggregation, parse_time, require};
 use super::rule::Rule;
-use super::scan::Range;
 use super::stats::{Aggregation, Buckets, Sample};
 use super::{TYPE, edits, error};
 use crate::command::call::Call;
@@ -17,10 +17,10 @@ use crate::keyspace::{Missing, Space};
 use crate::types::{Editor, Extension};
 
 /// The work of decoding or rewriting a chunk, in elements of a collection.
-const CHUNK_ELEMENTS: usize = 100;
+pub const CHUNK_ELEMENTS: usize = 100;
 /// Bounds the log bytes of a rule's state and of one command's changes to its destination, except
 /// for the key, which they name up to five times.
-const RULE_LOG_BYTES: usize = 512;
+pub const RULE_LOG_BYTES: usize = 512;
 
 const NO_RULE: CommandError = error!("compaction rule does not exist");
 
@@ -28,7 +28,9 @@ const NO_RULE: CommandError = error!("compaction rule does not exist");
 pub type Outputs = Vec<(Box<[u8]>, Output)>;
 
 pub enum Output {
-    Put(Sample),
+    /// In ascending order.
+    Put(Vec<Sample>),
+    Adjust(Adjustment),
     Delete((i64, i64)),
 }
 
@@ -154,6 +156,7 @@ pub fn is_affected(rules: &[Rule], last: Sample, sample: Sample) -> bool {
     rules.iter().any(|rule| match sample.time - last.time {
         ..0 => true,
         0 => rule.includes_last || rule.aggregation == Aggregation::Twa,
+        1.. if rule.aggregation == Aggregation::Twa && last.value.is_nan() => true,
         1.. => sample.time > rule.buckets.around(last.time).1,
     })
 }
@@ -189,50 +192,10 @@ pub fn prepare(
 
 pub fn closed_buckets(rules: &[Rule], last: Sample, next: Sample) -> Outputs {
     let closed = rules.iter().filter(|rule| next.time > rule.buckets.around(last.time).1);
-    let output =
-        |rule: &Rule| Some((rule.destination.clone(), Output::Put(rule.result(last, Some(next))?)));
+    let output = |rule: &Rule| {
+        Some((rule.destination.clone(), Output::Put(vec![rule.result(last, Some(next))?])))
+    };
     closed.filter_map(output).collect()
-}
-
-/// Computes buckets anew from the samples, after those from `from` to `to` have changed. After a
-/// deletion, `deleted_within` is the earliest time that retention had kept.
-pub fn recompute(
-    editor: &mut Editor<'_, '_>,
-    (from, to): (i64, i64),
-    deleted_within: Option<i64>,
-) -> Outputs {
-    let (series, all) = (Series::of(editor), Range::new(0, i64::MAX));
-    let (mut details, mut outputs, mut is_reopened) = (series.details().clone(), vec![], false);
-    for rule in &mut details.rules {
-        let Rule { buckets, aggregation, .. } = *rule;
-        let neighbor = |time, is_before| {
-            (aggregation == Aggregation::Twa).then(|| all.neighbor(series, time, is_before))?
-        };
-        let open = series.last().map(|last| buckets.around(last.time));
-        let mut edges = vec![buckets.around(from), buckets.around(to)];
-        // A bucket that has partly expired keeps its result.
-        let reopened = open.filter(|open| Some(open.0) >= deleted_within);
-        if deleted_within.is_some() {
-            let first = reopened.map_or(edges[0], |open| open.min(edges[0]));
-            outputs.push((rule.destination.clone(), Output::Delete((first.0, edges[1].0))));
-        }
-        edges.dedup();
-        for bucket in edges.into_iter().filter(|bucket| Some(*bucket) < open) {
-            let neighbors = [neighbor(bucket.0, true), neighbor(bucket.1, false)];
-            let result = rule.result_of(series.stats(bucket, aggregation), bucket.0, neighbors);
-            outputs.extend(result.map(|it| (rule.destination.clone(), Output::Put(it))));
-        }
-        if open.is_none_or(|open| to >= open.0) {
-            let stats =
-                |it| series.stats(it, aggregation).extended([neighbor(it.0, true), None], it);
-            (rule.open, rule.includes_last, is_reopened) =
-                (reopened.map(stats), reopened.is_some(), true);
-        }
-    }
-    if is_reopened {
-        editor.edit(&edits::configuration(series.options, &details));
-    }
-    outputs
 }
 
 /// Also removes the rules that have ended. Call only after [`prepare`].
@@ -242,17 +205,34 @@ pub fn deliver(space: &mut Space<'_>, source: &[u8], outputs: Outputs) {
             edit(space, source, |editor| _ = unlink(editor, &key));
             continue;
         }
-        edit(space, &key, |editor| match output {
-            Output::Put(sample) if sample.time < Series::of(editor).horizon() => {}
-            Output::Put(sample) => edits::put(editor, sample),
-            Output::Delete(times) => {
-                edits::delete_expired(editor);
-                edits::delete(editor, times);
+        let may_merge = space.require_version(&key, edits::MERGE_VERSION).is_ok();
+        edit(space, &key, |editor| {
+            let (series, horizon) = (Series::of(editor), Series::of(editor).horizon());
+            match &output {
+                Output::Put(all) => {
+                    let kept = &all[all.partition_point(|it| it.time < horizon)..];
+                    edits::put_all(editor, kept, may_merge)
+                }
+                Output::Adjust(adjustment) if adjustment.time < horizon => {}
+                &Output::Adjust(adjustment @ Adjustment { time, .. }) => {
+                    match adjustment.apply(series.value_at(time)) {
+                        Some(value) => edits::put(editor, Sample { time, value }),
+                        None => delete_results(editor, (time, time)),
+                    }
+                }
+                Output::Delete(times) => delete_results(editor, *times),
             }
         });
-        if let Output::Put(_) = output {
+        if !matches!(output, Output::Delete(_)) {
             notify(space, &key, "ts.add:dest");
         }
+    }
+}
+
+fn delete_results(editor: &mut Editor<'_, '_>, times: (i64, i64)) {
+    if Series::of(editor).count_between(times) > 0 {
+        edits::delete_expired(editor);
+        edits::delete(editor, times);
     }
 }
 
@@ -306,7 +286,7 @@ fn edit(space: &mut Space<'_>, key: &[u8], change: impl FnOnce(&mut Editor<'_, '
 }
 
 /// `None` for a cold series too, which has no rules.
-fn series_at<'s>(space: &'s mut Space<'_>, key: &[u8]) -> Option<&'s Series> {
+pub fn series_at<'s>(space: &'s mut Space<'_>, key: &[u8]) -> Option<&'s Series> {
     Series::in_value(space.peek(key)?.resident()?)
 }
 

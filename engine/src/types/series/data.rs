@@ -202,12 +202,23 @@ impl Series {
         } else if sample.time == self.last.time {
             return self.last = sample;
         }
-        self.rewrite(sample.time, |samples| {
-            match samples.binary_search_by_key(&sample.time, |it| it.time) {
-                Ok(at) => samples[at] = sample,
-                Err(at) => samples.insert(at, sample),
-            }
-        });
+        self.merge(&[sample]);
+    }
+
+    /// As [`Series::put`] for each of the samples, which ascend. Rewrites each chunk once.
+    pub(super) fn merge(&mut self, mut new: &[Sample]) {
+        while let Some(first) = new.first().filter(|first| first.time < self.last.time) {
+            let end = self.chunks_from(first.time).next().map_or(self.last.time, |it| it.last_time);
+            let (part, rest) = new.split_at(new.partition_point(|it| it.time <= end));
+            self.rewrite(first.time, |samples| {
+                // The sort is stable, so a new sample precedes the one that it replaces.
+                samples.splice(..0, part.iter().copied());
+                samples.sort_by_key(|sample| sample.time);
+                samples.dedup_by_key(|sample| sample.time);
+            });
+            new = rest;
+        }
+        new.iter().for_each(|sample| self.put(*sample));
     }
 
     /// Adds a sample after the last one, whatever the rules and the retention.
@@ -220,7 +231,9 @@ impl Series {
             true => self.tail.bytes.len(),
             false => usize::from(self.tail.count) * Sample::BYTES,
         };
-        if bytes + gorilla::SAMPLE_BYTES_MAX > chunk::BODY_BYTES_MAX {
+        if bytes + gorilla::SAMPLE_BYTES_MAX > chunk::BODY_BYTES_MAX
+            || usize::from(self.tail.count) >= chunk::SEALED_LEN_MAX
+        {
             self.seal_tail();
         }
     }
@@ -288,6 +301,10 @@ impl Series {
     }
 
     fn seal(&mut self, samples: &[Sample]) {
+        if samples.len() > chunk::SEALED_LEN_MAX {
+            let len = samples.len().div_ceil(samples.len().div_ceil(chunk::SEALED_LEN_MAX));
+            return samples.chunks(len).for_each(|part| self.seal(part));
+        }
         let gorilla = self.options.is_compressed.then(|| Encoder::of(samples));
         let bytes = gorilla.as_ref().map_or(samples.len() * Sample::BYTES, |it| it.bytes.len());
         if bytes > chunk::BODY_BYTES_MAX {

@@ -14,13 +14,35 @@ const PUT: u8 = 2;
 const DELETE: u8 = 3;
 const TAIL: u8 = 4;
 const CHUNK: u8 = 5;
+const MERGE: u8 = 6;
+
+/// The cluster version from which all nodes can apply `MERGE`.
+pub const MERGE_VERSION: u16 = 10;
+
+/// The states of a rule. The last has the sums of differences in fields that a variance ignores,
+/// and earlier releases take it for `OMITS_LAST`.
+const UNOPENED: u64 = 0;
+const OMITS_LAST: u64 = 1;
+const INCLUDES_LAST: u64 = 2;
+const HAS_OFFSETS: u64 = 3;
 
 /// A logged edit, for the change feed.
 #[non_exhaustive]
 pub enum Change {
-    Put { time: i64, value: f64 },
-    Delete { from: i64, to: i64 },
-    Configure { retention_ms: i64, labels: Vec<[Vec<u8>; 2]> },
+    Put {
+        time: i64,
+        value: f64,
+    },
+    /// Several samples, as times and values.
+    Merge(Vec<(i64, f64)>),
+    Delete {
+        from: i64,
+        to: i64,
+    },
+    Configure {
+        retention_ms: i64,
+        labels: Vec<[Vec<u8>; 2]>,
+    },
 }
 
 pub fn describe(mut edit: &[u8]) -> Option<Change> {
@@ -29,6 +51,7 @@ pub fn describe(mut edit: &[u8]) -> Option<Change> {
         PUT => {
             Sample::all_in(bytes).next().map(|Sample { time, value }| Change::Put { time, value })
         }
+        MERGE => Some(Change::Merge(Sample::all_in(bytes).map(|it| (it.time, it.value)).collect())),
         DELETE => Some(Change::Delete { from: time(bytes)?, to: time(bytes)? }),
         CONFIGURE => parse_configuration(bytes).map(|(options, details)| Change::Configure {
             retention_ms: options.retention_ms,
@@ -40,6 +63,11 @@ pub fn describe(mut edit: &[u8]) -> Option<Change> {
     }
 }
 
+/// The least cluster version whose nodes can all apply an edit.
+pub fn required_version(edit: &[u8]) -> u16 {
+    if edit.first() == Some(&MERGE) { MERGE_VERSION } else { TYPE.cluster_version }
+}
+
 pub fn changes_labels_or_rules(edit: &[u8]) -> bool {
     edit.first() == Some(&CONFIGURE)
 }
@@ -48,6 +76,18 @@ pub fn put(editor: &mut Editor<'_, '_>, sample: Sample) {
     let mut edit = [PUT; 1 + Sample::BYTES];
     edit[1..].copy_from_slice(&sample.to_bytes());
     editor.edit_with(&[&edit], |value, _| value.with_object(|it: &mut Series| it.put(sample)));
+}
+
+/// Puts samples in ascending order. With `may_merge` they are one edit, which rewrites each chunk
+/// once.
+pub fn put_all(editor: &mut Editor<'_, '_>, samples: &[Sample], may_merge: bool) {
+    if samples.len() < 2 || !may_merge {
+        return samples.iter().for_each(|sample| put(editor, *sample));
+    }
+    let bytes = Vec::from_iter(samples.iter().flat_map(|sample| sample.to_bytes()));
+    editor.edit_with(&[&[MERGE], &bytes], |value, _| {
+        value.with_object(|it: &mut Series| it.merge(samples))
+    });
 }
 
 pub fn delete(editor: &mut Editor<'_, '_>, (from, to): (i64, i64)) {
@@ -74,11 +114,19 @@ pub fn configuration(options: Options, details: &Details) -> Vec<u8> {
     details.labels[..].put(&mut edit);
     for Rule { destination, aggregation, buckets, open, includes_last } in &details.rules {
         destination[..].put(&mut edit);
-        let state = open.map_or(0, |_| 1 + u64::from(*includes_last));
+        let state = match open {
+            None => UNOPENED,
+            Some(_) if *includes_last => INCLUDES_LAST,
+            Some(_) if aggregation.is_variance() => HAS_OFFSETS,
+            Some(_) => OMITS_LAST,
+        };
         let [duration, alignment] = [buckets.duration, buckets.alignment].map(|it| it as u64);
         numbers(&mut edit, &[*aggregation as u64, duration, alignment, state]);
         if let Some(it) = open {
-            let sums = [it.sum, it.scaled_sum, it.sum_of_squares, it.area];
+            let sums = match state {
+                HAS_OFFSETS => [it.sum, it.offset_sum, it.sum_of_squares, it.offset_squares],
+                _ => [it.sum, it.scaled_sum, it.sum_of_squares, it.area],
+            };
             numbers(
                 &mut edit,
                 &[it.count, it.nan_count, it.first.time as u64, it.last.time as u64],
@@ -124,6 +172,10 @@ fn change_samples(series: &mut Series, kind: u8, mut bytes: &[u8]) -> Option<()>
         PUT if bytes.len() == Sample::BYTES => {
             series.put(Sample::all_in(bytes).find(|sample| sample.time >= 0)?)
         }
+        MERGE if bytes.len().is_multiple_of(Sample::BYTES) => {
+            let samples = Vec::from_iter(Sample::all_in(bytes));
+            is_ascending(&samples).then(|| series.merge(&samples))?
+        }
         DELETE => series.delete(time(&mut bytes)?, time(&mut bytes)?),
         TAIL if series.last().is_none() => {
             let (last, mut samples) = (bytes.split_off(..Sample::BYTES)?, Vec::new());
@@ -158,21 +210,36 @@ fn parse_configuration(bytes: &mut &[u8]) -> Option<(Options, Details)> {
         let aggregation = Aggregation::by_number(u64::take(bytes)?)?;
         let buckets = Buckets { duration: time(bytes)?, alignment: time(bytes)? };
         let state = u64::take(bytes)?;
-        let open = if state == 0 { None } else { Some(parse_stats(bytes)?) };
-        let includes_last = state == 2;
+        let open = if state == UNOPENED { None } else { Some(parse_stats(bytes, state)?) };
+        let includes_last = state == INCLUDES_LAST;
         details.rules.push(Rule { destination, aggregation, buckets, open, includes_last });
     }
     details.is_within_limits().then_some((options, details))
 }
 
-fn parse_stats(bytes: &mut &[u8]) -> Option<Stats> {
+fn parse_stats(bytes: &mut &[u8], state: u64) -> Option<Stats> {
     let mut numbers = [0; 12];
     numbers.iter_mut().try_for_each(|number| u64::take(bytes).map(|it| *number = it))?;
     let [count, nan_count, first_time, last_time, floats @ ..] = numbers;
     let [first, last, min, max, sum, scaled_sum, sum_of_squares, area] = floats.map(f64::from_bits);
     let first = Sample { time: first_time as i64, value: first };
     let last = Sample { time: last_time as i64, value: last };
-    Some(Stats { count, nan_count, sum, scaled_sum, sum_of_squares, min, max, first, last, area })
+    let (offset_sum, offset_squares) = (scaled_sum, area);
+    let stats = Stats {
+        count,
+        nan_count,
+        sum,
+        scaled_sum,
+        sum_of_squares,
+        offset_sum,
+        offset_squares,
+        min,
+        max,
+        first,
+        last,
+        area,
+    };
+    Some(if state == HAS_OFFSETS { stats } else { stats.with_offsets_from_sums() })
 }
 
 fn time(bytes: &mut &[u8]) -> Option<i64> {

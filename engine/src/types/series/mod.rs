@@ -3,9 +3,11 @@
 //! - `rows`, `write`, `read`, `options`: commands on keys. `query`, `filter`: label queries.
 //! - `data`: a series in memory. `chunk`, `gorilla`, `decimal`, `bits`: compression.
 //! - `scan`, `stats`: ranges and aggregations. `rule`, `compaction`: compaction rules.
+//!   `late`: their buckets after late samples. `batch`: many late samples at once.
 //! - `index`: series by label. `links`: the shards that rules connect.
 //! - `edits`, `rdb`: the log and dumps.
 
+mod batch;
 mod bits;
 mod chunk;
 mod compaction;
@@ -15,6 +17,7 @@ mod edits;
 mod filter;
 mod gorilla;
 pub(crate) mod index;
+mod late;
 pub mod links;
 mod options;
 pub mod query;
@@ -30,8 +33,8 @@ mod write;
 
 pub(crate) use compaction::rename;
 pub(crate) use data::Series;
-pub(crate) use edits::changes_labels_or_rules;
 pub use edits::{Change, describe};
+pub(crate) use edits::{changes_labels_or_rules, required_version};
 pub use read::without_block;
 
 use super::ValueType;

@@ -10,7 +10,7 @@ use crate::error::{CommandError, CommandResult, wrong_arity};
 use crate::number::{parse_f64, parse_i64};
 use crate::value::stream::Element;
 
-const FILTERED_TIMES_MAX: usize = 128;
+const FILTERED_TIMES_MAX: usize = 100_000;
 const AGGREGATIONS_MAX: usize = 16;
 
 /// The arguments among which options are searched.
@@ -86,7 +86,7 @@ pub fn parse_settings(
     }
     // Some clients send options after the labels. Redis takes these as options and as labels.
     let find = |name| {
-        let mut names = (words.positions.end + 1..words.args.len()).step_by(2);
+        let mut names = words.positions.end + 1..words.args.len();
         let in_capitals = str::to_ascii_uppercase(name);
         words.find(name).or_else(|| names.find(|at| words.at(*at) == in_capitals.as_bytes()))
     };
@@ -229,7 +229,11 @@ fn parse_filters(words: &Words<'_>, range: &mut Range) -> CommandResult {
     }
     if let Some(at) = words.find("filter_by_ts") {
         let times = words.args.iter_from(at + 1).map_while(parse_time);
-        range.times = times.take(FILTERED_TIMES_MAX).collect();
+        range.times = times.take(FILTERED_TIMES_MAX + 1).collect();
+        require(
+            range.times.len() <= FILTERED_TIMES_MAX,
+            error!("FILTER_BY_TS takes at most 100000 timestamps"),
+        )?;
         range.times.sort_unstable();
         range.times.first().ok_or(error!("FILTER_BY_TS one or more arguments are missing"))?;
     }

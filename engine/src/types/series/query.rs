@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use search::Budget;
 use search::aggregate::OVER_BUDGET;
@@ -59,6 +60,8 @@ pub(crate) struct Query {
     range: Range,
     /// The labels in the reply. `None` for all.
     selected: Option<Vec<Vec<u8>>>,
+    /// The values that all shards of this node have found, or are certain to find.
+    value_count: AtomicUsize,
 }
 
 enum Kind {
@@ -78,6 +81,8 @@ pub(crate) struct Progress {
     previous: Option<Arc<[u8]>>,
     /// A snapshot of the series at which the last slice ended.
     suspended: Option<Box<(Series, Scan)>>,
+    /// Its part of the query's `value_count`.
+    counted: usize,
     item: Vec<u8>,
     result: Partial,
 }
@@ -131,7 +136,14 @@ pub fn check_keys(
 impl Query {
     pub fn parse(db: u16, args: Args<'_>) -> Result<Query, CommandError> {
         let (filter, range) = (Filter::default(), Range::new(0, i64::MAX));
-        let mut query = Query { db, kind: Kind::Keys, filter, range, selected: Some(Vec::new()) };
+        let mut query = Query {
+            db,
+            kind: Kind::Keys,
+            filter,
+            range,
+            selected: Some(Vec::new()),
+            value_count: 0.into(),
+        };
         let words = Words::before(args, 1, "filter");
         if args.is(0, "ts.queryindex") {
             query.filter = Filter::parse(args.iter_from(1))?;
@@ -326,12 +338,23 @@ impl Progress {
         let id = usize::from(shard.id());
         let find = |key: &[u8]| (shard_of_slot(slot_of(key), shard_count) == id).then_some(&*shard);
         let is_done = self.advance(query, (shard, &find), now_ms, budget).map_err(text_of)?;
-        read::check_value_count(self.bytes() / Sample::BYTES).map_err(text_of)?;
+        self.count_values(query, 0).map_err(text_of)?;
         Ok(is_done.then(|| std::mem::take(self).result))
     }
 
     pub fn bytes(&self) -> usize {
         self.result.bytes() + self.item.len()
+    }
+
+    /// Applies one limit to all shards. `expected_count` more values are about to be found.
+    fn count_values(&mut self, query: &Query, expected_count: usize) -> CommandResult {
+        read::check_value_count(expected_count)?;
+        let added = (self.bytes() / Sample::BYTES + expected_count).saturating_sub(self.counted);
+        if added == 0 {
+            return Ok(());
+        }
+        self.counted += added;
+        read::check_value_count(query.value_count.fetch_add(added, Ordering::Relaxed) + added)
     }
 
     fn advance<'s>(
@@ -364,7 +387,7 @@ impl Progress {
             if !query.filter.matches(&details.labels) {
                 continue;
             }
-            read::check_value_count(query.range.values_min(series))?;
+            self.count_values(query, query.range.values_min(series))?;
             let mut latest = None;
             if let Some(source) = details.source.as_ref().filter(|_| query.range.wants_latest) {
                 let shard = find_shard(source).ok_or(OTHER_SHARD)?;

@@ -81,8 +81,22 @@ pub fn read(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Extension>
             series.put(sample);
         }
     }
+    details.rules.iter_mut().for_each(|rule| restore_precision(rule, &series));
     series.set_details(&details);
     Ok(Extension::object(&TYPE, series))
+}
+
+/// A dump has only the sums of a variance. The samples are more precise, if all are still there.
+fn restore_precision(rule: &mut Rule, series: &Series) {
+    let (Some(dumped), Some(last)) = (rule.open, series.last()) else { return };
+    if rule.aggregation.is_variance() {
+        let start = rule.buckets.around(last.time).0;
+        let earlier = series.stats((start, last.time - 1), rule.aggregation);
+        let exact = Rule { open: Some(earlier), includes_last: false, ..rule.clone() };
+        if exact.open_stats(last).is_some_and(|it| it.has_sums_of(&dumped)) {
+            *rule = exact;
+        }
+    }
 }
 
 /// Redis expects at least one chunk.
@@ -207,7 +221,9 @@ fn read_rule(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Rule> {
             }
         }
         StdP | StdS | VarP | VarS => {
-            (stats.sum_of_squares, stats.count) = (input.double()?, input.unsigned()?)
+            (stats.sum_of_squares, stats.count) = (input.double()?, input.unsigned()?);
+            stats.first.value = value / stats.count as f64;
+            stats = stats.with_offsets_from_sums();
         }
         Twa => {
             stats.last = Sample { time: time(input)?, value: input.double()? };

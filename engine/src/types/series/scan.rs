@@ -11,6 +11,9 @@ use super::stats::{Aggregation, Buckets, Sample, Stats};
 pub const SAMPLE_NS: usize = 10;
 pub const ROW_NS: usize = 100;
 
+/// The work that an estimate of a reply's size may take.
+const ESTIMATE_NS: usize = 50_000;
+
 const ANY_NUMBER: (f64, f64) = (f64::NEG_INFINITY, f64::INFINITY);
 
 #[derive(Clone)]
@@ -44,14 +47,23 @@ pub struct Scan {
     /// The nearest number that the scan has passed, and the last result of a search ahead.
     behind: Option<Sample>,
     ahead: Option<Option<Sample>>,
+    /// The unfinished searches for those.
+    search_behind: Option<Search>,
+    search_ahead: Option<Search>,
     row: Vec<f64>,
 }
+
+/// Finds the nearest number before or after a time that passes a range's filters, even outside it.
+struct Search(Cursor);
 
 /// Decodes the samples that pass a range's filters, a chunk at a time.
 struct Cursor {
     unread: Option<(i64, i64)>,
     is_reversed: bool,
+    skips_nan: bool,
     samples: Vec<Sample>,
+    /// The number of samples before the filters.
+    decoded_count: usize,
     /// The part of `samples` that has not been consumed.
     pending: std::ops::Range<usize>,
 }
@@ -78,18 +90,24 @@ impl Range {
         self.aggregations.len().max(1)
     }
 
-    /// The values that EMPTY alone would produce, so that a huge reply is refused at once.
+    /// A lower bound on the values that EMPTY produces, so that a huge reply is refused at once.
     pub fn values_min(&self, series: &Series) -> usize {
+        let nearest = |time, is_before| {
+            let budget = &mut Budget(ESTIMATE_NS);
+            Search::new(series, time, is_before).run(series, self, budget).flatten()
+        };
         let span = || {
-            let first = self.neighbor(series, -1, false)?.time.max(self.from);
-            let last = series
-                .last()
-                .filter(|it| self.accepts(it))
-                .or_else(|| self.neighbor(series, i64::MAX, true));
-            usize::try_from((last?.time.min(self.to) - first) / self.buckets.duration).ok()
+            let first = nearest(-1, false)?.time.max(self.from);
+            let last = series.last().filter(|it| self.accepts(it));
+            let last = last.or_else(|| nearest(i64::MAX, true))?.time.min(self.to);
+            usize::try_from((last - first) / self.buckets.duration).ok()
         };
         let rows = if self.has_empty_buckets { span().unwrap_or(0) } else { 0 };
         rows.min(self.rows_max).saturating_mul(self.width())
+    }
+
+    fn needs_neighbors(&self) -> bool {
+        self.has_empty_buckets || self.aggregations.contains(&Aggregation::Twa)
     }
 
     fn has_filter(&self) -> bool {
@@ -102,24 +120,39 @@ impl Range {
     }
 
     fn may_accept(&self, chunk: &Chunk) -> bool {
-        let is_inside = |time: &i64| (chunk.first_time..=chunk.last_time).contains(time);
+        let next_time = || self.times.get(self.times.partition_point(|it| *it < chunk.first_time));
         self.values.is_none_or(|values| chunk.may_have_value_in(values))
-            && (self.times.is_empty() || self.times.iter().any(is_inside))
+            && (self.times.is_empty() || next_time().is_some_and(|it| *it <= chunk.last_time))
+    }
+}
+
+impl Search {
+    fn new(series: &Series, time: i64, is_before: bool) -> Search {
+        let horizon = series.horizon();
+        let times = match time.checked_add(1) {
+            _ if is_before => (horizon, time - 1),
+            Some(next) => (next.max(horizon), i64::MAX),
+            None => (1, 0),
+        };
+        Search(Cursor { skips_nan: true, ..Cursor::new(times, is_before) })
     }
 
-    /// The nearest number before or after `time` that passes the filters, even outside the range.
-    pub fn neighbor(&self, series: &Series, time: i64, is_before: bool) -> Option<Sample> {
-        let horizon = series.horizon();
-        let times = match is_before {
-            true => (horizon, time - 1),
-            false => (time.checked_add(1)?.max(horizon), i64::MAX),
-        };
-        let numbers = Range { values: self.values.or(Some(ANY_NUMBER)), ..self.clone() };
-        let mut cursor = Cursor::new(times, is_before);
+    /// `None` if the budget ends first.
+    fn run(
+        &mut self,
+        series: &Series,
+        range: &Range,
+        budget: &mut Budget,
+    ) -> Option<Option<Sample>> {
+        let Search(cursor) = self;
         while cursor.pending.is_empty() && cursor.unread.is_some() {
-            cursor.load(series, &numbers, |_| false);
+            if budget.is_spent() {
+                return None;
+            }
+            cursor.load(series, range, |_| false);
+            budget.spend(ROW_NS + cursor.decoded_count * SAMPLE_NS);
         }
-        cursor.peek()
+        Some(cursor.peek())
     }
 }
 
@@ -145,6 +178,32 @@ impl Series {
         stats
     }
 
+    /// The nearest number before or after `time`.
+    pub(super) fn neighbor(&self, time: i64, is_before: bool) -> Option<Sample> {
+        let (all, budget) = (Range::new(0, i64::MAX), &mut Budget(usize::MAX));
+        Search::new(self, time, is_before).run(self, &all, budget).flatten()
+    }
+
+    pub(super) fn value_at(&self, time: i64) -> Option<f64> {
+        let mut found = None;
+        self.for_each_run((time, time), |run| found = run.first().map(|it| it.value));
+        found
+    }
+
+    /// The values at these ascending times. Decodes each chunk once.
+    pub(super) fn values_at(&self, times: impl Iterator<Item = i64>) -> Vec<Option<f64>> {
+        let (mut cursor, all) = (Cursor::new((0, i64::MAX), false), Range::new(0, i64::MAX));
+        let value_at = |time| {
+            if cursor.unread.is_some_and(|(from, _)| from <= time) {
+                cursor.unread = Some((time, i64::MAX));
+                cursor.load(self, &all, |_| false);
+            }
+            let position = cursor.samples.binary_search_by_key(&time, |sample| sample.time);
+            position.ok().map(|at| cursor.samples[at].value)
+        };
+        times.map(value_at).collect()
+    }
+
     pub(super) fn count_between(&self, times: (i64, i64)) -> u64 {
         Aggregation::CountAll.input_count(&self.stats(times, Aggregation::CountAll))
     }
@@ -166,17 +225,18 @@ impl Series {
 impl Scan {
     pub fn new(series: &Series, range: &Range) -> Scan {
         let start = if range.is_reversed { range.to } else { range.from };
-        let needs_neighbors =
-            range.has_empty_buckets || range.aggregations.contains(&Aggregation::Twa);
-        let behind = needs_neighbors.then(|| range.neighbor(series, start, !range.is_reversed));
         Scan {
             cursor: Cursor::new((range.from.max(series.horizon()), range.to), range.is_reversed),
             rows_left: range.rows_max,
             current: None,
             next: None,
-            following: behind.flatten().map(|_| start),
-            behind: behind.flatten(),
+            following: None,
+            behind: None,
             ahead: None,
+            search_behind: range
+                .needs_neighbors()
+                .then(|| Search::new(series, start, !range.is_reversed)),
+            search_ahead: None,
             row: Vec::new(),
         }
     }
@@ -195,11 +255,16 @@ impl Scan {
         let is_in_one_bucket = |chunk: &Chunk| {
             uses_summaries && range.buckets.around(chunk.first_time).1 >= chunk.last_time
         };
+        if let Some(search) = &mut self.search_behind {
+            let Some(behind) = search.run(series, range, budget) else { return false };
+            let start = if range.is_reversed { range.to } else { range.from };
+            (self.behind, self.following, self.search_behind) =
+                (behind, behind.map(|_| start), None);
+        }
         while self.rows_left > 0 {
             if budget.is_spent() {
                 return false;
             }
-            budget.spend(ROW_NS);
             match (self.next.is_some(), self.cursor.peek()) {
                 (false, Some(sample)) if range.aggregations.is_empty() => {
                     self.cursor.consume(1);
@@ -213,50 +278,46 @@ impl Scan {
                 (false, None) if self.cursor.unread.is_some() => {
                     let summary = self.cursor.load(series, range, is_in_one_bucket);
                     self.next = summary.map(|it| (range.buckets.around(it.first.time), it));
-                    budget.spend(
-                        self.cursor.samples.capacity() * SAMPLE_NS * usize::from(summary.is_none()),
-                    );
+                    budget.spend(self.cursor.decoded_count * SAMPLE_NS);
                 }
-                _ if self.advance(series, range, emit) => {}
+                _ if !self.look_ahead(series, range, budget) => return false,
+                _ if self.advance(range, emit) => {}
                 _ => break,
             }
+            budget.spend(ROW_NS);
         }
         true
     }
 
     /// Takes the next part into the current bucket, or reports a bucket. False at the end.
-    fn advance(
-        &mut self,
-        series: &Series,
-        range: &Range,
-        emit: &mut dyn FnMut(i64, &[f64]),
-    ) -> bool {
-        let gap = self
-            .following
-            .filter(|time| range.has_empty_buckets && (range.from..=range.to).contains(time));
-        match (self.current.take(), self.next, gap.map(|time| range.buckets.around(time))) {
+    fn advance(&mut self, range: &Range, emit: &mut dyn FnMut(i64, &[f64])) -> bool {
+        match (self.current.take(), self.next, self.gap(range)) {
             (Some((bucket, stats)), Some((next, part)), _) if bucket == next => {
                 let (earlier, later) =
                     if range.is_reversed { (part, stats) } else { (stats, part) };
                 (self.current, self.next) = (Some((bucket, earlier.followed_by(later))), None);
             }
-            (Some((bucket, stats)), ..) => self.report(series, range, (bucket, stats), emit),
+            (Some((bucket, stats)), ..) => self.report(range, (bucket, stats), emit),
             (None, Some((next, _)), gap) if gap.is_none_or(|gap| gap == next) => {
                 self.current = self.next.take()
             }
-            (None, next, Some(gap))
-                if next.is_some() || self.ahead(series, range, gap).is_some() =>
-            {
-                self.report(series, range, (gap, Stats::EMPTY), emit)
+            (None, next, Some(gap)) if next.is_some() || self.ahead(range).is_some() => {
+                self.report(range, (gap, Stats::EMPTY), emit)
             }
             (None, ..) => return false,
         }
         true
     }
 
+    /// With EMPTY, the bucket after the last reported one.
+    fn gap(&self, range: &Range) -> Option<(i64, i64)> {
+        let is_wanted =
+            |time: &i64| range.has_empty_buckets && (range.from..=range.to).contains(time);
+        self.following.filter(is_wanted).map(|time| range.buckets.around(time))
+    }
+
     fn report(
         &mut self,
-        series: &Series,
         range: &Range,
         (bucket, stats): ((i64, i64), Stats),
         emit: &mut dyn FnMut(i64, &[f64]),
@@ -266,9 +327,9 @@ impl Scan {
             let edges = (bucket.0.max(range.from), bucket.1.saturating_add(1).min(range.to));
             self.row.clear();
             for aggregation in &range.aggregations {
-                let mut neighbors = || match range.is_reversed {
-                    true => [self.ahead(series, range, bucket), self.behind],
-                    false => [self.behind, self.ahead(series, range, bucket)],
+                let neighbors = || match range.is_reversed {
+                    true => [self.ahead(range), self.behind],
+                    false => [self.behind, self.ahead(range)],
                 };
                 let value = match aggregation {
                     Aggregation::Twa => aggregation.value(&stats.extended(neighbors(), edges)),
@@ -289,23 +350,48 @@ impl Scan {
             if range.is_reversed { Some(bucket.0 - 1) } else { bucket.1.checked_add(1) };
     }
 
-    /// The nearest number beyond a bucket, in the direction of the scan.
-    fn ahead(&mut self, series: &Series, range: &Range, bucket: (i64, i64)) -> Option<Sample> {
-        if let Some((_, next)) = self.next.filter(|(_, next)| next.count > 0) {
-            return Some(if range.is_reversed { next.last } else { next.first });
+    /// The nearest number beyond the bucket to be reported, in the direction of the scan.
+    fn ahead(&self, range: &Range) -> Option<Sample> {
+        match self.next.filter(|(_, next)| next.count > 0) {
+            Some((_, next)) => Some(if range.is_reversed { next.last } else { next.first }),
+            None => self.ahead.flatten(),
         }
+    }
+
+    /// Searches for that number, if the next part lacks it. False if the budget ends first.
+    fn look_ahead(&mut self, series: &Series, range: &Range, budget: &mut Budget) -> bool {
+        if !range.needs_neighbors() || self.next.is_some_and(|(_, next)| next.count > 0) {
+            return true;
+        }
+        let Some(bucket) = self.current.map(|it| it.0).or_else(|| self.gap(range)) else {
+            return true;
+        };
         let edge =
             if range.is_reversed { bucket.0.max(range.from) } else { bucket.1.min(range.to) };
         let is_passed = |it: Sample| it.time == edge || (it.time > edge) == range.is_reversed;
         self.ahead.take_if(|found| found.is_some_and(is_passed));
-        *self.ahead.get_or_insert_with(|| range.neighbor(series, edge, range.is_reversed))
+        if self.ahead.is_none() {
+            let search = self
+                .search_ahead
+                .get_or_insert_with(|| Search::new(series, edge, range.is_reversed));
+            self.ahead = search.run(series, range, budget);
+            self.search_ahead.take_if(|_| self.ahead.is_some());
+        }
+        self.ahead.is_some()
     }
 }
 
 impl Cursor {
     fn new(times: (i64, i64), is_reversed: bool) -> Cursor {
         let unread = Some(times).filter(|(from, to)| from <= to);
-        Cursor { unread, is_reversed, samples: Vec::new(), pending: 0..0 }
+        Cursor {
+            unread,
+            is_reversed,
+            skips_nan: false,
+            samples: Vec::new(),
+            decoded_count: 0,
+            pending: 0..0,
+        }
     }
 
     /// Replaces the pending samples with those of the next chunk. Returns its summary instead, if
@@ -317,7 +403,7 @@ impl Cursor {
         accepts_summary: impl Fn(&Chunk) -> bool,
     ) -> Option<Stats> {
         self.samples.clear();
-        self.pending = 0..0;
+        (self.pending, self.decoded_count) = (0..0, 0);
         let (from, to) = self.unread.take()?;
         let chunk = match self.is_reversed {
             true if to >= series.open_time() => None,
@@ -334,12 +420,14 @@ impl Cursor {
         match (chunk, whole.and_then(Chunk::summary)) {
             (_, Some(summary)) => return Some(summary),
             _ if first > to || last < from => {}
+            (Some(chunk), _) if self.skips_nan && !chunk.may_have_value_in(ANY_NUMBER) => {}
             (Some(chunk), _) if range.may_accept(chunk) => chunk.decode(&mut self.samples),
             (Some(_), _) => {}
             (None, _) => series.decode_open(from, &mut self.samples),
         }
-        if range.has_filter() {
-            self.samples.retain(|sample| range.accepts(sample));
+        self.decoded_count = self.samples.len();
+        if range.has_filter() || self.skips_nan {
+            self.samples.retain(|it| range.accepts(it) && !(self.skips_nan && it.value.is_nan()));
         }
         let start = self.samples.partition_point(|it| it.time < from);
         self.pending = start..self.samples.partition_point(|it| it.time <= to);

@@ -17,7 +17,11 @@ pub struct Stats {
     pub nan_count: u64,
     pub sum: f64,
     pub scaled_sum: f64,
+    /// Only for dumps. It would cancel in the variance of large, close values.
     pub sum_of_squares: f64,
+    /// The sums of the differences from `first`, and of their squares.
+    pub offset_sum: f64,
+    pub offset_squares: f64,
     pub min: f64,
     pub max: f64,
     pub first: Sample,
@@ -90,6 +94,8 @@ impl Stats {
             sum,
             scaled_sum: sum * SUM_SCALE,
             sum_of_squares: 0.0,
+            offset_sum: 0.0,
+            offset_squares: 0.0,
             min: f64::INFINITY,
             max: f64::NEG_INFINITY,
             first: Sample { time: 0, value: 0.0 },
@@ -116,11 +122,34 @@ impl Stats {
             _ => self.area += self.last.area_to(sample),
         }
         (self.count, self.last) = (self.count.wrapping_add(1), sample);
-        self.sum += value;
-        self.scaled_sum += value * SUM_SCALE;
-        self.sum_of_squares += value * value;
+        self.add_to_sums(value, 1.0);
         self.min = if value < self.min { value } else { self.min };
         self.max = if value > self.max { value } else { self.max };
+    }
+
+    /// A `sign` of -1 takes the value out again.
+    #[inline(always)]
+    pub fn add_to_sums(&mut self, value: f64, sign: f64) {
+        let offset = value - self.first.value;
+        self.sum += sign * value;
+        self.scaled_sum += sign * value * SUM_SCALE;
+        self.sum_of_squares += sign * value * value;
+        self.offset_sum += sign * offset;
+        self.offset_squares += sign * offset * offset;
+    }
+
+    /// Whether a dump could not tell the variances of the two apart.
+    pub fn has_sums_of(&self, other: &Stats) -> bool {
+        (self.count, self.sum, self.sum_of_squares)
+            == (other.count, other.sum, other.sum_of_squares)
+    }
+
+    /// Derives the sums of differences from those that dumps have, with their loss of precision.
+    pub fn with_offsets_from_sums(self) -> Stats {
+        let (count, first) = (self.count as f64, self.first.value);
+        let offset_sum = self.sum - count * first;
+        let offset_squares = self.sum_of_squares - first * (self.sum + offset_sum);
+        Stats { offset_sum, offset_squares, ..self }
     }
 
     pub fn followed_by(self, later: Stats) -> Stats {
@@ -128,12 +157,18 @@ impl Stats {
         if self.count == 0 || later.count == 0 {
             return Stats { nan_count, ..if self.count == 0 { later } else { self } };
         }
+        let shift = later.first.value - self.first.value;
+        let shifted_sum = later.offset_sum + later.count as f64 * shift;
         Stats {
             count: self.count + later.count,
             nan_count,
             sum: self.sum + later.sum,
             scaled_sum: self.scaled_sum + later.scaled_sum,
             sum_of_squares: self.sum_of_squares + later.sum_of_squares,
+            offset_sum: self.offset_sum + shifted_sum,
+            offset_squares: self.offset_squares
+                + later.offset_squares
+                + shift * (later.offset_sum + shifted_sum),
             min: self.min.min(later.min),
             max: self.max.max(later.max),
             first: self.first,
@@ -157,10 +192,8 @@ impl Stats {
     }
 
     fn variance(&self, is_of_sample: bool) -> f64 {
-        let (count, sum) = (self.count as f64, self.sum);
-        let mean = sum / count;
-        let variance =
-            (self.sum_of_squares - 2.0 * sum * sum / count + mean * mean * count) / count;
+        let count = self.count as f64;
+        let variance = (self.offset_squares - self.offset_sum * self.offset_sum / count) / count;
         match () {
             () if self.count == 1 || variance < 0.0 => 0.0,
             () if is_of_sample => variance * count / (count - 1.0),
@@ -204,6 +237,11 @@ impl Aggregation {
     pub fn needs_samples(self) -> bool {
         use Aggregation::*;
         matches!(self, First | Last | StdP | StdS | VarP | VarS | Twa)
+    }
+
+    pub fn is_variance(self) -> bool {
+        use Aggregation::*;
+        matches!(self, StdP | StdS | VarP | VarS)
     }
 
     /// The number of samples that the aggregation considers.

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use search::Budget;
 
 use super::chunk::Chunk;
-use super::data::{Options, Series};
+use super::data::{Options, Policy, Series};
 use super::gorilla::Encoder;
+use super::query::{Progress, Query};
 use super::scan::{Range, Scan};
 use super::stats::{Aggregation, Buckets, Sample};
 use crate::command::testing::Fixture;
@@ -170,8 +171,7 @@ fn compactions_equal_queries_through_late_samples_deletions_and_dumps() {
         run_all(&mut fixture, &format!("TS.CREATERULE a b AGGREGATION {name} 10 3"));
         for time in (40..400).step_by(2) {
             let (late, value) = (time - rng.below(30), rng.below(100));
-            // As in Redis, a late sample does not update the `twa` of neighboring buckets.
-            match rng.below(if function == Aggregation::Twa { 4 } else { 9 }) {
+            match rng.below(9) {
                 0 => {
                     let entry = fixture.shards().entry(0, b"a").unwrap();
                     let dump = crate::rdb::dump(entry.resident().unwrap());
@@ -193,6 +193,178 @@ fn compactions_equal_queries_through_late_samples_deletions_and_dumps() {
             assert!(agree && found.len() == expected.len(), "{name}\n{found:?}\n{expected:?}");
         }
     }
+}
+
+/// A bucket's result from all samples that were ever accepted. Variances use integers.
+fn exact_results(model: &Model, function: Aggregation, buckets: Buckets) -> Vec<(i64, f64)> {
+    let Some((&last, _)) = model.last_key_value() else { return Vec::new() };
+    let range = Range { aggregations: vec![function], buckets, ..Range::new(0, last) };
+    let mut rows = expected_rows(model, &range);
+    for (start, value) in rows.iter_mut().filter(|_| function.is_variance()) {
+        let values = model.range(*start..=buckets.around(*start).1).filter(|it| !it.1.is_nan());
+        let values = Vec::from_iter(values.map(|it| *it.1 as i128));
+        let (count, sum) = (values.len() as i128, values.iter().sum::<i128>());
+        let scaled = count * values.iter().map(|it| it * it).sum::<i128>() - sum * sum;
+        let is_of_sample = matches!(function, Aggregation::StdS | Aggregation::VarS);
+        *value = scaled as f64 / (count * (count - i128::from(is_of_sample)).max(1)) as f64;
+        if matches!(function, Aggregation::StdP | Aggregation::StdS) {
+            *value = value.sqrt();
+        }
+    }
+    rows
+}
+
+fn rows_of(fixture: &mut Fixture, line: &str) -> Vec<(i64, f64)> {
+    let reply = fixture.run_flat(line);
+    let words = Vec::from_iter(reply.split_whitespace().map(|it| &it[1..]));
+    words.chunks(2).map(|it| (it[0].parse().unwrap(), it[1].parse().unwrap())).collect()
+}
+
+/// A sample is either refused or counted, however little of its bucket the source has kept.
+#[test]
+fn compactions_equal_exact_arithmetic_under_short_retention() {
+    let mut late_counts = [0, 0];
+    for seed in 0..240 {
+        let (name, function) = Aggregation::ALL[seed as usize % 15];
+        let (mut fixture, mut rng) = (Fixture::new(2), Rng::new(seed));
+        let retention = [0, 12, 25, 70][rng.below(4) as usize];
+        let base = [0, 4_000_000_000][rng.below(2) as usize] * u64::from(name != "twa");
+        let (buckets, mut model) = (Buckets { duration: 40, alignment: 3 }, Model::new());
+        run_all(&mut fixture, &format!("TS.CREATE a DUPLICATE_POLICY last RETENTION {retention}"));
+        run_all(&mut fixture, &format!("TS.CREATE b;TS.CREATERULE a b AGGREGATION {name} 40 3"));
+        for now in (100..300).step_by(3) {
+            let count = 1 + rng.below(4);
+            let samples = Vec::from_iter((0..count).map(|_| {
+                let is_nan = rng.below(9) == 0 && (name != "twa" || retention == 0);
+                let value = if is_nan { f64::NAN } else { (base + rng.below(9)) as f64 };
+                ((now - rng.below(2) * rng.below(15)) as i64, value)
+            }));
+            let words = String::from_iter(samples.iter().map(|it| format!(" a {} {}", it.0, it.1)));
+            let reply = fixture.run(&format!("TS.MADD{words}"));
+            for ((time, value), line) in samples.into_iter().zip(reply.lines().skip(1)) {
+                let is_accepted = line.starts_with(':');
+                assert!(is_accepted || retention > 0 && line.contains("retention"), "{line}");
+                let is_counter = name.starts_with("count") || name == "sum" || name == "last";
+                assert!(!(is_counter && line.contains("partly")), "{seed}: {line}");
+                late_counts[usize::from(is_accepted)] += usize::from(time < now as i64);
+                if is_accepted && !(value.is_nan() && model.contains_key(&time)) {
+                    model.insert(time, value);
+                }
+            }
+            let (from, to) = (now as i64 - 9, now as i64 - 4);
+            let is_inner = model.last_key_value().is_some_and(|last| *last.0 > to);
+            if is_inner
+                && rng.below(9) == 0
+                && !fixture.run(&format!("TS.DEL a {from} {to}")).starts_with('-')
+            {
+                model.retain(|time, _| !(from..=to).contains(time));
+            }
+            let (found, expected) = (
+                rows_of(&mut fixture, "TS.RANGE b - + LATEST"),
+                exact_results(&model, function, buckets),
+            );
+            let is_equal = |(a, b): (&(i64, f64), &(i64, f64))| {
+                a.0 == b.0 && (a.1 - b.1).abs() <= 1e-9 * (1.0 + b.1.abs())
+            };
+            assert!(
+                found.len() == expected.len() && found.iter().zip(&expected).all(is_equal),
+                "seed {seed}, {name}, retention {retention}, after{words}\n{found:?}\n{expected:?}"
+            );
+        }
+    }
+    assert!(late_counts[1] > 5 * late_counts[0] && late_counts[0] > 0, "{late_counts:?}");
+}
+
+#[test]
+fn a_batch_equals_its_samples_one_by_one() {
+    for seed in 0..60 {
+        let (mut rng, mut fixtures) = (Rng::new(seed), [Fixture::new(2), Fixture::new(2)]);
+        let (policy, name) =
+            (Policy::ALL[seed as usize % 6].0, Aggregation::ALL[rng.below(15) as usize].0);
+        let options = format!("DUPLICATE_POLICY {policy} RETENTION {}", rng.below(2) * 150);
+        for fixture in &mut fixtures {
+            run_all(fixture, &format!("TS.CREATE a {options};TS.CREATE c {options};TS.CREATE b"));
+            run_all(fixture, &format!("TS.CREATERULE a b AGGREGATION {name} 20"));
+        }
+        for round in 1..6 {
+            let samples = Vec::from_iter((0..100).map(|_| {
+                let key = ["a", "a", "c", "none"][rng.below(4) as usize];
+                format!("{key} {} {}", rng.below(80 * round), rng.below(5))
+            }));
+            let [batched, single] = &mut fixtures;
+            let replies = samples.iter().map(|it| single.run_flat(&format!("TS.MADD {it}")));
+            let expected = Vec::from_iter(replies).join(" ");
+            assert_eq!(batched.run_flat(&format!("TS.MADD {}", samples.join(" "))), expected);
+            for line in ["TS.RANGE a - +", "TS.RANGE c - +", "TS.RANGE b - + LATEST"] {
+                let [found, expected] = [rows_of(batched, line), rows_of(single, line)];
+                let agree =
+                    found.iter().zip(&expected).all(|(a, b)| a.0 == b.0 && is_close(a.1, b.1));
+                assert!(agree && found.len() == expected.len(), "seed {seed}: {line}");
+            }
+        }
+    }
+}
+
+#[test]
+fn late_samples_are_logged_as_one_edit_once_all_nodes_can_apply_it() {
+    let words = String::from_iter((0..500).map(|time| format!(" a {time} 1")));
+    let [single, merged] = [9, 10].map(|version| {
+        let mut fixture = Fixture::new(1);
+        fixture.shards_mut().held_mut().for_each(|shard| shard.cluster_version = version);
+        run_all(&mut fixture, "TS.ADD a 1000 1");
+        fixture.logged_bytes(&format!("TS.MADD{words}"))
+    });
+    assert!(merged < 500 * Sample::BYTES + 50 && single > 500 * (Sample::BYTES + 4));
+}
+
+#[test]
+fn reported_cases_have_their_arithmetic_results() {
+    let mut fixture = Fixture::new(1);
+    run_all(&mut fixture, "TS.CREATE a;TS.CREATE b;TS.CREATERULE a b AGGREGATION std.s 10");
+    run_all(&mut fixture, "TS.MADD a 1 4000000001 a 2 4000000002 a 3 4000000003");
+    let dump = crate::rdb::dump(fixture.shards().entry(0, b"a").unwrap().resident().unwrap());
+    fixture.run_words(&[b"RESTORE", b"a", b"0", &dump, b"REPLACE"]);
+    fixture.check_flat(&[
+        ("TS.RANGE a - + AGGREGATION std.s 10", ":0 +1"),
+        ("TS.GET b LATEST", ":0 +1"),
+    ]);
+
+    (0..300).for_each(|time| drop(fixture.run(&format!("TS.ADD many {time} 1"))));
+    let times = String::from_iter((0..200).map(|time| format!(" {time}")));
+    assert_eq!(rows_of(&mut fixture, &format!("TS.RANGE many - + FILTER_BY_TS{times}")).len(), 200);
+
+    run_all(&mut fixture, "TS.ADD s 100 5 RETENTION 10;TS.CREATE d");
+    run_all(&mut fixture, "TS.CREATERULE s d AGGREGATION sum 10;DEL d");
+    run_all(&mut fixture, "TS.CREATE p LABELS room 1 floor DUPLICATE_POLICY last;TS.ADD p 1 1");
+    fixture.check_flat(&[("TS.DEL s - +", ":1"), ("TS.ADD p 1 2", ":1")]);
+}
+
+#[test]
+fn a_label_query_has_one_limit_for_all_shards() {
+    let (mut fixture, args) = (Fixture::new(4), "TS.MRANGE - + AGGREGATION avg 1 EMPTY FILTER e=2");
+    for key in 0..40 {
+        run_all(&mut fixture, &format!("TS.ADD k{key} 0 1 LABELS e 2;TS.ADD k{key} 6000000 1"));
+    }
+    let args = crate::args::OwnedArgs::from_words(args.split(' ').map(str::as_bytes));
+    let query = Query::parse(0, args.as_args()).unwrap();
+    let slices = fixture
+        .shards_mut()
+        .held_mut()
+        .map(|shard| Progress::default().run(&query, (shard, 4), 0, &mut Budget(100_000)).is_ok());
+    assert_eq!(Vec::from_iter(slices), [true, true, false, false]);
+}
+
+#[test]
+fn the_search_for_a_filtered_neighbor_keeps_to_the_budget() {
+    let mut series = Series::new(Options::default());
+    (0..20_000).for_each(|time| series.put(Sample { time, value: (time % 7 * 10) as f64 }));
+    let (values, aggregations) = (Some((11.0, 19.0)), vec![Aggregation::Count]);
+    let range =
+        Range { values, aggregations, has_empty_buckets: true, ..Range::new(9_990, 10_000) };
+    let mut scan = Scan::new(&series, &range);
+    let slices =
+        (0..).take_while(|_| !scan.run(&series, &range, &mut Budget(1000), &mut |_, _| {}));
+    assert!(slices.count() > 50);
 }
 
 #[test]

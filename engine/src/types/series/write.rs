@@ -3,15 +3,18 @@
 use super::compaction::{self, Outputs, existing};
 use super::data::{Options, Policy, Series};
 use super::options::{Words, parse_range, parse_settings, parse_time, require};
-use super::stats::Sample;
-use super::{TYPE, edits, error};
+use super::rule::Rule;
+use super::stats::{Aggregation, Sample};
+use super::{TYPE, batch, edits, error, late};
+use crate::args::Args;
 use crate::command::call::{Call, WorkBound};
 use crate::error::{CommandError, CommandResult, WRONG_TYPE, wrong_arity};
 use crate::keyspace::{Missing, Space};
 use crate::number::{parse_f64, parse_i64};
 use crate::types::Editor;
 
-const NO_SERIES: CommandError = error!("the key is not a TSDB key");
+pub const NO_SERIES: CommandError = error!("the key is not a TSDB key");
+const EXPIRED: CommandError = error!("Timestamp is older than retention");
 
 pub fn create(call: &mut Call<'_, '_>) -> CommandResult {
     let edit = creation(&Words::before(call.args, 2, "labels"))?;
@@ -58,23 +61,40 @@ pub fn madd(call: &mut Call<'_, '_>) -> CommandResult {
         return Err(wrong_arity("ts.madd"));
     }
     let (positions, mut work, mut latest) = ((1..args.len()).step_by(3), 0, 0);
+    let mut late_count = 0;
     for at in positions.clone() {
         let (key, time) = (args.at(at), parse_time(args.at(at + 1)).unwrap_or(space.now_ms()));
-        work += 1 + compaction::prepare(space, key, (time, time), time < latest)?;
+        let sample_work = compaction::prepare(space, key, (time, time), time < latest)?;
+        late_count += usize::from(sample_work >= compaction::CHUNK_ELEMENTS);
+        work += 1 + sample_work;
         latest = latest.max(time);
         bound.admit(work)?;
     }
     reply.array(positions.len());
-    for at in positions {
-        let (sample, mut bound) =
-            (parse_sample(space, args.at(at + 1), args.at(at + 2)), WorkBound::NONE);
-        let added = sample.and_then(|it| add_sample(space, &mut bound, args.at(at), it, None));
-        match added.and_then(|time| time.ok_or(NO_SERIES)) {
-            Ok(time) => reply.integer(time),
-            Err(CommandError(text)) => reply.error(text),
-        }
+    let mut write = |result| match result {
+        Ok(time) => reply.integer(time),
+        Err(CommandError(text)) => reply.error(text),
+    };
+    match late_count > 1 && batch::is_possible(space, *args) {
+        true => batch::add_all(space, *args).into_iter().for_each(write),
+        false => positions.for_each(|at| write(add_at(space, *args, at))),
     }
     Ok(())
+}
+
+/// Adds the sample of TS.MADD whose key is at this position.
+fn add_at(space: &mut Space<'_>, args: Args<'_>, at: usize) -> Result<i64, CommandError> {
+    add_admitted(space, args.at(at), parse_sample(space, args.at(at + 1), args.at(at + 2))?)
+}
+
+/// Adds a sample whose work has been admitted.
+pub fn add_admitted(
+    space: &mut Space<'_>,
+    key: &[u8],
+    sample: Sample,
+) -> Result<i64, CommandError> {
+    let mut bound = WorkBound::NONE;
+    add_sample(space, &mut bound, key, sample, None)?.ok_or(NO_SERIES)
 }
 
 /// TS.INCRBY and TS.DECRBY.
@@ -108,10 +128,14 @@ pub fn increment(call: &mut Call<'_, '_>, sign: f64) -> CommandResult {
 pub fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let Call { args, space, reply, bound, .. } = call;
     let (key, range) = (args.at(1), parse_range(&Words::new(*args, 2), 1)?);
+    let rules = compaction::details_in_force(space, key)?.rules;
     let series = existing(space.peek_extension(key, &TYPE))?;
-    let (horizon, rules) = (series.horizon(), &series.details().rules);
+    let horizon = series.horizon();
+    let is_kept = |rule: &Rule| {
+        rule.buckets.around(range.from).0 >= horizon && late::are_whole(series, rule, range.from)
+    };
     require(
-        rules.iter().all(|rule| rule.buckets.around(range.from).0 >= horizon),
+        rules.iter().all(is_kept),
         error!(
             "When a series has compactions, deleting samples or compaction buckets beyond the \
              series retention period is not possible"
@@ -125,7 +149,7 @@ pub fn delete(call: &mut Call<'_, '_>) -> CommandResult {
         if count > 0 {
             edits::delete_expired(editor);
             edits::delete(editor, times);
-            outputs = compaction::recompute(editor, times, Some(horizon));
+            outputs = late::update_rules(editor, &[times], &[], Some(horizon));
         }
         Ok(count)
     })?;
@@ -149,11 +173,10 @@ fn create_with(space: &mut Space<'_>, key: &[u8], edit: &[u8]) -> CommandResult 
 
 fn add_first(space: &mut Space<'_>, words: &Words<'_>, first: Sample) -> Result<i64, CommandError> {
     create_with(space, words.at(1), &creation(words)?)?;
-    let mut bound = WorkBound::NONE;
-    add_sample(space, &mut bound, words.at(1), first, None)?.ok_or(NO_SERIES)
+    add_admitted(space, words.at(1), first)
 }
 
-fn parse_sample(space: &Space<'_>, time: &[u8], value: &[u8]) -> Result<Sample, CommandError> {
+pub fn parse_sample(space: &Space<'_>, time: &[u8], value: &[u8]) -> Result<Sample, CommandError> {
     let is_nan =
         || ["nan", "-nan", "+nan"].iter().any(|it| value.eq_ignore_ascii_case(it.as_bytes()));
     let value =
@@ -214,29 +237,50 @@ fn store(
     {
         return Ok(Some(last.time));
     }
+    let mut old = None;
     if sample.time <= last.time {
-        require(sample.time >= series.horizon(), error!("Timestamp is older than retention"))?;
-        sample.value = resolve_duplicate(series, sample, policy)?;
+        require(sample.time >= series.horizon(), EXPIRED)?;
+        old = series.value_at(sample.time);
+        sample.value = resolve_duplicate(old, sample.value, policy)?;
     }
+    let is_same = old.is_some_and(|old| old.to_bits() == sample.value.to_bits());
     match outputs {
-        _ if !compaction::is_affected(&details.rules, last, sample) => edits::put(editor, sample),
-        None => return Ok(None),
-        Some(outputs) if sample.time > last.time => {
-            *outputs = compaction::closed_buckets(&details.rules, last, sample);
-            edits::put(editor, sample);
+        _ if is_same || !compaction::is_affected(&details.rules, last, sample) => {
+            edits::put(editor, sample)
         }
+        None => return Ok(None),
+        Some(outputs) if sample.time > last.time => *outputs = append(editor, last, sample),
         Some(outputs) => {
+            let folds = late::plan_folds(series, old, sample)?;
             edits::put(editor, sample);
-            *outputs = compaction::recompute(editor, (sample.time, sample.time), None);
+            *outputs = late::update_rules(editor, &[(sample.time, sample.time)], &folds, None);
         }
     }
     Ok(Some(sample.time))
 }
 
-fn resolve_duplicate(series: &Series, sample: Sample, policy: Policy) -> Result<f64, CommandError> {
-    let (mut found, new) = (None, sample.value);
-    series.for_each_run((sample.time, sample.time), |run| found = run.first().map(|it| it.value));
-    let Some(old) = found else { return Ok(new) };
+/// Appends a sample, and returns the results of the buckets that it completes.
+fn append(editor: &mut Editor<'_, '_>, last: Sample, sample: Sample) -> Outputs {
+    let mut outputs = compaction::closed_buckets(&Series::of(editor).details().rules, last, sample);
+    edits::put(editor, sample);
+    if last.value.is_nan() && !sample.value.is_nan() {
+        // The line of `twa` from an earlier bucket's last number has only now found its end.
+        let (series, time) = (Series::of(editor), sample.time);
+        let is_due = |rule: &Rule| {
+            let start = rule.buckets.around(time).0;
+            rule.aggregation == Aggregation::Twa
+                && series.neighbor(time, true).is_some_and(|it| it.time < start)
+                && late::has_whole_predecessor(series, rule, time)
+        };
+        let fold = |rule| (!is_due(rule)).then_some(late::Fold::Unchanged);
+        let folds = Vec::from_iter(series.details().rules.iter().map(fold));
+        outputs.extend(late::update_rules(editor, &[(time, time)], &folds, None));
+    }
+    outputs
+}
+
+pub fn resolve_duplicate(old: Option<f64>, new: f64, policy: Policy) -> Result<f64, CommandError> {
+    let Some(old) = old else { return Ok(new) };
     let are_alike = old.is_nan() == new.is_nan();
     match policy {
         Policy::First => Ok(if old.is_nan() { new } else { old }),

@@ -142,7 +142,10 @@ fn configure_features(config: &mut Config, plan: &Plan, number: usize) {
     config.multicore.orders_writes = Feature::OrderedWrites.selection().unwrap_or(true);
     super::feature_probes::configure(config, plan);
     for (name, value) in DEVIATIONS.into_iter().filter(|_| deviates(number)) {
-        config.set(name, value).expect("the value is valid");
+        // That workload counts its steps by the length of an event stream.
+        if !(plan.documents && name == "event-stream-max-length") {
+            config.set(name, value).expect("the value is valid");
+        }
     }
 }
 

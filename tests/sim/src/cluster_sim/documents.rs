@@ -6,7 +6,7 @@
 
 use crate::sim::client::Reply;
 
-const STEP: [&str; 32] = [
+const STEP: [&str; 35] = [
     "MULTI",
     r#"JSON.SET tally:j $ {"count":0,"list":[],"map":{}} NX"#,
     r#"JSON.MERGE tally:j $.map {"m#":"@"}"#,
@@ -25,6 +25,9 @@ const STEP: [&str; 32] = [
     "TS.CREATE tally:counts",
     "TS.CREATERULE tally:series tally:counts AGGREGATION count 20",
     "TS.ADD tally:series # 1.#",
+    // The late samples are logged as one edit.
+    "TS.ADD tally:late 9999999999 0 DUPLICATE_POLICY sum",
+    "TS.MADD tally:late # 1 tally:late 0 1",
     // These cause one `type_changed`, in the slot of the first shard's event stream.
     "LPUSH {3560}retyped 1",
     "SET {3560}retyped 1",
@@ -33,6 +36,7 @@ const STEP: [&str; 32] = [
     "XLEN __events__:{3560}",
     "TS.RANGE tally:series - + AGGREGATION count 99999999999",
     "TS.RANGE tally:counts - + LATEST AGGREGATION sum 99999999999",
+    "TS.RANGE tally:late 1 + AGGREGATION sum 99999999999",
     "TDIGEST.RANK tally:merged inf",
     "CMS.INCRBY tally:cms steps 1",
     "JSON.NUMINCRBY tally:j .count 1",
@@ -69,6 +73,7 @@ pub fn count(reply: &Reply) -> Result<u64, String> {
             events,
             samples,
             buckets,
+            late,
             digest,
             cms,
             Reply::Bulk(sum),
@@ -81,7 +86,7 @@ pub fn count(reply: &Reply) -> Result<u64, String> {
         && [digest, cms] == [&Reply::Many(vec![Reply::Integer(*count)]); 2]
         && [events, list, map, suggestions] == [filter; 4]
         && let row = Reply::Many(vec![Reply::Integer(0), Reply::Simple(count.to_string())])
-        && [samples, buckets] == [&Reply::Many(vec![row]); 2]
+        && [samples, buckets, late] == [&Reply::Many(vec![row]); 3]
         && *sum == count.to_string().as_bytes()
     {
         return Ok(*count as u64);

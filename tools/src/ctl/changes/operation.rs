@@ -28,8 +28,33 @@ pub fn names() -> Vec<&'static str> {
 
 type Operation = (&'static str, Json);
 
-/// `None` for internal effects. `slots` are the first and last of the effect's shard.
-pub fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
+/// None for internal effects, and one for each sample of a batch. `slots` are the first and last
+/// of the effect's shard.
+pub fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Vec<Operation>> {
+    match batch_of(effect) {
+        Some(samples) => Ok(samples.into_iter().map(|it| ("timeseries", sample(it))).collect()),
+        None => single(effect, slots).map(Vec::from_iter),
+    }
+}
+
+/// The number of ordinals that an effect takes in its entry.
+pub fn place_count(effect: &Effect<'_>) -> usize {
+    batch_of(effect).map_or(1, |samples| samples.len())
+}
+
+fn batch_of(effect: &Effect<'_>) -> Option<Vec<(i64, f64)>> {
+    let Change::Extension { id, edit } = effect.change else { return None };
+    match (id == series::TYPE.id).then(|| series::describe(edit))?? {
+        series::Change::Merge(samples) => Some(samples),
+        _ => None,
+    }
+}
+
+fn sample((time, value): (i64, f64)) -> Json {
+    json!({"timestamp": time, "value": format_double(value)})
+}
+
+fn single(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
     Ok(Some(match effect.change {
         Change::Cut { .. } => return Ok(None),
         Change::System(record) => return Ok(from_system_record(effect, record)),
@@ -93,9 +118,7 @@ pub fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operat
 
 fn series_edit(edit: &[u8]) -> Result<Json> {
     Ok(match series::describe(edit) {
-        Some(series::Change::Put { time, value }) => {
-            json!({"timestamp": time, "value": format_double(value)})
-        }
+        Some(series::Change::Put { time, value }) => sample((time, value)),
         Some(series::Change::Delete { from, to }) => json!({"deleted": [from, to]}),
         Some(series::Change::Configure { retention_ms, labels }) => {
             let labels = Vec::from_iter(labels.into_iter().map(|pair| pair.map(|it| text(&it))));
