@@ -50,7 +50,7 @@ pub(crate) fn acl_command(
         let result = match subcommand {
             "cat" | "genpass" | "log" if args.len() > 3 => Err(unknown_or_arity(args)),
             "cat" => acl_cat(reply, args.get(2)),
-            "dryrun" => dry_run(users, reply, args, db),
+            "dryrun" => dry_run(context, users, reply, args, db),
             "genpass" => generate_password(context, reply, args.get(2)),
             "log" => acl_log(fan_outs, args.get(2)),
             "save" => save(context, users).map(|()| reply.ok()),
@@ -135,7 +135,13 @@ fn acl_cat(reply: &mut Reply<'_>, name: Option<&[u8]>) -> CommandResult {
     Ok(())
 }
 
-fn dry_run(users: &Users, reply: &mut Reply<'_>, args: Args<'_>, db: u16) -> CommandResult {
+fn dry_run(
+    context: &Context,
+    users: &Users,
+    reply: &mut Reply<'_>,
+    args: Args<'_>,
+    db: u16,
+) -> CommandResult {
     let (name, args) = (args.at(2), args.tail(3));
     let user = users.get(name).ok_or_else(|| quoting("ERR User '", name, "' not found"))?;
     let spec =
@@ -145,7 +151,14 @@ fn dry_run(users: &Users, reply: &mut Reply<'_>, args: Args<'_>, db: u16) -> Com
     }
     let request = Request { spec, args, db };
     match request.check(user) {
-        Ok(()) => reply.ok(),
+        // The rights that a label query needs depend on the series that it finds.
+        Ok(()) if spec.group == "timeseries" => reply.ok(),
+        Ok(()) => match super::permissions::check_indirect_keys(context, &request, user) {
+            Ok(()) => reply.ok(),
+            Err(CommandError(text)) => {
+                reply.bulk(text.splitn(2, |byte| *byte == b' ').last().unwrap_or_default())
+            }
+        },
         Err(denial) => reply.bulk(&request.explain_fully(user, denial)),
     }
     Ok(())

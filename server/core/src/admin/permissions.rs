@@ -75,24 +75,18 @@ fn check_restricted_user(
     let Err(denial) = request.check(user) else {
         // The search route checks the keys that a label query has found.
         let is_deferred = is_queued || call_site == CheckSite::Direct && spec.group == "timeseries";
-        return if is_deferred { Ok(()) } else { check_indirect_keys(context, &request, user) };
+        let result =
+            if is_deferred { Ok(()) } else { check_indirect_keys(context, &request, user) };
+        // The object is the index, or the key whose elements fill the patterns.
+        let object = args.get(1).filter(|_| spec.group != "timeseries").unwrap_or(b"*");
+        let denial = (Reason::Key, acl_context);
+        return result.inspect_err(|_| log_denial(context, connection, spec, denial, object));
     };
     // Clients send it unprompted. While it is disabled, it fails as an unknown subcommand.
     if spec.name == "maint_notifications" && !context.config.discovery.has_move_notices {
         return Ok(());
     }
-    context.audit_client("denied", connection, |line| {
-        let line = line.text("command", spec.full_name);
-        let line = line.text("reason", Reason::NAMES[denial.reason as usize].0);
-        line.text("object", request.object(denial)).text("context", acl_context)
-    });
-    report_denial(
-        context,
-        connection,
-        (denial.reason, acl_context),
-        request.object(denial),
-        &user.name,
-    );
+    log_denial(context, connection, spec, (denial.reason, acl_context), request.object(denial));
     let (prefix, explanation) = match (call_site, denial.reason) {
         (CheckSite::Direct, _) => ("NOPERM ", request.explain(user, denial)),
         (CheckSite::Script(_), _) => ("ERR ACL failure in script: ", request.explain(user, denial)),
@@ -106,6 +100,28 @@ fn check_restricted_user(
         (CheckSite::Exec, _) => (ACL_CHANGED, Vec::new()),
     };
     Err(CommandError::from_text([prefix.as_bytes(), &explanation].concat()))
+}
+
+/// Records a denied command in the audit log, ACL LOG and the counters.
+pub(crate) fn log_denial(
+    context: &mut Context,
+    connection: &Connection,
+    spec: &CommandSpec,
+    (reason, acl_context): (Reason, &'static str),
+    object: &[u8],
+) {
+    context.audit_client("denied", connection, |line| {
+        let line = line.text("command", spec.full_name);
+        let line = line.text("reason", Reason::NAMES[reason as usize].0);
+        line.text("object", object).text("context", acl_context)
+    });
+    report_denial(
+        context,
+        connection,
+        (reason, acl_context),
+        object,
+        &connection.login.user().name,
+    );
 }
 
 /// A proxying follower injects some commands itself, and relies on their effect. Commands that it
@@ -151,7 +167,11 @@ pub(crate) fn is_granted(
 }
 
 /// Checks the keys that a command reaches through an index or a pattern.
-fn check_indirect_keys(context: &Context, request: &Request<'_>, user: &User) -> CommandResult {
+pub(super) fn check_indirect_keys(
+    context: &Context,
+    request: &Request<'_>,
+    user: &User,
+) -> CommandResult {
     match request.spec.has(INDEX) {
         true => request.check_index(user, &context.settings.catalog),
         false => request.check_patterns(user),

@@ -11,6 +11,8 @@ const BUILTIN_CODES: &str = "BUSY BUSYGROUP BUSYKEY CLUSTERDOWN ERR EXECABORT IN
     MISCONF MASTERDOWN MOVED NOAUTH NOGROUP NOPERM NOPROTO NOSCRIPT NOTBUSY OOM READONLY UNBLOCKED \
     UNKILLABLE WRONGPASS WRONGTYPE CROSSSLOT INPROG LOADING NOGOODSLAVE TRYAGAIN";
 
+const NO_SUCH_INDEX: &[u8] = b": no such index";
+
 /// Redis looks for the space after a code within this many bytes.
 const CODE_BYTES_MAX: usize = 31;
 
@@ -21,7 +23,9 @@ impl ErrorCounts {
     /// Counts an error, given by its text without the leading `-`.
     pub fn count(&mut self, text: &[u8]) {
         let end = text.iter().take(CODE_BYTES_MAX).position(|byte| *byte == b' ');
-        let code = end.map_or(&b"ERR"[..], |end| &text[..end]);
+        // The error of an unknown index begins with its name and a colon.
+        let code = end.map(|end| &text[..end]).filter(|_| !text.ends_with(NO_SUCH_INDEX));
+        let code = code.unwrap_or(b"ERR");
         let code = &*String::from_utf8_lossy(code);
         if let Some(count) = self.0.get_mut(code) {
             return *count += 1;
@@ -43,7 +47,7 @@ impl ErrorCounts {
     /// INFO's section.
     pub fn info(&self) -> String {
         self.0.iter().fold("# Errorstats\r\n".into(), |text, (code, count)| {
-            let code = code.replace(['#', ':', '\r', '\n'], "_");
+            let code = code.replace(|it: char| matches!(it, '#' | ':') || it.is_control(), "_");
             text + &format!("errorstat_{code}:count={count}\r\n")
         })
     }
@@ -60,10 +64,10 @@ mod tests {
     #[test]
     fn codes_are_first_words_and_cannot_break_a_line() {
         let mut errors = ErrorCounts::default();
-        for text in ["ERR no", "alone", &("x".repeat(40) + " y"), "a:\nb c"] {
+        for text in ["ERR no", "alone", &("x".repeat(40) + " y"), "a:\x1bb c", "i: no such index"] {
             errors.count(text.as_bytes());
         }
-        let expected = "# Errorstats\r\nerrorstat_ERR:count=3\r\nerrorstat_a__b:count=1\r\n";
+        let expected = "# Errorstats\r\nerrorstat_ERR:count=4\r\nerrorstat_a__b:count=1\r\n";
         assert_eq!(errors.info(), expected);
     }
 

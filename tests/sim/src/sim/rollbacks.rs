@@ -35,6 +35,16 @@ fn a_failure_undoes_everything_only_if_that_was_asked_for() {
 }
 
 #[test]
+fn an_error_inside_an_array_causes_a_rollback() {
+    let driver = &mut ManualDriver::start(config(2), 1);
+    run(driver, 0, "CLIENT ROLLBACK ON; TS.CREATE t; SET text x\n-ERR");
+    let replies =
+        run(driver, 0, "MULTI; SET a 1; TS.MADD t 1 1 none 1 1; EXEC; EXISTS a; TS.GET t");
+    assert!(replies.contains("command 2 failed: ERR TSDB") && replies.ends_with(" :0 *0 "));
+    assert!(run(driver, 0, "MULTI; SET a 1; MGET none text; EXEC; EXISTS a").ends_with(" :1 "));
+}
+
+#[test]
 fn an_error_that_the_script_handles_undoes_nothing() {
     let driver = &mut ManualDriver::start(config(2), 1);
     let body = "redis.call('SET','k',1)redis.pcall('LPOP','k')";

@@ -40,6 +40,23 @@ fn a_rule_reaches_another_core_on_every_route_and_waits_for_its_log() {
 }
 
 #[test]
+fn denials_by_an_index_or_a_pattern_are_logged_and_foreseen() {
+    let driver = &mut start("NEAR", "FAR");
+    run(driver, 0, "FT.CREATE i SCHEMA k TAG; ACL SETUSER u on nopass +@all ~NEAR; AUTH u any");
+    for (command, object) in
+        [("FT.SEARCH i *", "i"), ("SORT NEAR BY w*", "NEAR"), ("TS.MGET FILTER m=sum", "FAR")]
+    {
+        assert!(run(driver, 0, command).starts_with('-'), "{command}");
+        let (entry, object) =
+            (run(driver, 0, "ACL LOG 1"), run(driver, 0, &format!("ECHO {object}")));
+        assert!(entry.contains(&format!("object {object}")), "{entry}");
+    }
+    for command in ["FT.SEARCH i *", "SORT NEAR BY w*"] {
+        assert!(run(driver, 0, &format!("ACL DRYRUN u {command}")).contains("permissions"));
+    }
+}
+
+#[test]
 fn a_label_query_shows_only_keys_that_its_user_may_read() {
     let driver = &mut start("NEAR", "FAR");
     run(driver, 0, "ACL SETUSER u on nopass +@all ~NEAR; AUTH u any");

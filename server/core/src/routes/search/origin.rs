@@ -2,9 +2,10 @@
 //!
 //! Invariant: a reply has the results of all shards, or is an error.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
-use base::acl::check::Request;
+use base::acl::check::{Reason, Request};
 use base::machine::large::{LargeMerge, LargeWork};
 use engine::args::{Args, OwnedArgs};
 use engine::command::spec::CommandSpec;
@@ -20,6 +21,7 @@ use search::rows::Partial;
 
 use super::messages::{CursorRequest, Failure, Query, SearchMessage};
 use super::state::{PendingQuery, QUERIES_MAX, SLICE_NS, cursors, too_many_queries_error};
+use crate::admin::permissions::log_denial;
 use crate::connection::Connection;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
@@ -172,8 +174,17 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
                 core.clients.connections.get(*conn).filter(|it| it.login.is_limited())
             {
                 let request = Request { spec, args: query.command.as_args(), db: client.db };
-                let may_read = |key: &[u8]| request.may_read(client.login.user(), Some(key));
+                let denied_key = OnceCell::new();
+                let may_read = |key: &[u8]| {
+                    let is_permitted = request.may_read(client.login.user(), Some(key));
+                    if !is_permitted {
+                        denied_key.get_or_init(|| key.to_vec());
+                    }
+                    is_permitted
+                };
                 if let Err(text) = series::query::check_keys(&query.request, &mut found, may_read) {
+                    let key = denied_key.into_inner().unwrap_or_default();
+                    log_denial(&mut core.context, client, spec, (Reason::Key, "toplevel"), &key);
                     return finish(core, id, Err(text.into()));
                 }
             }

@@ -12,11 +12,11 @@ use crate::routes::job::state::job::Rollback;
 const ROLLED_BACK: &str = "EXECABORT Transaction rolled back because command";
 
 impl JobSlice<'_> {
-    /// Marks the job for a rollback if the reply of its current command is an error.
+    /// Marks the job for a rollback if the reply of its current command is, or contains, an error.
     #[cold]
     pub(super) fn check_for_failure(&mut self) {
         let start = self.job.ends.last().copied().unwrap_or(0);
-        if let Some(text) = self.job.replies[start..].strip_prefix(b"-") {
+        if let Some(text) = first_error(&self.job.replies[start..]) {
             let (error, shards) = (text.trim_ascii_end().to_vec(), self.job.touched.clone());
             let command_number = self.job.ends.len() + 1;
             self.job.rollback = Some(Box::new(Rollback { error, shards, command_number }));
@@ -52,5 +52,21 @@ impl JobSlice<'_> {
         Reply::new(&mut self.job.replies, self.client.protocol())
             .error([prefix, &rollback.error].concat());
         Ok(())
+    }
+}
+
+/// The text of the first error in a reply, at any depth.
+fn first_error(mut reply: &[u8]) -> Option<&[u8]> {
+    loop {
+        let line = reply.split_off(..=reply.iter().position(|byte| *byte == b'\n')?)?;
+        match line.trim_ascii_end() {
+            [b'-', text @ ..] => return Some(text),
+            [b'$' | b'=', len @ ..] => {
+                if let Ok(len) = usize::try_from(engine::number::parse_i64(len)?) {
+                    reply = reply.get(len + 2..)?;
+                }
+            }
+            _ => {}
+        }
     }
 }
