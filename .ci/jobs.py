@@ -217,6 +217,12 @@ SOAK = [
     scripted("outside services", f"{SERVER} {CTL}", 600),
     scripted("console", CTL, 600),
     scripted("life of a tiered database", f"{SERVER} {CTL}", 1800),
+    Job(
+        "large commands on cold values",
+        SCENARIO,
+        f"timeout 1200 python3 -B tests/lifecycle/large_commands.py {SERVER} {CTL}",
+        FOR_SOAK,
+    ),
     scripted("reader of the formats", SERVER, 300, ", release server"),
     Job(
         "tutorial, release server",

@@ -22,8 +22,6 @@ from pathlib import Path
 QUORING, CTL = (os.path.abspath(path) for path in sys.argv[1:3])
 MAXMEMORY = int(sys.argv[3] if sys.argv[3:] else 32) << 20
 CORES = 2
-# From docs/operate/server.md.
-PLAN_BYTES = int(1.2 * MAXMEMORY) + (150 + 10 * CORES) * 10**6
 VALUE_BYTES = 4096
 # The keys of a batch share a slot.
 BATCH_KEYS = 64
@@ -31,6 +29,7 @@ BATCHES = 10 * MAXMEMORY // VALUE_BYTES // BATCH_KEYS
 PING_S, WAIT_S = 10, 300
 CACHE = f"--maxmemory {MAXMEMORY} --maxmemory-policy allkeys-lru"
 KEY = "--encryption-key file:key"
+CLUSTER = "--cluster-enabled yes --election-timeout-ms 2000 --archive-every 1s"
 ENV = {
     "PATH": os.environ["PATH"],
     "AWS_EC2_METADATA_DISABLED": "true",
@@ -38,6 +37,11 @@ ENV = {
     "AWS_SECRET_ACCESS_KEY": "test-secret",
     "QUORING_CLUSTER_TOKEN": "a-token-for-tests",
 }
+
+
+def plan_bytes(cores: int) -> int:
+    """From docs/operate/server.md#tiering."""
+    return int(1.2 * MAXMEMORY) + (150 + 10 * cores) * 10**6
 
 
 def reserve_port(stack: ExitStack) -> int:
@@ -58,15 +62,18 @@ def until(what: str, is_done: Callable[[], object]) -> None:
     raise AssertionError(f"timed out waiting for {what}")
 
 
-def ask(port: int, commands: list[list[bytes]], timeout_s: int = 60) -> list[bytes]:
-    """Returns the contents of bulk replies, and the lines of other ones."""
-    request = b"".join(
+def encode(commands: list[list[bytes]]) -> bytes:
+    return b"".join(
         b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(it), it) for it in words)
         for words in commands
     )
+
+
+def ask(port: int, commands: list[list[bytes]], timeout_s: int = 60) -> list[bytes]:
+    """Returns the contents of bulk replies, and the lines of other ones."""
     replies = []
     with socket.create_connection(("127.0.0.1", port), timeout_s) as link:
-        link.sendall(request)
+        link.sendall(encode(commands))
         with link.makefile("rb") as reader:
             for _ in commands:
                 if not (line := reader.readline().rstrip()):
@@ -88,7 +95,7 @@ def is_removed(cgroup: Path) -> bool:
     return not cgroup.exists()
 
 
-def limited_cgroup(stack: ExitStack, name: str) -> Path | None:
+def limited_cgroup(stack: ExitStack, name: str, limit_bytes: int) -> Path | None:
     """A new child of this process's cgroup, if one with a memory limit can be made."""
     own = dict(it.split(":", 2)[1:] for it in Path("/proc/self/cgroup").read_text().splitlines())
     for controller, limit in (("memory", "memory.limit_in_bytes"), ("", "memory.max")):
@@ -97,7 +104,7 @@ def limited_cgroup(stack: ExitStack, name: str) -> Path | None:
             path.mkdir()
             stack.callback(until, f"the removal of {path}", partial(is_removed, path))
             if (path / limit).exists():
-                (path / limit).write_text(str(PLAN_BYTES))
+                (path / limit).write_text(str(limit_bytes))
                 return path
     return None
 
@@ -114,14 +121,15 @@ def spawn(
 class Node:
     """A server, and a thread that sends it PING on new connections, which reach all cores."""
 
-    def __init__(self, stack: ExitStack, name: str, flags: str) -> None:
-        self.name, self.port = name, reserve_port(stack)
+    def __init__(
+        self, stack: ExitStack, name: str, flags: str, cores: int = CORES, role: str = CLUSTER
+    ) -> None:
+        self.name, self.port, self.plan_bytes = name, reserve_port(stack), plan_bytes(cores)
         self.longest_ping_s = 0.0
         self.ping_error: OSError | None = None
-        flags += f" --dir {name} --bind 127.0.0.1 --port {self.port} --cores {CORES} {KEY}"
-        flags += " --cluster-enabled yes --election-timeout-ms 2000 --archive-every 1s"
+        flags += f" --dir {name} --bind 127.0.0.1 --port {self.port} --cores {cores} {KEY} {role}"
         argv = [QUORING, *flags.split()]
-        self.cgroup = limited_cgroup(stack, f"quoring-{os.getpid()}-{name}")
+        self.cgroup = limited_cgroup(stack, f"quoring-{os.getpid()}-{name}", self.plan_bytes)
         if self.cgroup:
             argv = ["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', str(self.cgroup), *argv]
         self.process = spawn(stack, name, argv, ENV)
@@ -171,7 +179,8 @@ class Node:
             assert info.get(name, "0") == "0", f"{self.name} has {name}:{info[name]}"
         assert not self.ping_error, f"{self.name} did not answer a PING: {self.ping_error}"
         if not self.cgroup:
-            assert self.peak_bytes() <= PLAN_BYTES, f"{self.name} took {self.peak_bytes()} bytes"
+            peak_bytes = self.peak_bytes()
+            assert peak_bytes <= self.plan_bytes, f"{self.name} took {peak_bytes} bytes"
 
 
 class Data:
@@ -249,7 +258,7 @@ def run(stack: ExitStack) -> None:
     flags = f"{CACHE} --tiering yes --shards 4 --archive s3://bucket/east --dead-node-timeout 20s"
     first = Node(stack, "east1", flags)
     print(
-        f"the plan is {PLAN_BYTES // 10**6} MB;",
+        f"the plan is {first.plan_bytes // 10**6} MB;",
         "a" if first.cgroup else "no",
         "cgroup enforces it",
     )
@@ -298,13 +307,13 @@ def run(stack: ExitStack) -> None:
     data.check("restore", new)
 
 
-def main() -> None:
+def main(scenario: Callable[[ExitStack], None]) -> None:
     # A timeout must stop the servers too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     os.umask(0o077)
     with tempfile.TemporaryDirectory() as folder, chdir(folder), ExitStack() as stack:
         try:
-            run(stack)
+            scenario(stack)
         except BaseException:
             for log in sorted(Path().glob("*.log")):
                 print(f"--- {log}", *log.read_text().splitlines()[-20:], sep="\n")
@@ -312,4 +321,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(run)

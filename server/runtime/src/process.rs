@@ -7,6 +7,10 @@ use std::path::Path;
 
 use super::cgroups;
 
+/// An eighth of a cgroup's limit, up to this size, is left for the growth between two checks, and
+/// for the kernel's own memory.
+const RESERVED_BYTES_MAX: u64 = 64 << 20;
+
 /// Bytes of memory that the process occupies.
 pub fn resident_bytes() -> u64 {
     statm_bytes([1])[0]
@@ -34,11 +38,20 @@ pub(crate) fn page_bytes() -> u64 {
 /// Whether a buffer of this size can still grow and be copied: the machine and the cgroup have
 /// twice that much free, and the address space three times, since unused capacity counts there.
 pub fn can_spare(bytes: usize) -> bool {
+    has_room_for(bytes) || {
+        // The allocator may still hold the memory of an earlier command.
+        give_back();
+        has_room_for(bytes)
+    }
+}
+
+fn has_room_for(bytes: usize) -> bool {
     use rustix::process::{Resource, getrlimit};
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let available = meminfo.split_whitespace().skip_while(|word| *word != "MemAvailable:").nth(1);
     let host_free = available.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib << 10);
-    let cgroup_free = limit_bytes().map(|limit| limit.saturating_sub(resident_bytes()));
+    let usable = |limit: u64| limit - (limit / 8).min(RESERVED_BYTES_MAX);
+    let cgroup_free = limit_bytes().map(|limit| usable(limit).saturating_sub(resident_bytes()));
     if host_free.into_iter().chain(cgroup_free).any(|free| free / 2 < bytes as u64) {
         return false;
     }

@@ -395,8 +395,7 @@ impl Archiving {
         archiver.wants_base |= std::mem::take(&mut self.wants_base);
         let (settings, directory) = (context.config.archive.clone(), context.config.dir.clone());
         archiver.cuts.take_from(&mut self.cuts);
-        archiver.cuts_overdue_at_ms =
-            self.watch.overdue_at_ms(context, &cores, self.cutting.made_ns);
+        self.watch.inform(context, &cores, &self.cutting, &mut archiver);
         let is_due = context.now.mono_ns >= self.next_object_ns;
         if is_due {
             self.next_object_ns = context.now.mono_ns + settings.every_ms * 1_000_000;

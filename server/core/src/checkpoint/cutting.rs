@@ -2,6 +2,7 @@
 //! briefly withholds replies and sends a note of each shard's log position to the leader of shard
 //! 0. See `core/cuts.rs`.
 
+use archive::archiver::Archiver;
 use archive::limits::CUTS_MISSED_MAX;
 use archive::node::CoreView;
 use replication::group::NodeId;
@@ -101,19 +102,22 @@ pub(super) struct CutWatch {
 }
 
 impl CutWatch {
-    /// If cuts are overdue, a time after which there has been none. Call for each step.
-    pub fn overdue_at_ms(
+    /// Tells the archiver whether cuts are overdue. Call for each of its steps.
+    pub fn inform(
         &mut self,
         context: &Context,
         cores: &[CoreView],
-        made_ns: u64,
-    ) -> Option<i64> {
+        state: &CutState,
+        archiver: &mut Archiver,
+    ) {
         let (now_ns, gap_ns) = (context.now.mono_ns, max_cut_gap_ns(context));
         let leads = cores.iter().any(|view| !view.points.is_empty());
         self.leads_since_ns = leads.then(|| self.leads_since_ns.unwrap_or(now_ns));
-        let is_overdue = now_ns > self.leads_since_ns?.max(made_ns) + gap_ns;
+        let is_overdue =
+            self.leads_since_ns.is_some_and(|it| now_ns > it.max(state.made_ns) + gap_ns);
         // Half of the time allows for the clock of the node that made the last cut.
-        is_overdue.then(|| context.now.unix_ms - (gap_ns / 2_000_000) as i64)
+        archiver.cuts_overdue_at_ms =
+            is_overdue.then(|| context.now.unix_ms - (gap_ns / 2_000_000) as i64);
     }
 }
 

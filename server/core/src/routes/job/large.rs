@@ -21,7 +21,7 @@ use engine::settings::Settings;
 use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::ids::ShardId;
 
-use super::state::job::{JobKind, LongJob, ShardHold};
+use super::state::job::{COMMANDS_PER_MEASUREMENT, JobKind, LongJob, ShardHold};
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::listener::client_at;
 use crate::connection::replies::take_long_body;
@@ -318,6 +318,9 @@ pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
         core.context.count_command(command.spec);
         // Its script counts as long, and takes its shards at once the next time.
         long_job.ran_ns += SCRIPT_SLICE_NS_MAX;
+        // The command may have loaded large values, so the job's memory is measured again at once.
+        long_job.job.unmeasured_commands +=
+            core.context.shard_count().max(COMMANDS_PER_MEASUREMENT);
         long_job.job.large_reply = Some(command.reply);
         return core.jobs.jobs.push_back(long_job);
     }

@@ -8,14 +8,12 @@ use engine::settings::NO_MEMORY;
 
 use super::Halt;
 use super::JobSlice;
+use crate::routes::job::state::job::COMMANDS_PER_MEASUREMENT;
 
 /// A script or transaction may take this multiple of `maxmemory`, and at least the bytes below. New
 /// data counts twice, since the log entry has a copy.
 const MAXMEMORY_FACTOR: u64 = 4;
 const ALLOWED_BYTES_MIN: u64 = 256 << 20;
-
-/// Small commands of a job between two measurements of its memory.
-const COMMANDS_PER_MEASUREMENT: usize = 8;
 
 impl JobSlice<'_> {
     /// Call before each command. The engine checks a command that allocates much by itself.

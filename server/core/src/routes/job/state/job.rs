@@ -17,6 +17,9 @@ use crate::mesh::scripts::Flags;
 use crate::routes::fan_out::messages::CoreResponse;
 use crate::routes::forward::messages::ForwardedHead;
 
+/// Small commands of a job between two measurements of its memory.
+pub(crate) const COMMANDS_PER_MEASUREMENT: usize = 8;
+
 /// One attempt at a job.
 #[derive(Default)]
 pub struct Job {
