@@ -248,10 +248,12 @@ impl Core {
         text: Cow<'static, [u8]>,
     ) {
         let text = self.fail_transaction(connection, args, text);
-        self.context.count_error(&text);
-        connection.behind_tunnel(|connection| {
-            connection.reply(|reply| reply.error(&text));
-        });
+        self.reply_with_error(connection, &text);
+    }
+
+    fn reply_with_error(&mut self, connection: &mut Connection, text: &[u8]) {
+        self.context.count_error(text);
+        connection.behind_tunnel(|connection| connection.reply(|reply| reply.error(text)));
     }
 
     /// Dispatches a checked command, or queues it inside MULTI.
@@ -554,8 +556,9 @@ impl Core {
         }
         connection.transaction = None;
         self.unwatch_all(connection);
-        // Redis gives the arity error without its code.
-        let cause = error.strip_prefix(b"ERR ").filter(|_| args.len() > 1).unwrap_or(&error);
+        // Redis gives these two errors without their code.
+        let has_no_code = args.len() > 1 || connection.is_subscribed();
+        let cause = error.strip_prefix(b"ERR ").filter(|_| has_no_code).unwrap_or(&error);
         [DISCARDED_BECAUSE.as_bytes(), cause].concat().into()
     }
 }

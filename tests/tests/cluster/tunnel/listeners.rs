@@ -139,8 +139,12 @@ fn who_listens_with_resp2_does_nothing_else_at_any_node() {
             ("PUBSUB NUMPAT", "pubsub|numpat"),
             ("WAIT 0 0", "wait"),
         ] {
+            let code = match name {
+                "exec" => "EXECABORT Transaction discarded because of:",
+                _ => "ERR",
+            };
             let refused = format!(
-                "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT \
+                "{code} Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT \
                  / RESET are allowed in this context"
             );
             check(&mut listener, command, Value::Error(refused));

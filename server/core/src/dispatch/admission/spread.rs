@@ -99,8 +99,11 @@ pub(super) fn admit_by_slot(
         Err(NotAdmitted::Rejected(text)) => {
             core.context.measures.calls.reject(spec);
             // As in Redis Cluster, EXEC gets this error itself, so that clients follow it.
-            if is_exec(spec) && connection.transaction.take().is_some() {
-                core.unwatch_all(connection);
+            if is_exec(spec) {
+                if connection.transaction.take().is_some() {
+                    core.unwatch_all(connection);
+                }
+                return core.reply_with_error(connection, text.as_bytes());
             }
             core.reject_command(connection, args, text.into_bytes().into());
         }
