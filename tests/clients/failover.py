@@ -74,6 +74,16 @@ def leader_among(ports: list[int], followers: int) -> int:
     return int(wait_for("a leader", lambda: next(filter(leads, ports), None)))
 
 
+def hand_over(ports: list[int], target: int) -> None:
+    def leads() -> bool:
+        leader = leader_among(ports, 2)
+        if leader != target:
+            ask(leader, "FAILOVER", "TO", "127.0.0.1", str(target))
+        return leader == target
+
+    wait_for("the hand-over", leads)
+
+
 class Worker:
     def __init__(self, stack: ExitStack, command: str, arguments: list[str]) -> None:
         self.name = f"{shlex.split(command)[-1]}, {arguments[0]}"

@@ -11,7 +11,7 @@ import sys
 import tempfile
 from contextlib import ExitStack
 
-from failover import ask, free_ports, leader_among, node_flags, start, wait_for
+from failover import free_ports, hand_over, leader_among, node_flags, start
 from queues import Application
 
 
@@ -24,15 +24,6 @@ def run(stack: ExitStack, server: str, rounds: int, commands: list[str]) -> None
         words = [server, *node_flags(ports.index(port) + 1, port, peers)]
         return start(servers, words, cwd=directory, stderr=subprocess.DEVNULL)
 
-    def hand_over(target: int) -> None:
-        def leads() -> bool:
-            leader = leader_among(ports, 2)
-            if leader != target:
-                ask(leader, "FAILOVER", "TO", "127.0.0.1", str(target))
-            return leader == target
-
-        wait_for("the hand-over", leads)
-
     def await_all() -> None:
         for application in applications:
             application.await_progress()
@@ -44,7 +35,7 @@ def run(stack: ExitStack, server: str, rounds: int, commands: list[str]) -> None
     for _ in range(rounds):
         await_all()
         victim = ports[2] if leader_among(ports, 2) == ports[1] else ports[1]
-        hand_over(victim)
+        hand_over(ports, victim)
         await_all()
         nodes[victim].kill()
         nodes[victim].wait()

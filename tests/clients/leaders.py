@@ -17,7 +17,7 @@ import threading
 from collections import Counter
 from contextlib import ExitStack
 
-from failover import ask, free_ports, leader_among, node_flags, start, wait_for
+from failover import free_ports, hand_over, leader_among, node_flags, start, wait_for
 
 
 class Worker:
@@ -57,18 +57,11 @@ def run(stack: ExitStack, server: str, rounds: int, commands: list[str]) -> None
         words = [server, *node_flags(ports.index(port) + 1, port, peers)]
         return start(servers, words, cwd=directory, stderr=subprocess.DEVNULL)
 
-    def hand_over() -> int:
+    def rotate_leader() -> int:
         """Each node in turn becomes the leader."""
         first = leader_among(ports, 2)
         target = ports[(ports.index(first) + 1) % 3]
-
-        def leads() -> bool:
-            leader = leader_among(ports, 2)
-            if leader != target:
-                ask(leader, "FAILOVER", "TO", "127.0.0.1", str(target))
-            return leader == target
-
-        wait_for("the hand-over", leads)
+        hand_over(ports, target)
         await_all()
         return target
 
@@ -81,14 +74,14 @@ def run(stack: ExitStack, server: str, rounds: int, commands: list[str]) -> None
     workers = [Worker(stack, command, home) for command in commands]
     await_all()
     for _ in range(rounds):
-        hand_over()
+        rotate_leader()
     for worker in workers:
         print(f"{worker.name}, {rounds} hand-overs: {dict(worker.steps)}")
         assert not worker.errors, f"{worker.name}: {worker.errors}"
     for _ in range(rounds):
         victim = leader_among(ports, 2)
         if victim == home:
-            victim = hand_over()
+            victim = rotate_leader()
         nodes[victim].kill()
         nodes[victim].wait()
         await_all()
