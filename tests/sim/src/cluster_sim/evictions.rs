@@ -8,8 +8,10 @@ use engine::tier::{Mode, Tiering};
 use server::limits::MEMORY_STEP_BYTES_MIN;
 use server::replica::shard::ReplicaState;
 
+use super::machine::Machine;
 use super::world::World;
 use crate::features::Feature;
+use crate::sim::node::Node;
 
 /// By machine and shard: the keys evicted so far.
 #[derive(Default)]
@@ -32,33 +34,46 @@ impl World {
         if !has_evicted || node.shard_count() != Some(host.shards().into()) {
             return Ok(());
         }
-        let config = node.core(core).see().config();
-        let (mut led_count, mut counted_bytes) = (0, 0);
-        for id in 0..host.shards() {
-            let owner = node.core(host.home_of(id)).see();
-            let state = owner.replica(id).map(|it| it.standing);
-            if state.is_none_or(|it| matches!(it, ReplicaState::Serving { .. })) {
-                // A shard on loan cannot be measured.
-                let Some(shard) = owner.shard(id) else { return Ok(()) };
-                led_count += 1;
-                counted_bytes += fixed_bytes(shard, &config.tiering);
-            }
-        }
-        if config.tiering.mode == Mode::No {
-            let used_bytes = |core| node.core(core).see().memory_use().used_bytes;
-            counted_bytes = (0..node.cores()).map(used_bytes).sum();
-        }
+        // A shard counts from some moment between its election and its first command.
+        let measure = |includes_elected| measure(host, node, core, includes_elected);
         // Other cores report their memory late, and may evict at the same time.
         let view_error_bytes = 2 * u64::from(node.cores()) * MEMORY_STEP_BYTES_MIN;
-        let share_bytes = config.maxmemory_bytes * led_count / u64::from(host.shards());
-        if counted_bytes + view_error_bytes >= share_bytes / 4 * 3 {
-            return Ok(());
+        let is_full = |(counted, share): (u64, u64)| counted + view_error_bytes >= share / 4 * 3;
+        match measure(false).zip(measure(true)) {
+            Some((serving @ (counted_bytes, share_bytes), led))
+                if !is_full(serving) && !is_full(led) =>
+            {
+                Err(format!(
+                    "node {} evicts without cause: {counted_bytes} bytes count, of {share_bytes}",
+                    machine + 1
+                ))
+            }
+            _ => Ok(()),
         }
-        Err(format!(
-            "node {} evicts without cause: {counted_bytes} bytes count, of {share_bytes}",
-            machine + 1
-        ))
     }
+}
+
+/// The memory of a node's led shards, and their share of the limit. `None` while one is on loan.
+fn measure(host: &Machine, node: &Node, core: u16, includes_elected: bool) -> Option<(u64, u64)> {
+    let config = node.core(core).see().config();
+    let (mut led_count, mut counted_bytes) = (0, 0);
+    for id in 0..host.shards() {
+        let owner = node.core(host.home_of(id)).see();
+        let is_led = match owner.replica(id).map(|it| it.standing) {
+            None | Some(ReplicaState::Serving { .. }) => true,
+            Some(ReplicaState::Elected { .. }) => includes_elected,
+            Some(_) => false,
+        };
+        if is_led {
+            led_count += 1;
+            counted_bytes += fixed_bytes(owner.shard(id)?, &config.tiering);
+        }
+    }
+    if config.tiering.mode == Mode::No {
+        let used_bytes = |core| node.core(core).see().memory_use().used_bytes;
+        counted_bytes = (0..node.cores()).map(used_bytes).sum();
+    }
+    Some((counted_bytes, config.maxmemory_bytes * led_count / u64::from(host.shards())))
 }
 
 fn fixed_bytes(shard: &Shard, tiering: &Tiering) -> u64 {
