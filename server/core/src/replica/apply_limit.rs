@@ -62,8 +62,9 @@ impl Replicas {
     ) -> bool {
         let mut have_arrived = !self.is_applying_large_entry() && !self.has_large_entries();
         for shard in context.local_shards() {
-            self.set_published(shard, point[usize::from(shard)], false);
-            have_arrived &= self.apply_through(context, store, shard, point[usize::from(shard)]);
+            let index = point[usize::from(shard)];
+            self.set_published(shard, index, false);
+            have_arrived &= self.apply_through(context, store, (shard, index), false);
         }
         have_arrived
     }
@@ -87,17 +88,21 @@ impl Replicas {
     }
 
     /// Moves a shard's limit, and applies a turn's share of entries. Returns whether it is reached.
+    ///
+    /// If a trip waits for the shard, replay does not pause for tiering: the trip may hold the very
+    /// shards that are to free memory.
     pub(crate) fn apply_through(
         &mut self,
         context: &mut Context,
         store: &mut Store,
-        shard: u16,
-        index: Index,
+        (shard, index): (u16, Index),
+        is_claimed: bool,
     ) -> bool {
         let Some(mut replica) = self.take(shard) else { return true };
         replica.limit.current = if is_injected(Fault::ReadPointIgnored) { NO_LIMIT } else { index };
         replica.limit.is_pinned &= index != NO_LIMIT;
-        self.apply_committed(context, store, (ShardId(shard), index), &mut replica);
+        let through = if self.awaits_offload && !is_claimed { Index(0) } else { index };
+        self.apply_committed(context, store, (ShardId(shard), through), &mut replica);
         let is_reached = index == NO_LIMIT || replica.applied >= index;
         self.put(shard, replica);
         is_reached

@@ -177,7 +177,8 @@ impl Replication {
                 self.process_raft_work(context, store, checkpoints, shard, replica, work);
                 made_progress = true;
             }
-            self.replicas.apply_committed(context, store, (shard, Index(u64::MAX)), replica);
+            let through = if self.replicas.awaits_offload { Index(0) } else { Index(u64::MAX) };
+            self.replicas.apply_committed(context, store, (shard, through), replica);
             made_progress |= advance_replica_state(context, store, shard, replica);
             if !made_progress || context.lifecycle.failure().is_some() {
                 break;

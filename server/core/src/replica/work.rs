@@ -149,7 +149,7 @@ impl Replicas {
         let released = store.release.point(shard).min(through).min(replica.limit.current);
         let position = usize::from(shard.0);
         let bytes_max = buggify::limit(Point::AppliesLittle, APPLIED_BYTES_PER_TURN_MAX, 1);
-        let mut is_waiting = self.awaits_offload;
+        let mut is_waiting = false;
         while !is_waiting
             && (self.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)
             && store.shards.holds(position)

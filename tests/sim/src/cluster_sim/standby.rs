@@ -104,7 +104,18 @@ impl Pair {
         self.primary.after(0, Event::Split);
         // This only excludes the faults that no split bears, since the standby gets no command.
         self.standby.splits_into = Some(count);
+        let mut is_ordered = false;
         for tick in 0..FAULT_FREE_TICKS {
+            // An archive that began after the split has none to follow. The standby asks for it.
+            let catalogue = || Catalogue::fetch(&self.primary.hosts.store().inner).ok().flatten();
+            if !is_ordered
+                && tick % 100 == 0
+                && catalogue()
+                    .is_some_and(|it| it.splits.is_empty() && it.shards.len() == usize::from(count))
+            {
+                is_ordered = true;
+                self.standby.after(0, Event::Split);
+            }
             let has_split = |at: &usize| self.standby.machines[*at].shards() == count;
             if self.standby.newest_leader().is_some()
                 && self.standby.members().iter().all(has_split)

@@ -128,9 +128,11 @@ fn publish(core: &mut Core, asked_ns: u64, point: Option<ReadPoint>) {
 /// Advances a held shard to the point at the front of its queue. Returns whether it has arrived.
 pub(crate) fn advance(core: &mut Core, shard: u16, index: Index) -> bool {
     let Core { context, store, replication, waiting, read_points, .. } = core;
+    let is_claimed = replication.replicas.awaits_offload
+        && waiting.line(shard).iter().any(|work| matches!(work, QueuedWork::Claim(_)));
     // An earlier trip gets all its shards at the earlier point.
     let has_arrived = waiting.claims.iter().all(|(claimed, _)| *claimed != shard)
-        && replication.replicas.apply_through(context, store, shard, index);
+        && replication.replicas.apply_through(context, store, (shard, index), is_claimed);
     read_points.queued_count -= usize::from(has_arrived);
     has_arrived
 }
