@@ -24,6 +24,8 @@ pub enum ExtraFault {
     SubscribersUnawaited,
     /// A demoted primary replaces its data from the archive of a standby that is not promoted yet.
     DemotedReloads,
+    /// A takeover ignores the parts of transactions that follow an idle shard's empty entry.
+    EmptyEntryEnds,
 }
 
 #[cfg(any(test, feature = "planted-faults"))]

@@ -85,7 +85,7 @@ struct ShardRecovery<P> {
     /// Logged memberships from the checkpoint's index on, ascending.
     members: Vec<(Index, Members)>,
     /// The index from which the log has no valid parts of cross-shard transactions. A void or a new
-    /// leader's first entry sets it; a marker, which shows that a leader serves, clears it.
+    /// leader's first entry sets it; a marker or a part, which show that a leader serves, clear it.
     ended: Option<Index>,
     /// Only the data is being rebuilt, so membership is ignored.
     is_data_only: bool,
@@ -239,7 +239,7 @@ impl<P: Deref<Target = [u8]>> ShardRecovery<P> {
             let is_aborted = voids.iter().any(|(from, to)| (*from..*to).contains(&front.index));
             match front.content {
                 Content::Void { from } => self.record_ended(from),
-                Content::Marker => self.ended = None,
+                _ if front.content.shows_serving_leader() => self.ended = None,
                 _ if front.content.begins_term() && !is_injected(Fault::FirstEntryIgnored) => {
                     self.record_ended(front.index);
                 }
@@ -306,7 +306,8 @@ impl<P: Deref<Target = [u8]>> ShardRecovery<P> {
 mod tests {
     use super::*;
     use crate::group::NodeId;
-    use crate::ids::Incarnation;
+    use crate::ids::{CoreId, Incarnation, TransactionId};
+    use crate::release::Transaction;
 
     const SHARD: ShardId = ShardId(0);
 
@@ -451,6 +452,14 @@ mod tests {
         let void = record(5, 2, 2, Content::Void { from: Index(3) });
         records.extend([record(4, 2, 2, none()), void, entry(6, 2, 5)]);
         assert_eq!(ended(records), Some(Index(3)));
+        // So does a transaction, which may follow the empty entry of an idle shard.
+        let id =
+            TransactionId { node: 1, incarnation: Incarnation(1), core: CoreId(0), counter: 1 };
+        let transaction = Some(Transaction { id, participants: Box::default() });
+        let part = record(5, 1, 4, Content::Entry { transaction, payload: vec![1] });
+        let mut records = served();
+        records.extend([first(4, 1), part, entry(6, 1, 5)]);
+        assert_eq!(ended(records), None);
     }
 
     #[test]

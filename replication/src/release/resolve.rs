@@ -10,7 +10,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use super::Transaction;
-use crate::fault::{Fault, is_injected};
+use crate::fault::{ExtraFault, Fault, is_injected};
 use crate::group::Members;
 use crate::ids::{Incarnation, Index, ShardId, Term, TransactionId};
 use crate::log::record::RecordKind;
@@ -73,7 +73,18 @@ impl<P> Content<P> {
         }
     }
 
-    /// Whether it is the first entry of a leader's term.
+    /// Whether only a serving leader logs this, so that all earlier transactions are resolved.
+    pub fn shows_serving_leader(&self) -> bool {
+        match self {
+            Content::Entry { transaction: Some(_), .. } => {
+                !ExtraFault::EmptyEntryEnds.is_injected()
+            }
+            other => matches!(other, Content::Marker),
+        }
+    }
+
+    /// Whether it may be the first entry of a leader's term. A serving leader also gives an idle
+    /// shard such an empty entry.
     pub fn begins_term(&self) -> bool
     where
         P: std::ops::Deref<Target = [u8]>,

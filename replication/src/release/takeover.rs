@@ -10,7 +10,8 @@
 //! effect, unless it was voided or a later leader's entry took its index. No such leader has
 //! served, or it would have resolved the transaction. So `ended` records, in checkpoints too, where
 //! the first such leader began or voided. It is cleared when a leader serves, which happens only
-//! after its voids are committed in every shard.
+//! after its voids are committed in every shard. An idle shard's empty entry looks like a leader's
+//! first one, so each part clears it too.
 //!
 //! A part is a transaction's entry in one shard. To void entries is to abort them by a later entry.
 //! The release point is the index up to which entries are visible to clients.

@@ -336,10 +336,10 @@ fn apply_entry(
 
 /// Updates the shard's `ended` index, from which its log has no valid transaction parts. A void or
 /// a new leader's first entry sets it. A marker, the entry with which a leader starts serving,
-/// clears it.
+/// clears it, and so does a later part.
 pub(crate) fn track_epoch_boundary(release: &mut ReleaseTracker, shard: ShardId, entry: &Entry) {
     match content(entry, shard) {
-        Some(Content::Marker) => release.note_served(shard),
+        Some(decoded) if decoded.shows_serving_leader() => release.note_served(shard),
         Some(Content::Void { from }) => release.note_ended(shard, from),
         Some(decoded) if decoded.begins_term() && !is_injected(Fault::FirstEntryIgnored) => {
             release.note_ended(shard, entry.index);

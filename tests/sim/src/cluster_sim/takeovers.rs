@@ -4,15 +4,17 @@
 use std::ops::Range;
 
 use replication::checkpoint::catalogue::parse_name;
-use replication::fault::Fault;
+use replication::fault::{ExtraFault, Fault, plant};
 
-use super::bounds::{MS, ask_once, others, seen};
+use super::bounds::{MS, ask_once, leader, others, seen};
 use super::plan::Plan;
 use super::planted::WRONG_DATA;
+use super::scripted::{on_seeds, quiet_plan};
 use super::tests::plan;
 use super::wires::End;
 use super::world::World;
 use crate::planted::assert_detects;
+use crate::sim::client::Reply;
 
 const SEEDS: u64 = 12;
 /// Exposing the planted bug takes more seeds than reaching the scenario.
@@ -113,4 +115,37 @@ fn checkpoints_say_where_their_shards_have_ended() {
             PLANTED_SEEDS.clone().try_for_each(|seed| lose_transaction_parts(seed).map(drop))
         })
     });
+}
+
+/// An idle shard gets an empty entry, which looks like a new leader's first one. The nodes then
+/// stop while only that shard's log records the outcome of a transaction.
+fn power_fails_after_empty_entry(seed: u64) -> Result<(), String> {
+    let mut world = World::with_leader(Plan { shards: 2, ..quiet_plan(seed) })?;
+    let writer = world.open_client(leader(&world));
+    world.run_ok(writer, "SET b idle")?;
+    world.pass_time(500 * MS)?;
+    let filler = format!("SET a {}", "x".repeat(2_000));
+    (0..300).try_for_each(|_| world.run_ok(writer, &filler))?;
+    // As if no tick came before the power fails.
+    plant(Some(Fault::MarkerUnsaid));
+    let commands = ["MSET a 1 b 1", "SET b 2", "SET b 3", "SET b 4"];
+    let written = commands.into_iter().try_for_each(|command| world.run_ok(writer, command));
+    let written = written.and_then(|()| world.pass_time(20 * MS));
+    plant(None);
+    written?;
+    (0..3).for_each(|machine| world.stop(machine, false, 1));
+    world.pass_time(ELECTION_NS_MAX)?;
+    let reader = world.open_client(leader(&world));
+    match world.run_command(reader, "STRLEN a")? {
+        Reply::Integer(1) => Ok(()),
+        other => Err(format!("an acknowledged MSET is lost: {other:?}")),
+    }
+}
+
+#[test]
+fn takeover_keeps_transactions_that_follow_an_empty_entry() {
+    let run = || on_seeds(SEEDS, power_fails_after_empty_entry);
+    run().unwrap();
+    let result = ExtraFault::EmptyEntryEnds.plant_in(run);
+    assert!(result.as_ref().is_err_and(|it| it.contains("is lost")), "{result:?}");
 }

@@ -144,7 +144,10 @@ impl Node {
                 match kind {
                     Kind::First => release.note_ended(id, index(place)),
                     Kind::Marker => release.note_served(id),
-                    Kind::Part(part) => release.begin(id, index(place), Arc::clone(part)),
+                    Kind::Part(part) => {
+                        release.note_served(id);
+                        release.begin(id, index(place), Arc::clone(part));
+                    }
                     Kind::Void(from) => {
                         release.note_ended(id, *from);
                         if *from <= release.point(id) {
