@@ -23,6 +23,7 @@ use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{BLOCKING, INDEX, PROTECTED};
 use engine::command::table::find_command;
 use engine::keyspace::{Entry, Shards};
+use engine::limits::UNCHECKED_BYTES_MAX;
 use engine::reply::Reply;
 use engine::tier::{COLD, Read, Residency, UNREADABLE};
 use replication::fault::ExtraFault;
@@ -42,6 +43,8 @@ const ATTEMPTS_MAX: u8 = 3;
 const UNRESERVED_BYTES_MAX: usize = 256 << 10;
 /// Reading ahead in a pipeline stops at this much data.
 const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
+/// Reading the process's free memory takes several system calls.
+const PROBE_PERIOD_NS: u64 = 2_000_000;
 
 /// Call at the start, and after the settings have changed.
 pub(crate) fn on_settings(Core { context, store, memory, cold, .. }: &mut Core) {
@@ -84,6 +87,18 @@ pub(crate) fn check_keys(
     core.context.count_failed(spec, error.as_bytes());
     reply.error(error);
     Some(Outcome::Answered)
+}
+
+/// Whether a job must not load more values. Its own growth does not show a load for which another
+/// value has left memory, although the process may not get that memory back.
+pub(crate) fn is_process_full(Core { context, cold, .. }: &mut Core) -> bool {
+    let now_ns = context.now.mono_ns;
+    if !context.settings.tiering.may_have_cold_values() || now_ns < cold.next_probe_ns {
+        return false;
+    }
+    let is_full = !(context.settings.can_spare)(UNCHECKED_BYTES_MAX);
+    cold.next_probe_ns = if is_full { now_ns } else { now_ns + PROBE_PERIOD_NS };
+    is_full
 }
 
 /// Whether the caller can handle [`Outcome::Large`]. A transaction that is no job cannot.

@@ -32,6 +32,8 @@ pub(crate) struct ColdValues {
     pub reservations: BTreeMap<ConnId, ClientReservation>,
     /// Since when clients' buffers have kept reservations from being granted.
     pub short_since_ns: Option<u64>,
+    /// When a job may next ask for the free memory of the process.
+    pub next_probe_ns: u64,
     /// By ticket: forwarded reads whose reply must also wait for a log entry.
     pub fences: BTreeMap<u64, Fence>,
     /// Holds one key at a time, for a command that reads an earlier state.

@@ -13,11 +13,12 @@ use engine::command::keys::key_positions;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{TOUCHES, WRITE};
 use engine::command::table::find_command;
+use engine::error::CommandError;
 use engine::keyspace::notices::Client;
 use engine::keyspace::{Shards, Space};
 use engine::limits::{UNCHECKED_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::rng::Rng;
-use engine::settings::Settings;
+use engine::settings::{NO_MEMORY, Settings};
 use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::ids::ShardId;
 
@@ -316,6 +317,9 @@ pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
     }
     if long_job.has_slices() {
         core.context.count_command(command.spec);
+        if !core.is_job_stale(&long_job) && crate::routes::cold::is_process_full(core) {
+            return core.fail_long_job(long_job, CommandError::new(NO_MEMORY));
+        }
         // Its script counts as long, and takes its shards at once the next time.
         long_job.ran_ns += SCRIPT_SLICE_NS_MAX;
         // The command may have loaded large values, so the job's memory is measured again at once.

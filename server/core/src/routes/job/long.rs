@@ -6,6 +6,7 @@ use base::machine::io::ConnId;
 use base::machine::large::LargeWork;
 use engine::error::CommandError;
 use engine::keyspace::Shard;
+use engine::settings::NO_MEMORY;
 use lua::Callee;
 
 use super::BUSY;
@@ -19,6 +20,7 @@ use crate::connection::waiting::Waiting;
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
+use crate::routes::fan_out::messages::CoreRequest;
 use crate::routes::trip::alignment;
 use crate::routes::trip::messages::Gather;
 use crate::routes::trip::state::Purpose;
@@ -234,6 +236,11 @@ impl Core {
         CommandError(text): CommandError,
     ) {
         self.undo_long_job(&mut long_job);
+        if *text == *NO_MEMORY.as_bytes() {
+            // Each core's heap keeps what earlier jobs have freed there, out of the next one's reach.
+            self.context.broadcast_to_cores(&CoreRequest::GiveMemoryBack);
+            self.context.host.purge_memory();
+        }
         self.context.measures.calls.fail(long_job.spec);
         if let Some(mut connection) = self.clients.connections.take(long_job.conn) {
             self.waiting.leave(&mut connection);
