@@ -237,7 +237,7 @@ impl Core {
     ) {
         self.undo_long_job(&mut long_job);
         if *text == *NO_MEMORY.as_bytes() {
-            // Each core's heap keeps what earlier jobs have freed there, out of the next one's reach.
+            // The next job cannot use what earlier ones have freed in other cores' heaps.
             self.context.broadcast_to_cores(&CoreRequest::GiveMemoryBack);
             self.context.host.purge_memory();
         }
