@@ -491,6 +491,16 @@ impl Connection {
         !(has_begun || self.has_unreleased(released) || self.replies.has_ready())
     }
 
+    /// Makes EXEC fail, since a command has been refused with this error.
+    #[cold]
+    pub(crate) fn fail_queueing(&mut self, error: &[u8]) {
+        let is_unseen = self.is_tunnelled() || self.replays_own();
+        if let Some(transaction) = self.transaction.as_mut().filter(|it| !it.failed) {
+            transaction.failed = true;
+            transaction.unseen_error = is_unseen.then(|| error.into());
+        }
+    }
+
     #[inline]
     pub fn is_at_replica_port(&self, config: &Config) -> bool {
         config.discovery.replica_port_offset != 0

@@ -77,6 +77,8 @@ pub struct Transaction {
     memory_bytes: usize,
     /// A command could not be queued: EXEC will refuse.
     pub failed: bool,
+    /// That command's error, if a follower has already told the client QUEUED.
+    pub(crate) unseen_error: Option<Box<[u8]>>,
     /// Includes WAIT or WAITAOF.
     pub waits: bool,
     pub has_script: bool,

@@ -269,9 +269,7 @@ impl Core {
         }
         if !spec.runs_inside_multi() {
             if let Some(CommandError(error)) = self.queueing_error(spec) {
-                if let Some(transaction) = &mut connection.transaction {
-                    transaction.failed = true;
-                }
+                connection.fail_queueing(&error);
                 self.context.count_rejected(spec, &error);
                 return connection.reply(|reply| reply.error(error));
             }
@@ -551,7 +549,7 @@ impl Core {
         if !find_command(args)
             .is_ok_and(|spec| matches!(spec.run, Run::Server(ServerCommand::Exec)))
         {
-            connection.transaction.iter_mut().for_each(|transaction| transaction.failed = true);
+            connection.fail_queueing(&error);
             return error;
         }
         connection.transaction = None;

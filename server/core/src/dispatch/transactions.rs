@@ -31,8 +31,9 @@ impl Core {
         };
         if transaction.failed {
             self.unwatch_all(connection);
-            return connection.reply(|reply| {
-                reply.error("EXECABORT Transaction discarded because of previous errors.");
+            return connection.reply(|reply| match &transaction.unseen_error {
+                Some(error) => reply.error([DISCARDED_BECAUSE.as_bytes(), error].concat()),
+                None => reply.error("EXECABORT Transaction discarded because of previous errors."),
             });
         }
         if let Some(CommandError(error)) = self.exec_error(&transaction) {

@@ -194,10 +194,8 @@ pub(super) fn shows_data(spec: &CommandSpec) -> bool {
 
 /// Refuses CLIENT REPLY in MULTI: the follower handles it, but the leader runs the transaction.
 pub(crate) fn refuse_in_transaction(context: &mut Context, connection: &mut Connection) {
-    if let Some(transaction) = &mut connection.transaction {
-        transaction.failed = true;
-    }
     let text = b"ERR Command not allowed inside a transaction";
+    connection.fail_queueing(text);
     context.count_error(text);
     connection.reply(|reply| reply.error(text));
 }

@@ -261,8 +261,7 @@ impl World {
 
     fn on_session_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
         let leader_changes = self.leader_changes(self.clients[client].machine);
-        // The leader queues a follower's transaction again, and may lack memory or disk by then.
-        let may_abort = self.plan.only.is_none();
+        let has_all_faults = self.plan.only.is_none();
         let are_leases_in_doubt = self.now_ns < self.history.leases_hold_ns();
         let Some(session) = self.session_of(client) else { return Ok(()) };
         session.received.extend_from_slice(bytes);
@@ -273,9 +272,8 @@ impl World {
                 continue;
             }
             let is_explained = REFUSALS.iter().chain(&LIMITATIONS).any(|it| frame.contains(it))
-                || may_abort && frame.contains("-EXECABORT ")
                 || expected.line == "EXEC" && expected.was_watching && frame.reply == Reply::Null
-                || may_abort
+                || has_all_faults
                     && session.has_sent_readonly
                     && session.leader_changes != leader_changes
                 || are_leases_in_doubt;

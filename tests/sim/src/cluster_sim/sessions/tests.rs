@@ -113,6 +113,26 @@ fn unwatch_ends_a_watch_that_was_resent() {
     assert!(ExtraFault::ResentWatchForgotten.plant_in(run).is_err());
 }
 
+/// Followers answer QUEUED themselves, and one of them runs the transaction as the next leader.
+fn leader_refuses_a_queued_command(seed: u64) -> Result<(), String> {
+    let mut world = cluster(seed)?;
+    let clients = others(leader(&world)).into_iter().map(|machine| world.open_client(machine));
+    let clients = Vec::from_iter(clients);
+    world.run_ok(clients[0], "CONFIG SET maxmemory 1")?;
+    for &client in &clients {
+        world.send_commands(client, "BLPOP gate 1; MULTI; SET a 1; EXEC")?;
+    }
+    hand_over(&mut world)?;
+    let aborted = "Error(\"EXECABORT Transaction discarded because of: OOM ";
+    let replies = ["Null", "Simple", "Simple", aborted];
+    clients.into_iter().try_for_each(|client| expect(&mut world, client, &replies))
+}
+
+#[test]
+fn exec_at_a_follower_names_the_error_that_the_client_has_not_seen() {
+    on_seeds(SEEDS, leader_refuses_a_queued_command).unwrap();
+}
+
 /// Its cache would get no invalidations until the leader has run the command.
 fn tracking_is_about_to_end(seed: u64) -> Result<(), String> {
     let mut world = cluster(seed)?;
