@@ -129,7 +129,7 @@ impl Host for Machine {
     }
 
     fn purge_memory(&self) {
-        process::give_back();
+        process::give_back_if_due();
     }
 
     fn heap(&self) -> Option<&'static dyn Heap> {

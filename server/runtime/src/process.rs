@@ -2,10 +2,12 @@
 #![allow(unsafe_code)]
 // JUSTIFICATION: neither getrusage nor the allocator's own figures have a safe interface.
 
+use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_void};
 use std::path::Path;
 
 use super::cgroups;
+use super::timer::{monotonic_ns, thread_cpu_ns};
 
 /// An eighth of a cgroup's limit, up to this size, is left for the growth between two checks, and
 /// for the kernel's own memory.
@@ -40,7 +42,7 @@ pub(crate) fn page_bytes() -> u64 {
 pub fn can_spare(bytes: usize) -> bool {
     has_room_for(bytes) || {
         // The allocator may still hold the memory of an earlier command.
-        give_back();
+        give_back_if_due();
         has_room_for(bytes)
     }
 }
@@ -94,6 +96,18 @@ pub fn cpu_seconds() -> (f64, f64) {
 pub fn give_back() {
     // SAFETY: no condition; it touches only the calling thread's heap and free pages.
     unsafe { allocator::ffi::mi_collect(true) };
+}
+
+/// Like [`give_back`], for callers that clients can trigger at any rate. It visits the whole heap,
+/// so it takes at most about a tenth of the thread's time.
+pub(crate) fn give_back_if_due() {
+    const PAUSE_FACTOR: u64 = 9;
+    thread_local!(static DUE_NS: Cell<u64> = const { Cell::new(0) });
+    if monotonic_ns() >= DUE_NS.get() {
+        let began_ns = thread_cpu_ns();
+        give_back();
+        DUE_NS.set(monotonic_ns() + PAUSE_FACTOR * (thread_cpu_ns() - began_ns));
+    }
 }
 
 /// Call before starting threads. glibc reserves 64 MiB of address space for each, which would leave

@@ -93,7 +93,7 @@ pub(crate) fn check_keys(
 /// value has left memory, although the process may not get that memory back.
 pub(crate) fn is_process_full(Core { context, cold, .. }: &mut Core) -> bool {
     let now_ns = context.now.mono_ns;
-    if !context.settings.tiering.may_have_cold_values() || now_ns < cold.next_probe_ns {
+    if now_ns < cold.next_probe_ns {
         return false;
     }
     let is_full = !(context.settings.can_spare)(UNCHECKED_BYTES_MAX);

@@ -302,6 +302,8 @@ pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
     if is_injected(Fault::LargeUnfenced) {
         command.shards.held_mut().for_each(|shard| shard.begin_observing());
     }
+    let loads: u64 = command.shards.held_mut().map(|shard| shard.take_thread_misses()).sum();
+    core.cold.stats.misses += loads;
     let mut long_job = take_from_thread(core, command.trip, &mut command.shards);
     if let Some(packed) = command.packed.filter(|_| !core.is_job_stale(&long_job)) {
         core.jobs.large_commands += 1;
@@ -317,7 +319,8 @@ pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
     }
     if long_job.has_slices() {
         core.context.count_command(command.spec);
-        if !core.is_job_stale(&long_job) && crate::routes::cold::is_process_full(core) {
+        if loads > 0 && !core.is_job_stale(&long_job) && crate::routes::cold::is_process_full(core)
+        {
             return core.fail_long_job(long_job, CommandError::new(NO_MEMORY));
         }
         // Its script counts as long, and takes its shards at once the next time.
