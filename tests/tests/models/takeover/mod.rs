@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use replication::fault::{Fault, plant};
+use replication::fault::{ExtraFault, Fault, plant};
 use replication::ids::{CoreId, Incarnation, Index, TransactionId};
 use replication::release::takeover::find_cuts;
 use replication::release::{Participant, Transaction};
@@ -34,9 +34,11 @@ enum Broken {
     VoidsUnawaited,
     /// Recovery ignores where a shard has ended.
     EndNotRead,
+    /// Parts after an idle shard's empty entry count as lost.
+    EmptyEntryEnds,
 }
 
-const ALL_BROKEN: [Broken; 8] = [
+const ALL_BROKEN: [Broken; 9] = [
     Broken::Code(Fault::EndForgotten),
     Broken::Code(Fault::OpenTaken),
     Broken::Code(Fault::PartAssumed),
@@ -45,6 +47,7 @@ const ALL_BROKEN: [Broken; 8] = [
     Broken::Unleased,
     Broken::Uncommitted,
     Broken::VoidsUnawaited,
+    Broken::EmptyEntryEnds,
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +65,11 @@ enum Action {
         heard: bool,
     },
     Execute(usize),
+    /// A serving leader gives an idle shard an empty entry.
+    Idle {
+        shard: usize,
+        node: usize,
+    },
     Mark(usize),
     Advance(usize),
     /// `lost`: a bit for each shard whose log loses what was not synced.
@@ -83,6 +91,8 @@ struct Takeover {
     lossy: bool,
     /// Transactions have a collector.
     collects: bool,
+    /// Idle shards get empty entries.
+    idles: bool,
     broken: Option<Broken>,
 }
 
@@ -100,7 +110,7 @@ impl Takeover {
         let point = state.nodes[node].release.point(shard_id(shard));
         let replica = &mut state.nodes[node].replicas[shard];
         replica.leads = true;
-        replica.append(Kind::First, point);
+        replica.append(Kind::Empty, point);
         state.last[shard] = node;
     }
 
@@ -249,6 +259,10 @@ impl Takeover {
                 self.replicate(state, shard, [from, to], heard);
             }
             Action::Execute(node) => self.execute(state, node),
+            Action::Idle { shard, node } => {
+                let Node { replicas, release, .. } = &mut state.nodes[node];
+                replicas[shard].append(Kind::Empty, release.point(shard_id(shard)));
+            }
             Action::Mark(node) => {
                 let Node { replicas, release, .. } = &mut state.nodes[node];
                 for (shard, replica) in replicas.iter_mut().enumerate() {
@@ -302,6 +316,17 @@ const STALE: [Action; 7] = [
     Action::Advance(2),
 ];
 
+/// A transaction follows an empty entry. The second node has its outcome in only one shard.
+const AFTER_IDLE: [Action; 7] = [
+    Action::Idle { shard: 0, node: 0 },
+    Action::Execute(0),
+    replicate(0, 0, 1),
+    replicate(1, 0, 1),
+    Action::Idle { shard: 0, node: 0 },
+    replicate(0, 0, 1),
+    replicate(0, 0, 1),
+];
+
 impl Model for Takeover {
     type State = State;
     type Action = Action;
@@ -315,7 +340,10 @@ impl Model for Takeover {
             };
             steps.iter().fold(first_state(self.collects), step)
         };
-        vec![behind(&[]), behind(&STALE), behind(&VOIDING)]
+        match self.idles {
+            false => vec![behind(&[]), behind(&STALE), behind(&VOIDING)],
+            true => vec![behind(&[]), behind(&AFTER_IDLE), behind(&VOIDING)],
+        }
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -345,6 +373,9 @@ impl Model for Takeover {
                 if state.transactions.len() < self.transactions {
                     actions.push(Action::Execute(node));
                 }
+                if self.idles {
+                    actions.extend((0..SHARDS).map(|shard| Action::Idle { shard, node }));
+                }
                 if (0..SHARDS).any(|shard| release.lacks_marker(shard_id(shard))) {
                     actions.push(Action::Mark(node));
                 }
@@ -368,7 +399,11 @@ impl Model for Takeover {
         };
         plant(fault);
         let mut state = last.clone();
-        if let Err(wrong) = self.carry_out(&mut state, action) {
+        let result = match self.breaks(Broken::EmptyEntryEnds) {
+            true => ExtraFault::EmptyEntryEnds.plant_in(|| self.carry_out(&mut state, action)),
+            false => self.carry_out(&mut state, action),
+        };
+        if let Err(wrong) = result {
             state.wrong = Some(wrong);
         }
         plant(None);
@@ -405,6 +440,7 @@ const SMALL: Takeover = Takeover {
     whole_logs: true,
     lossy: true,
     collects: false,
+    idles: false,
     broken: None,
 };
 
@@ -427,6 +463,7 @@ fn what_is_released_stays_and_is_whole() {
             ("small", SMALL),
             ("with restarts", Takeover { restarts: 1, ..SMALL }),
             ("with collectors", Takeover { collects: true, ..SMALL }),
+            ("with idle shards", Takeover { idles: true, restarts: 1, lossy: false, ..SMALL }),
         ],
         Some(_) => vec![("larger", Takeover { whole_logs: false, ..larger })],
     };
@@ -447,7 +484,9 @@ fn what_is_released_stays_and_is_whole() {
 #[ignore = "a long search"]
 fn broken_rules_are_found() {
     for rule in ALL_BROKEN {
-        let model = Takeover { broken: Some(rule), lossy: false, ..SMALL };
+        let idles = rule == Broken::EmptyEntryEnds;
+        let restarts = idles.into();
+        let model = Takeover { broken: Some(rule), lossy: false, idles, restarts, ..SMALL };
         let checker = model.checker().finish_when(HasDiscoveries::AnyFailures);
         let checker = checker.target_state_count(10 * STATES).threads(2).spawn_bfs().join();
         println!("{rule:?}: {} states", checker.unique_state_count());

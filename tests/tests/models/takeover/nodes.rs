@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use replication::fault::ExtraFault;
 use replication::group::restart::{Contradiction, Restart};
 use replication::group::{Members, NodeId, SnapshotMeta};
 use replication::ids::{Incarnation, Index, ShardId, Term};
@@ -14,8 +15,8 @@ pub const SHARDS: usize = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// A leader's first entry.
-    First,
+    /// A leader's first entry, or that of an idle shard.
+    Empty,
     Part(Arc<Transaction>),
     Void(Index),
     Marker,
@@ -96,7 +97,7 @@ impl Replica {
         for (place, entry) in self.log.iter().enumerate() {
             let none = None;
             let content = match &entry.kind {
-                Kind::First => Content::Entry { transaction: none, payload: Vec::new() },
+                Kind::Empty => Content::Entry { transaction: none, payload: Vec::new() },
                 Kind::Part(part) => {
                     let transaction = Some(Transaction::clone(part));
                     Content::Entry { transaction, payload: vec![1] }
@@ -142,10 +143,12 @@ impl Node {
                 let Entry { said, kind, .. } = &replica.log[place - 1];
                 marked = marked.max(*said);
                 match kind {
-                    Kind::First => release.note_ended(id, index(place)),
+                    Kind::Empty => release.note_ended(id, index(place)),
                     Kind::Marker => release.note_served(id),
                     Kind::Part(part) => {
-                        release.note_served(id);
+                        if !ExtraFault::EmptyEntryEnds.is_injected() {
+                            release.note_served(id);
+                        }
                         release.begin(id, index(place), Arc::clone(part));
                     }
                     Kind::Void(from) => {
