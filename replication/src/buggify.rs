@@ -76,7 +76,7 @@ pub enum Point {
     /// A link breaks.
     LinkBreaks,
     // Checkpoints.
-    /// A checkpoint is due though little was logged.
+    /// A checkpoint is due though little was logged, or idle shards get an empty entry for one.
     CheckpointSoon,
     /// A checkpoint is given up.
     CheckpointGivenUp,

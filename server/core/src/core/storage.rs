@@ -343,6 +343,9 @@ impl Core {
                 self.clients.connections.bytes(),
             );
             self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
+            if buggify::takes_rare_path(Point::CheckpointSoon) {
+                self.context.local_shards().for_each(|it| self.checkpoints.request_advance(it));
+            }
             self.record_shard_roles();
             self.record_totals();
             self.store.end_stalled_exports(&self.context);
