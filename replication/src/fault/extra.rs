@@ -26,6 +26,8 @@ pub enum ExtraFault {
     DemotedReloads,
     /// A takeover ignores the parts of transactions that follow an idle shard's empty entry.
     EmptyEntryEnds,
+    /// A leader drops the entries after a checkpoint as soon as the follower has that file.
+    PinEndsWithTransfer,
 }
 
 #[cfg(any(test, feature = "planted-faults"))]

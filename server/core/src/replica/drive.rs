@@ -381,7 +381,7 @@ fn extend_peer_timeouts(
 pub(crate) fn skippable_ticks(context: &Context, replica: &Replica) -> u64 {
     let has_transfer = replica.checkpoint_needed_ns.is_some()
         || !replica.transfers.is_empty()
-        || !replica.log_pinned_by.is_empty();
+        || !replica.log_pins.is_empty();
     match has_transfer {
         true => 0,
         false => replica.group.counting_ticks(context.lease_now_ns()) as u64,

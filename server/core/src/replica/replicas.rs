@@ -98,7 +98,7 @@ impl Replicas {
                 offered_checkpoint: None,
                 checkpoint_needed_ns: None,
                 transfers: Vec::new(),
-                log_pinned_by: Vec::new(),
+                log_pins: Vec::new(),
                 abort_count: 0,
                 lag: Default::default(),
             }));
@@ -311,7 +311,7 @@ impl Replica {
             && self.state == ReplicaState::Following
             && self.unsynced_writes.is_empty()
             && self.transfers.is_empty()
-            && self.log_pinned_by.is_empty()
+            && self.log_pins.is_empty()
     }
 
     /// Whether the replica waits for something outside its group: the outcome of a cross-shard

@@ -6,10 +6,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use engine::keyspace::Shard;
-use replication::group::{Entry, Group, NodeId, SnapshotMeta};
+use replication::group::{Entry, Group, SnapshotMeta};
 use replication::ids::{Index, Lsn, Term};
 
 use super::catchup::OutgoingTransfer;
+use super::catchup::pin::LogPin;
 use super::dependencies::Dependencies;
 
 pub struct Replica {
@@ -41,7 +42,7 @@ pub struct Replica {
     /// Checkpoints on their way to other nodes.
     pub(crate) transfers: Vec<OutgoingTransfer>,
     /// Followers that were sent a checkpoint and still need the log after it.
-    pub(crate) log_pinned_by: Vec<NodeId>,
+    pub(crate) log_pins: Vec<LogPin>,
     /// How often entries of incomplete transactions were aborted.
     pub(crate) abort_count: u64,
     pub(crate) lag: Lag,

@@ -7,10 +7,11 @@
 use engine::rng::Rng;
 use replication::checkpoint::catalogue::parse_name;
 use replication::checkpoint::file::PAGE_BYTES;
-use replication::fault::Fault;
+use replication::fault::{ExtraFault, Fault};
 
 use super::bounds::{MS, ask_once, leader, others, seen};
 use super::plan::Plan;
+use super::scripted::on_seeds;
 use super::tests::plan;
 use super::world::World;
 use crate::planted::assert_detects;
@@ -208,6 +209,30 @@ fn transfer_during_rebuild(world: &mut World) -> Result<bool, String> {
     world.run_for(500 * MS)?;
     world.mend()?;
     await_caught_up(world, follower).map(|()| true)
+}
+
+/// More is written during the transfer than the leader otherwise keeps.
+fn writes_outrun_the_transfer(seed: u64) -> Result<(), String> {
+    let mut world = start_cluster(seed)?;
+    let (sender, follower) = (leader(&world), start_transfer(&mut world)?);
+    world.left = 0;
+    world.machines[follower].paused_until_ns = world.now_ns + 200 * MS;
+    let writer = world.open_client(sender);
+    let command = format!("SET filler {}", "x".repeat(2_000));
+    (0..4).try_for_each(|_| world.run_ok(writer, &command))?;
+    await_caught_up(&mut world, follower)?;
+    match world.machines[follower].node().map(|it| it.core(0).see().checkpoints_received()) {
+        Some(1) => Ok(()),
+        count => Err(format!("the follower has received {count:?} checkpoints")),
+    }
+}
+
+#[test]
+fn one_checkpoint_suffices_although_writes_go_on() {
+    let run = || on_seeds(SEEDS, writes_outrun_the_transfer);
+    run().unwrap();
+    let result = ExtraFault::PinEndsWithTransfer.plant_in(run);
+    assert!(result.as_ref().is_err_and(|it| it.contains("has received")), "{result:?}");
 }
 
 /// Returns how many seeds reached the scenario.

@@ -50,8 +50,9 @@ impl Replication {
             bytes => checkpoints.space.cap_retained(bytes),
         };
         let needed_after = |shard: ShardId| {
-            let replica = replicas.get(shard.0);
-            replica.map_or(Index(u64::MAX), |replica| replica.group.needed_by_members())
+            let Some(replica) = replicas.get(shard.0) else { return Index(u64::MAX) };
+            let needed = replica.group.needed_by_members();
+            replica.needed_after_transfers().map_or(needed, |index| index.min(needed))
         };
         let retention = FollowerRetention { needed_behind: &needed_after, bytes_max };
         let archive = &context.config.archive;
@@ -270,14 +271,14 @@ fn first_readable_index(context: &Context, store: &Store, shard: ShardId) -> Opt
     }
 }
 
-/// Whether the log has all of the shard's entries after each checkpoint in transfer.
+/// Whether the log has all of the shard's entries that the receivers of checkpoints need.
 pub(crate) fn log_covers_transfers(
     context: &Context,
     store: &Store,
     shard: ShardId,
     replica: &Replica,
 ) -> bool {
-    let Some(min_index) = replica.min_transfer_index() else { return true };
+    let Some(min_index) = replica.needed_after_transfers() else { return true };
     first_readable_index(context, store, shard).is_some_and(|first| first.0 <= min_index.0 + 1)
 }
 

@@ -2,12 +2,13 @@
 //!
 //! - [`log`]: from the log. [`transfer`], [`receiving`]: by a checkpoint (a Raft snapshot).
 //! - [`pace`]: its rate. [`backoff`]: the delay after a failure. `conversion`: with tiering.
-//! - `queue`: the order of transfers.
+//! - `queue`: the order of transfers. `pin`: the entries that follow one.
 
 pub mod backoff;
 mod conversion;
 pub mod log;
 pub mod pace;
+pub(crate) mod pin;
 mod queue;
 pub mod receiving;
 mod restore;

@@ -7,12 +7,12 @@ use base::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS
 use replication::buggify::{Point, takes_rare_path};
 use replication::checkpoint::catalogue::file_name;
 use replication::fault::{Fault, is_injected};
-use replication::group::fetch::CatchUpSource;
 use replication::group::{NodeId, Role, SnapshotMeta};
 use replication::ids::{Index, ShardId};
 
 use super::CatchUp;
 use super::OutgoingTransfer;
+use super::pin::LogPin;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::kinds::{
@@ -24,14 +24,15 @@ use crate::replica::shard::Replica;
 use crate::store::Store;
 
 impl Replica {
-    /// The lowest index of any checkpoint in transfer.
-    pub(crate) fn min_transfer_index(&self) -> Option<Index> {
-        self.transfers.iter().map(|transfer| transfer.index).min()
+    /// The index after which followers need all entries, during their transfers and just after.
+    pub(crate) fn needed_after_transfers(&self) -> Option<Index> {
+        let transferred = self.log_pins.iter().filter_map(|pin| pin.needed_after(&self.group));
+        self.transfers.iter().map(|transfer| transfer.index).chain(transferred).min()
     }
 
     /// Whether a follower was sent a checkpoint and still needs the log after it.
     pub(crate) fn pins_log(&self) -> bool {
-        !self.log_pinned_by.is_empty()
+        !self.log_pins.is_empty()
     }
 }
 
@@ -126,6 +127,9 @@ impl Replication {
         if offset == TRANSFER_DONE {
             let mut transfer = replica.transfers.swap_remove(position);
             replica.group.on_checkpoint_sent(from, true);
+            if let Some(pin) = replica.log_pins.iter_mut().find(|pin| pin.node == from) {
+                pin.on_transferred(replica.group.last(), now_ns);
+            }
             transfer.snapshot_message.push(OF_GROUP);
             self.links.send(from, shard, &transfer.snapshot_message);
             return self.membership.request_upload(context);
@@ -182,9 +186,8 @@ impl Replication {
         }
         replica.transfers = active;
         let (group, links) = (&replica.group, &self.links);
-        replica.log_pinned_by.retain(|node| {
-            let is_far_behind = group.catch_up_way(*node) >= CatchUpSource::Log;
-            group.role() == Role::Leader && links.is_linked(*node) && is_far_behind
+        replica.log_pins.retain_mut(|pin| {
+            group.role() == Role::Leader && links.is_linked(pin.node) && pin.on_tick(group, now_ns)
         });
         self.catch_up.check_incoming_transfer(context, shard, replica);
     }
@@ -214,8 +217,8 @@ impl CatchUp {
         self.queues.entry(to).or_default().push(&transfer.stream);
         self.start_if_next(context, shard, &mut transfer);
         replica.transfers.push(transfer);
-        replica.log_pinned_by.retain(|node| *node != to);
-        replica.log_pinned_by.push(to);
+        replica.log_pins.retain(|pin| pin.node != to);
+        replica.log_pins.push(LogPin::new(to, index));
         self.record_checkpoint_sent(to);
         tracing::info!(
             core = context.id,
