@@ -42,6 +42,8 @@ pub struct Connections {
 struct Slot {
     fd: Option<OwnedFd>,
     port: Port,
+    /// It connects two nodes, and carries no forwarded client.
+    is_link: bool,
     generation: u32,
     receive: Receive,
     /// The machine's buffer, while the kernel receives into it.
@@ -106,6 +108,7 @@ impl Connections {
         assert!(slot.fd.is_none() && slot.send == SendState::Idle && slot.receive == Receive::Idle);
         slot.fd = Some(fd);
         slot.port = port;
+        slot.is_link = port == Port::Peer;
         slot.arm_receive(ring, index)?;
         Ok(ConnId { index, generation: slot.generation })
     }
@@ -142,7 +145,21 @@ impl Connections {
 
     /// Submits the queued sends.
     pub fn submit_sends(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
-        for index in self.queued_sends.drain(..) {
+        self.submit_first(ring, self.queued_sends.len())
+    }
+
+    /// Submits the sends on links that were queued before any other.
+    pub(crate) fn submit_link_sends(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
+        let links = self.queued_sends.iter().take_while(|it| self.slots[**it as usize].is_link);
+        self.submit_first(ring, links.count())
+    }
+
+    #[inline]
+    fn submit_first(&mut self, ring: &mut Ring, count: usize) -> Result<(), RuntimeError> {
+        if count == 0 {
+            return Ok(());
+        }
+        for index in self.queued_sends.drain(..count) {
             let slot = &mut self.slots[index as usize];
             // Skip connections closed later in the same turn.
             if slot.send != SendState::Queued {
@@ -269,9 +286,11 @@ impl Connections {
         }
     }
 
-    /// `TCP_USER_TIMEOUT` would also end a connection whose receive window stays closed.
-    pub(crate) fn clear_user_timeout(&mut self, conn: ConnId) {
-        if let Some(fd) = self.get(conn).and_then(|slot| slot.fd.as_ref()) {
+    /// Marks a forwarded client. `TCP_USER_TIMEOUT` would end it if its window stayed closed.
+    pub(crate) fn mark_tunnel(&mut self, conn: ConnId) {
+        let Some(slot) = self.get(conn) else { return };
+        slot.is_link = false;
+        if let Some(fd) = &slot.fd {
             // A broken socket is reported by its receive.
             let _ = rustix::net::sockopt::set_tcp_user_timeout(fd, 0);
         }

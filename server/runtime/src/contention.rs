@@ -1,12 +1,17 @@
 //! Notices when a core shares its processor with other work (ADR 86). The core then does not poll,
 //! and gives up its pinning, so that the kernel can move it to an idle processor.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
 use super::limits::{CONTENTION_DEMAND_NS_MIN, CONTENTION_MEMORY_NS, CONTENTION_PERIOD_NS};
 use super::{placement, processors};
 
 pub(crate) struct Contention {
     /// The core's own processor, if it has one.
     pinned_to: Option<usize>,
+    /// The thread's scheduler statistics. `None` without `/proc`, or if the kernel keeps none.
+    statistics: Option<File>,
     next_sample_ns: u64,
     /// The totals at the last sample that counted.
     last: Times,
@@ -24,7 +29,13 @@ struct Times {
 impl Contention {
     /// Must be used on the core's thread.
     pub fn new(pinned_to: Option<usize>) -> Contention {
-        Contention { pinned_to, next_sample_ns: 0, last: Times::default(), shared_until_ns: None }
+        Contention {
+            pinned_to,
+            statistics: File::open("/proc/thread-self/schedstat").ok(),
+            next_sample_ns: 0,
+            last: Times::default(),
+            shared_until_ns: None,
+        }
     }
 
     /// Also true as long as the kernel has given no figures.
@@ -42,7 +53,7 @@ impl Contention {
     #[cold]
     fn sample(&mut self, now_ns: u64) {
         self.next_sample_ns = now_ns + CONTENTION_PERIOD_NS;
-        let Some(times) = Times::read() else { return };
+        let Some(times) = self.statistics.as_ref().and_then(Times::read) else { return };
         let was_shared = self.shared_until_ns.is_some();
         self.judge(now_ns, times);
         let is_allowed = |it| processors::allowed().is_ok_and(|all| all.contains(&it));
@@ -73,9 +84,11 @@ impl Contention {
 }
 
 impl Times {
-    /// `None` without `/proc`, or if the kernel keeps no such statistics.
-    fn read() -> Option<Times> {
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    fn read(statistics: &File) -> Option<Times> {
+        // Three numbers of at most twenty digits.
+        let mut buffer = [0; 64];
+        let len = statistics.read_at(&mut buffer, 0).ok()?;
+        let text = std::str::from_utf8(&buffer[..len]).ok()?;
         let mut numbers = text.split(' ').map(|word| word.parse().ok());
         Some(Times { running_ns: numbers.next()??, waiting_ns: numbers.next()?? })
     }

@@ -57,6 +57,8 @@ pub struct Driver<M: Drives> {
     /// Log operations that ended without the kernel.
     done: Vec<Done<M::Buffer>>,
     outputs: Vec<Output<M::Message, M::LogOperation>>,
+    /// This turn's operations on files, which start after its sends to other nodes.
+    file_operations: Vec<Operation<M::Buffer>>,
     /// When the machine wants its next turn.
     deadline_ns: Option<u64>,
     is_shutdown_signaled: bool,
@@ -108,6 +110,7 @@ impl<M: Drives> Driver<M> {
             settled: false,
             done: Vec::new(),
             outputs: Vec::new(),
+            file_operations: Vec::new(),
             deadline_ns: Some(0),
             is_shutdown_signaled: false,
             stopped: false,
@@ -180,20 +183,41 @@ impl<M: Drives> Driver<M> {
         self.deliver_sent();
         self.deliver_completions()?;
         self.deadline_ns = self.machine.end_turn(&mut self.outputs);
-        let has_new_write = !self.outputs.is_empty() && self.execute_outputs()?;
+        if !self.outputs.is_empty() {
+            self.execute_outputs()?;
+        }
         if self.connections.has_handed() {
             self.send_handovers();
         }
         if self.mesh.has_unpublished() {
             self.publish_and_wake()?;
         }
-        // Among several submissions, the kernel holds a write back until it has issued the last.
-        if has_new_write && self.connections.queued_send_count() > 1 {
-            self.ring.uring().map_or(Ok(()), |ring| ring.enter(Wait::No))?;
+        if !self.file_operations.is_empty() {
+            self.start_file_operations()?;
         }
         self.connections.submit_sends(&mut self.ring)?;
         self.buffers.publish();
         Ok(())
+    }
+
+    /// Entries for followers go first, since they have the longer way. Replies go last.
+    fn start_file_operations(&mut self) -> Result<(), RuntimeError> {
+        self.connections.submit_link_sends(&mut self.ring)?;
+        let Some(files) = &mut self.files else {
+            unreachable!("a machine without a log has no log operations");
+        };
+        let mut has_write = false;
+        for operation in self.file_operations.drain(..) {
+            has_write |= matches!(operation, Operation::Write(_));
+            self.done.extend(files.start(&mut self.ring, operation)?);
+        }
+        // Among several submissions, the kernel holds a write back until it has issued the last.
+        match self.ring.uring() {
+            Some(ring) if has_write && self.connections.queued_send_count() > 1 => {
+                ring.enter(Wait::No)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn collect(&mut self) {
@@ -333,9 +357,7 @@ impl<M: Drives> Driver<M> {
         Ok(())
     }
 
-    /// Returns whether a log write was queued.
-    fn execute_outputs(&mut self) -> Result<bool, RuntimeError> {
-        let mut has_new_write = false;
+    fn execute_outputs(&mut self) -> Result<(), RuntimeError> {
         let mut outputs = std::mem::take(&mut self.outputs);
         for output in outputs.drain(..) {
             match output {
@@ -356,28 +378,19 @@ impl<M: Drives> Driver<M> {
                 Output::Mesh { to, message } => {
                     self.mesh.send(usize::from(to), Packet::Message(message));
                 }
-                Output::Log(operation) => {
-                    let operation = match M::into_operation(operation) {
-                        Operation::Job(job) => {
-                            let now_ns = timer::monotonic_ns();
-                            self.jobs.start(job, self.core, &self.shared, now_ns);
-                            continue;
-                        }
-                        operation => operation,
-                    };
-                    let Some(files) = &mut self.files else {
-                        unreachable!("a machine without a log has no log operations");
-                    };
-                    has_new_write |= matches!(operation, Operation::Write(_));
-                    self.done.extend(files.start(&mut self.ring, operation)?);
-                }
+                Output::Log(operation) => match M::into_operation(operation) {
+                    Operation::Job(job) => {
+                        self.jobs.start(job, self.core, &self.shared, timer::monotonic_ns())
+                    }
+                    operation => self.file_operations.push(operation),
+                },
                 Output::Close { conn } => {
                     if self.connections.close(&mut self.ring, conn)? {
                         self.on_connection_freed();
                     }
                 }
                 Output::EndSend { conn } => self.connections.end_send(conn),
-                Output::AllowBackpressure { conn } => self.connections.clear_user_timeout(conn),
+                Output::AllowBackpressure { conn } => self.connections.mark_tunnel(conn),
                 Output::Keepalive { seconds } => self.listeners.set_keepalive(seconds),
                 Output::ListenToNodes { addresses } => {
                     self.listeners.listen_to_nodes(&addresses);
@@ -391,7 +404,7 @@ impl<M: Drives> Driver<M> {
             }
         }
         self.outputs = outputs;
-        Ok(has_new_write)
+        Ok(())
     }
 
     fn on_stop(&mut self) {

@@ -100,10 +100,10 @@ pub const ZERO_SLICE_BYTES: usize = 256 << 10;
 pub const OPEN_SEGMENTS_MAX: usize = 8;
 
 /// Reserved descriptors. Each core has a ring (or epoll and the eventfd of its threads), an
-/// eventfd, a listener, two directories, a segment in preparation, a side file (8), open segments
-/// and the sockets of MIGRATE. The process reserves 32, as Redis does.
+/// eventfd, a listener, two directories, a segment in preparation, a side file, its scheduler
+/// statistics (9), open segments and the sockets of MIGRATE. The process reserves 32, as in Redis.
 pub const DESCRIPTORS_PROCESS: u64 = 32;
-pub const DESCRIPTORS_CORE: u64 = 8 + (OPEN_SEGMENTS_MAX + MIGRATE_SOCKETS_MAX) as u64;
+pub const DESCRIPTORS_CORE: u64 = 9 + (OPEN_SEGMENTS_MAX + MIGRATE_SOCKETS_MAX) as u64;
 
 /// Shutdown timeout for I/O in flight. After it the disk is presumed hung, and buffers that the
 /// kernel may still use are leaked.

@@ -136,8 +136,10 @@ impl Core {
     fn update_receive_pause(&mut self, connection: &mut Connection, has_commands: bool) {
         let conn = connection.id;
         let is_stalled = self.has_backpressure(connection) || !connection.may_run();
-        // Complete commands are already queued, so receiving more would only use memory.
-        let has_backlog = has_commands && connection.query.len() > WAITING_QUERY_BYTES_MAX;
+        // Complete commands are already queued, so receiving more would only use memory. One long
+        // command that has just arrived is no backlog.
+        let has_backlog = has_commands
+            && connection.query.len() > WAITING_QUERY_BYTES_MAX + connection.parser.bytes_wanted();
         let kept_bytes_max = match self.context.auth.is_unauthenticated(connection) {
             true => WAITING_QUERY_BYTES_MAX,
             false => UNSENT_REPLY_BYTES_MAX,
