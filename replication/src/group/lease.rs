@@ -82,6 +82,11 @@ impl Lease {
         }
     }
 
+    /// `None` unless this round is in flight.
+    pub(super) fn start_of(&self, round: LeaseRound) -> Option<u64> {
+        self.in_flight.filter(|(pending, _)| *pending == round).map(|(_, since_ns)| since_ns)
+    }
+
     pub(super) fn inherit(&mut self, until_ns: u64) {
         self.until_ns = until_ns;
     }

@@ -19,6 +19,7 @@
 //!   terms. `outgoing`: encoding and filtering of messages.
 //! - `commit_propagation`: propagation of the commit index. `split`: groups of new shards.
 //! - [`work`]: a group's inputs and outputs. `view`: read-only state.
+//! - `round_trip`: the distance to a majority.
 
 mod admission;
 mod changes;
@@ -33,6 +34,7 @@ mod promise;
 pub mod restart;
 mod rng;
 pub mod roster;
+mod round_trip;
 mod split;
 mod standalone;
 mod storage;
@@ -57,6 +59,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, EntryType, HardState, Message, MessageType};
 use raft::{RawNode, Ready, SnapshotStatus};
 use rng::SplitMix64;
+use round_trip::RoundTrip;
 use storage::EntryStore;
 pub use work::{Envelope, GroupConfig, GroupError, GroupStart, Refusal, Role, Work};
 
@@ -88,6 +91,7 @@ pub struct Group {
     members: Members,
     vote: Vote,
     lease: Lease,
+    round_trip: RoundTrip,
     /// Messages that wait for a write, by its number.
     messages_awaiting_sync: VecDeque<(u64, Vec<Message>)>,
     outbox: Vec<Message>,
@@ -171,6 +175,7 @@ impl Group {
             members,
             vote: start.vote,
             lease: Lease::default(),
+            round_trip: RoundTrip::default(),
             messages_awaiting_sync: VecDeque::new(),
             outbox: Vec::new(),
             unsynced_writes: VecDeque::new(),
@@ -298,6 +303,7 @@ impl Group {
         let (is_from_leader, from) = (promise::is_leader_message(&message), message.from);
         let lease = promise::requested_lease(&message);
         self.record_readers(&message);
+        self.round_trip.on_message(&message);
         if is_injected(Fault::LearnerCounted) {
             self.count_learner_as_voter(&message);
         }
@@ -334,6 +340,7 @@ impl Group {
         for message in &mut messages {
             self.stamp_heartbeat(message);
             self.stamp_readers(message);
+            self.round_trip.stamp(message);
         }
         work.messages.extend(messages.into_iter().filter_map(into_envelope));
         self.sync_after_step();
@@ -422,7 +429,11 @@ impl Group {
             SHORT_LEASE_ROUND => LeaseLength::Short,
             _ => return work.reads.push((number, Index(index))),
         };
-        self.lease.on_confirmed(LeaseRound { number, length }, self.lease_timeout_ns(length));
+        let round = LeaseRound { number, length };
+        if let Some(began_ns) = self.lease.start_of(round) {
+            self.round_trip.on_round_confirmed(began_ns);
+        }
+        self.lease.on_confirmed(round, self.lease_timeout_ns(length));
     }
 
     /// Reports that the writes of all [`Work`] up to `number` are durable.

@@ -1,6 +1,7 @@
 //! The device under a node's logs, shared by its cores (ADR 85). While it is fast, each core writes
 //! its own log and rarely looks here. While it is the limit, it decides when a small write may
-//! start, and collects those that would queue in the journal. No I/O of its own.
+//! start, and collects those that would queue in the journal. In a cluster it does so on a fast
+//! device too, for writes of less than a block (ADR 105). No I/O of its own.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,8 +11,9 @@ use super::congestion::Congestion;
 use super::gathering::Gathering;
 use super::journal::{JOURNAL_SEGMENT, JournalHeader, JournalWriter, Piece, RecordRange};
 use super::limits::{
-    CALM_PERIODS, CONGESTION_PERIOD_NS, CORES_PER_CHECKPOINT, GATHERING_NS_MAX, NEXT_WRITE_PART,
-    OVERLAPPING_WRITES_FACTOR, SLOW_WRITE_NS, YIELDING_BYTES_PER_SECOND_MIN,
+    BLOCK_BYTES, CALM_PERIODS, CONGESTION_PERIOD_NS, CORES_PER_CHECKPOINT, GATHERING_NS_MAX,
+    NEXT_WRITE_PART, OVERLAPPING_WRITES_FACTOR, PIECE_BYTES_MAX, SLOW_WRITE_NS,
+    YIELDING_BYTES_PER_SECOND_MIN,
 };
 use super::meter::Meter;
 use super::writer::LogOperation;
@@ -22,6 +24,7 @@ const JOURNAL_ID: u64 = 1 << 63;
 
 pub struct Device {
     is_limited: AtomicBool,
+    is_spaced: AtomicBool,
     cores: usize,
     running_checkpoints: AtomicUsize,
     /// The rate of checkpoints is halved so many times, until this time.
@@ -40,6 +43,8 @@ pub struct DeviceState {
     /// The core with a small write to its own log in flight, which found the device idle.
     lone_writer: Option<u16>,
     last_write_bytes: usize,
+    /// In a cluster, the time from the end of one small write to the start of the next.
+    spacing_ns: Option<u64>,
     next_write_ns: u64,
     /// The core that wakes up for the journal's next write.
     timer_core: Option<u16>,
@@ -66,12 +71,14 @@ impl Device {
             journal: journal.map(|header| JournalWriter::new(header, cores)),
             lone_writer: None,
             last_write_bytes: 0,
+            spacing_ns: None,
             next_write_ns: 0,
             timer_core: None,
             journal_writes: 0,
         };
         Device {
             is_limited: AtomicBool::new(false),
+            is_spaced: AtomicBool::new(false),
             cores,
             running_checkpoints: AtomicUsize::new(0),
             halvings: AtomicU32::new(0),
@@ -90,7 +97,24 @@ impl Device {
         id & JOURNAL_ID != 0
     }
 
-    /// Whether a core must ask before it starts a small write.
+    /// Whether a core must ask before it starts a write of this size.
+    #[inline]
+    pub fn schedules(&self, bytes: usize) -> bool {
+        self.is_limited() || bytes < BLOCK_BYTES && self.is_spaced.load(Ordering::Relaxed)
+    }
+
+    /// Spaces small writes by the round trip to a majority; 0 ends that. A leader's write need only
+    /// end before a follower confirms its own, whereas replies wait for the follower's.
+    pub fn set_round_trip(&self, round_trip_ns: u64, leads_all_shards: bool) {
+        let period_ns = if leads_all_shards { round_trip_ns / 4 * 3 } else { round_trip_ns / 8 };
+        let mut state = self.lock();
+        let is_spaced = period_ns > 0 && (state.has_journal() || state.is_single_core());
+        let idle_ns = period_ns.min(GATHERING_NS_MAX).saturating_sub(state.meter.idle_latency_ns());
+        state.spacing_ns = is_spaced.then_some(idle_ns);
+        self.is_spaced.store(is_spaced, Ordering::Relaxed);
+    }
+
+    /// Whether the device is slow, or rations writes.
     #[inline]
     pub fn is_limited(&self) -> bool {
         self.is_limited.load(Ordering::Relaxed)
@@ -266,7 +290,12 @@ impl DeviceState {
     }
 
     fn begin_gathering(&mut self, now_ns: u64, unsent_bytes: usize) {
-        if self.writes_in_flight() == 0 {
+        if self.writes_in_flight() > 0 {
+            return;
+        }
+        if let Some(spacing_ns) = self.spacing_ns {
+            self.gathering.begin(now_ns + spacing_ns, PIECE_BYTES_MAX);
+        } else {
             let open_bytes = self.journal.as_ref().map_or(0, JournalWriter::open_bytes);
             let until_ns = now_ns + GATHERING_NS_MAX.min(2 * self.meter.idle_latency_ns());
             self.gathering.begin(until_ns, self.last_write_bytes + open_bytes + unsent_bytes);

@@ -184,6 +184,11 @@ impl Replication {
                 break;
             }
         }
+        if let Some(round_trip_ns) = replica.group.take_round_trip_ns(context.lease_now_ns())
+            && let Some(device) = context.host.log_device()
+        {
+            device.set_round_trip(round_trip_ns, self.leadership.is_single_leader());
+        }
         let memory_bytes = context.config.shard_catch_up_bytes(context.shard_count());
         // The follower will need the entries after a checkpoint that is in transfer.
         if log_covers_transfers(context, store, shard, replica) {

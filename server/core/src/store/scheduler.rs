@@ -143,7 +143,11 @@ impl LogScheduler {
         let ended = self.timed_write.take_if(|(id, _)| *id <= log.ended_writes());
         let latency_ns = ended.map(|(_, began_ns)| now_ns.saturating_sub(began_ns));
         match device.as_deref() {
-            Some(device) if device.is_limited() || self.is_sharing() || self.is_lone_writer => {
+            Some(device)
+                if device.schedules(log.unsent_bytes())
+                    || self.is_sharing()
+                    || self.is_lone_writer =>
+            {
                 self.schedule_shared(context, log, device, (latency_ns, needs_own_log));
                 self.watch_oldest_write(device, now_ns);
             }
@@ -192,7 +196,7 @@ impl LogScheduler {
     ) {
         let (core, now_ns) = (context.id, context.now.mono_ns);
         let is_flush_due = log.journaled_bytes() > 0 && now_ns >= self.flush_at_ns;
-        let needs_own_log = needs_own_log || is_flush_due || !device.is_limited();
+        let needs_own_log = needs_own_log || is_flush_due || !device.schedules(log.unsent_bytes());
         let has_news = latency_ns.is_some()
             || log.unsent_bytes() > 0
             || self.journal_due_ns.is_some_and(|at_ns| now_ns >= at_ns)
