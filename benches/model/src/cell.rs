@@ -59,7 +59,9 @@ pub fn run(options: &Options, workload: &Workload, cores: usize, rate: Option<f6
 
     let counters = Vec::from_iter(cell.drivers[first_core..][..cores].iter().map(|it| it.counters));
     let row = Row::new(workload, &cell.clients, &counters, cell.world.now_ns - begin_ns);
-    Ok(Row { offered_per_second: rate, cut_us, ..row })
+    let log_writes: u64 = cell.drivers.iter().map(|it| it.counters.log_writes).sum();
+    let log_writes = log_writes as f64 / cell.clients.answered as f64;
+    Ok(Row { offered_per_second: rate, cut_us, log_writes, ..row })
 }
 
 struct Cell<'a> {

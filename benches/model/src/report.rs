@@ -73,7 +73,6 @@ impl Row {
             wake_ups: mean(|it| it.wake_ups),
             mesh_wake_ups: mean(|it| it.mesh_wake_ups),
             sends: mean(|it| it.sends),
-            log_writes: mean(|it| it.log_writes),
             p50_us: quantile_us(&all, 0.5),
             p99_us: quantile_us(&all, 0.99),
             operations_p99_us: mix
