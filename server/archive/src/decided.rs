@@ -36,18 +36,20 @@ impl Entries {
         self.fragments = None;
     }
 
-    /// Adds the shard's next log record. `is_grouped`: the node belongs to a cluster.
+    /// Adds the shard's next log record. Records of the starts up to `incomplete_through` may be
+    /// missing.
     pub fn add_record(
         &mut self,
         header: &RecordHeader,
         payload: &[u8],
-        is_grouped: bool,
+        incomplete_through: u64,
     ) -> Result<()> {
         let RecordHeader { kind, shard, index, fragment, participants, .. } = *header;
         // The incarnation counts the node's starts. In a cluster every start logs the shard's vote,
-        // so a skipped incarnation means that records are missing.
+        // so a skipped incarnation means that records are missing, or that the start ended before.
         let before = std::mem::replace(&mut self.incarnation, header.incarnation.0);
-        if kind == RecordKind::Base || is_grouped && self.incarnation > before + 1 {
+        if kind == RecordKind::Base || self.incarnation > before + 1 && before < incomplete_through
+        {
             self.drop_undecided();
         }
         if !kind.is_entry() {

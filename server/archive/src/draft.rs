@@ -165,6 +165,7 @@ impl Draft {
             None => EarlierStarts::new(files, input, incarnation)?,
         };
         let result = self.read_earlier_starts(&mut earlier, files, input);
+        let incomplete_through = earlier.incomplete_through(input, &self.tails);
         self.earlier = Some(earlier);
         result?;
         let mut unread: Vec<&CoreView> =
@@ -175,7 +176,7 @@ impl Draft {
                 self.pending_cut.is_none() || view.points.iter().any(lags)
             };
             let Some(at) = unread.iter().position(is_wanted) else { break };
-            if !self.read_record(files, unread[at], input)? {
+            if !self.read_record(files, unread[at], input, incomplete_through)? {
                 unread.remove(at);
             }
             self.add_cut_if_covered(input);
@@ -221,6 +222,7 @@ impl Draft {
         files: &mut dyn NodeFiles,
         view: &CoreView,
         input: &StepInput,
+        incomplete_through: u64,
     ) -> Result<bool> {
         let led_shards =
             view.points.iter().map(|&(shard, decided_index)| (usize::from(shard), decided_index));
@@ -249,7 +251,7 @@ impl Draft {
         if let Some(shard) = record.shard().filter(|_| input.covers(&record.header))
             && led_shards.into_iter().any(|(led, _)| led == shard)
         {
-            self.entries[shard].add_record(&record.header, record.payload, input.is_grouped)?;
+            self.entries[shard].add_record(&record.header, record.payload, incomplete_through)?;
             self.add_decided(shard, input);
         }
         Ok(true)

@@ -74,6 +74,16 @@ impl EarlierStarts {
         Some(self.last_read)
     }
 
+    /// The last start of a cluster's node that may have logged records which are gone.
+    pub fn incomplete_through(&self, input: &StepInput, tails: &[Tail]) -> u64 {
+        let unused = self.logs.iter().filter_map(|log| Some(&log.unused.as_ref()?.1));
+        match self.current_incarnation {
+            _ if !input.is_grouped => 0,
+            0 => u64::MAX,
+            _ => tails.iter().chain(unused).map(|it| it.hole_incarnation).max().unwrap_or(0),
+        }
+    }
+
     /// Reads one record of a log into `entries`. Returns its shard, if this node leads that.
     pub fn read_record(
         &mut self,
@@ -82,6 +92,7 @@ impl EarlierStarts {
         (number, tails): (usize, &mut [Tail]),
         entries: &mut [Entries],
     ) -> Result<Option<usize>> {
+        let incomplete_through = self.incomplete_through(input, tails);
         let Log { next_incarnation, hole_incarnation, unused } = &mut self.logs[number];
         let is_unused = unused.is_some();
         let (view, tail) = match unused {
@@ -103,6 +114,7 @@ impl EarlierStarts {
             Err(_) if is_unused => {
                 drop_undecided();
                 *next_incarnation = u64::MAX;
+                tail.hole_incarnation = u64::MAX;
                 return Ok(None);
             }
             Err(error) => return Err(error),
@@ -122,7 +134,7 @@ impl EarlierStarts {
         {
             entries[shard].drop_undecided();
         }
-        entries[shard].add_record(header, payload, input.is_grouped)?;
+        entries[shard].add_record(header, payload, incomplete_through)?;
         Ok(Some(shard))
     }
 }

@@ -20,6 +20,8 @@ pub struct Tail {
     segments: Vec<(u64, u64)>,
     window: Vec<u8>,
     window_start: (u64, u64),
+    /// The incarnation of the last record that followed missing ones, even if it is still unread.
+    pub hole_incarnation: u64,
 }
 
 /// Where a [`Tail`] stands.
@@ -51,6 +53,7 @@ impl Tail {
             segments,
             window,
             window_start,
+            hole_incarnation: 0,
         }
     }
 
@@ -109,11 +112,14 @@ impl Tail {
             }
         }
         let Some((header, _)) = self.last.filter(|_| found) else { return Ok(Err(u64::MAX)) };
+        let follows_hole = follows_hole && header.lsn > Lsn(1);
+        if follows_hole {
+            self.hole_incarnation = header.incarnation.0;
+        }
         if header.incarnation.0 > incarnation {
             (self.last, self.end) = before;
             return Ok(Err(header.incarnation.0));
         }
-        let follows_hole = follows_hole && header.lsn > Lsn(1);
         let end = (self.end.1 - self.window_start.1) as usize;
         let stored = &self.window[end - header.payload_len as usize..end];
         match self.decryptor.payload(&header, stored) {

@@ -155,6 +155,21 @@ mod tests {
         check_no_gap(world)
     }
 
+    /// The power fails again before any node has logged a record.
+    fn cut_power_during_start(seed: u64) -> Result<(), String> {
+        let mut world = World::new(Plan { cores: 1, ..slowly_archived(seed) })?;
+        world.hosts.store().end_faults();
+        world.await_archive_base()?;
+        let left = world.left;
+        world.run_until(20_000 * MS, "writes", |world| world.left < left - 100)?;
+        for machine in 0..world.machines.len() {
+            world.stop(machine, false, 0);
+            world.boot(machine)?;
+            world.stop(machine, false, MS);
+        }
+        check_no_gap(world)
+    }
+
     fn lose_founder_after_growth(seed: u64) -> Result<(), String> {
         let plan = Plan { grows: true, operations: 300, ..slowly_archived(seed) };
         let mut world = World::new(plan)?;
@@ -222,6 +237,11 @@ mod tests {
     #[test]
     fn change_of_cores_leaves_no_gap() {
         check(cut_power_under_writes, 8, &[(Fault::EarlierLogsUnread, "a gap")]);
+    }
+
+    #[test]
+    fn start_that_logs_nothing_leaves_no_gap() {
+        check(cut_power_during_start, 3, &[(Fault::EarlierLogsUnread, "a gap")]);
     }
 
     #[test]
