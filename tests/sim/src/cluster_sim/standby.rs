@@ -246,17 +246,19 @@ impl Pair {
         let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
         // A short window may have dropped the cut.
         let restore = Restore::find(store, &catalogue, &Target::Cut(seal.cut))?;
-        let restored = restore.map(|plan| self.primary.restore_cut(&plan)).transpose()?;
-        for (shard, (stage, digest)) in restored.iter().flat_map(|it| it.held()).zip(&self.promoted)
-        {
-            // Just after a switch, the archive may still lack what the old primary has.
-            let expected = match stage {
-                Stage::Seek => handed_over[usize::from(shard.id())].1,
-                _ => Some(digest_of_database(shard, 0)),
-            };
-            if *digest != expected {
-                return Err(format!("promoted shard {} differs from cut {}", shard.id(), seal.cut));
+        // Just after a switch, the last cut may be one that the primary made as a standby. It need
+        // not be a state that existed, so every shard must have kept what it has handed over.
+        let is_before_switch = self.promoted.iter().any(|(stage, _)| *stage == Stage::Seek);
+        let expected: Vec<_> = match restore {
+            _ if is_before_switch => handed_over.iter().map(|(_, digest)| *digest).collect(),
+            Some(plan) => {
+                let shards = self.primary.restore_cut(&plan)?;
+                shards.held().map(|shard| Some(digest_of_database(shard, 0))).collect()
             }
+            None => Vec::new(),
+        };
+        if let Some(shard) = (0..expected.len()).find(|it| expected[*it] != self.promoted[*it].1) {
+            return Err(format!("promoted shard {shard} differs from cut {}", seal.cut));
         }
         self.end_faults()?;
         if self.is_primary_down {
