@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 """Counts instructions per command with callgrind, and compares them with counts.txt.
 
-The real binary serves one client with one core. Its clocks stand still, its hash seeds are fixed.
+The real binary serves one client. Its clocks move only between commands, its hash seeds are fixed.
 Each load is repeated from the same data, and the least count is taken: a busy machine only adds
 turns.
 """
 
 import argparse
+import mmap
 import os
 import platform
 import random
@@ -18,27 +19,28 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 HERE = Path(__file__).resolve().parent
 KEPT = HERE / "counts.txt"
+# Small rises must not add up from one release to the next.
+RELEASED = HERE / "released.txt"
 KEPT_MACHINE = "x86_64"
 # Room for another C library, and for its choice of memcpy and memcmp by the processor.
 TOLERANCE = 0.02
 PIPELINE = 16
 REPEATS = 6
 EMPTY_TURNS = 16
+# Unpipelined commands: how many a sample has, and the time between them.
+SINGLES = 8
+STEP_NS = 1_000_000
+ELECTION_STEPS = 200
 PATIENCE_S = 120
 PAUSE_S = 0.001
-
-SETUPS = {
-    "sync": [],
-    "none": ["--durability", "none"],
-    "4-shards": ["--shards", "4"],
-}
 
 Counts = dict[tuple[str, str], int]
 T = TypeVar("T")
@@ -105,6 +107,23 @@ def answers_ping(port: int) -> bool:
         return False
 
 
+class Clock:
+    """The time of servers with several cores or nodes; see preload.c."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self.path = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "clock"
+        self.path.write_bytes(bytes(16))
+        with self.path.open("r+b") as file:
+            self.words = memoryview(mmap.mmap(file.fileno(), 0)).cast("q")
+        self.allow_timeouts(True)
+
+    def advance(self, ns: int) -> None:
+        self.words[0] += ns
+
+    def allow_timeouts(self, are_allowed: bool) -> None:
+        self.words[1] = are_allowed
+
+
 class Server:
     """A server under callgrind, with its one client."""
 
@@ -129,6 +148,28 @@ class Server:
 
     def await_sleep(self) -> None:
         wait_for("the core to sleep", lambda: ") S " in (self.core / "stat").read_text())
+
+    def await_rest(self) -> None:
+        """Waits until no thread has run for a moment, the kernel's I/O workers included."""
+
+        def activity() -> list[str]:
+            pattern = r"State:\s+(\w)|ctxt_switches:\s+(\d+)"
+            try:
+                texts = [(it / "status").read_text() for it in self.core.parent.iterdir()]
+            except OSError:
+                return ["R"]  # A thread has just ended.
+            return [state or switches for state, switches in re.findall(pattern, "".join(texts))]
+
+        def is_resting() -> bool:
+            before = activity()
+            time.sleep(PAUSE_S)
+            return not {"R", "D"} & {*before} and activity() == before
+
+        wait_for("the server to rest", is_resting)
+
+    def leads(self) -> bool:
+        self.socket.sendall(encode("INFO replication"))
+        return b"role:master" in self.replies.read(int(self.replies.readline()[1:]) + 2)
 
     def skip_reply(self) -> None:
         line = self.replies.readline()
@@ -165,11 +206,11 @@ class Server:
         for path in self.folder.glob("dump.*"):
             path.unlink()
         self.run(["DEBUG SLEEP 0.000001"])
-        # Of the threads only the core has slept.
-        for path in self.folder.glob("dump.*"):
-            text = path.read_text()
-            if "sleep_ns" in text and (total := re.search(r"^totals: (\d+)", text, re.MULTILINE)):
-                return Profile(int(total[1]), text)
+        # Of the threads only cores make turns.
+        texts = [path.read_text() for path in self.folder.glob("dump.*")]
+        texts = [it for it in texts if "sleep_ns" in it or "end_turn" in it]
+        if totals := re.findall(r"^totals: (\d+)", "\n".join(texts), re.MULTILINE):
+            return Profile(sum(map(int, totals)), max(texts, key=len))
         sys.exit("callgrind has dumped nothing for Host::sleep_ns; the binary needs its symbols")
 
     def least(self, work: Callable[[], None], undo: Sequence[str] = ()) -> Profile:
@@ -181,8 +222,14 @@ class Server:
             self.run(undo)
         return min(profiles)
 
+    def cost(self, work: Callable[[], None], times: int, undo: Sequence[str] = ()) -> Profile:
+        """The instructions for one of `times` commands, without those of a dump."""
+        dump_alone = self.least(lambda: None).instructions
+        instructions, text = self.least(work, undo)
+        return Profile(round((instructions - dump_alone) / times), text)
 
-def prepare(binary: Path, folder: Path) -> Path:
+
+def prepare(binary: Path, folder: Path, stepped: Clock | None) -> Path:
     """Builds preload.c for this binary, beside the files that it expects."""
     symbols = subprocess.check_output(["nm", binary], text=True)
     clock = re.search(r"^(\w+) . .*rustix.*CLOCK_GETTIME", symbols, re.MULTILINE)
@@ -192,26 +239,28 @@ def prepare(binary: Path, folder: Path) -> Path:
     (folder / "seeds").write_bytes(random.Random(1).randbytes(4096))
     library = folder / "preload.so"
     flags = ["-O2", "-shared", "-fPIC", f"-DCLOCK_OFFSET=0x{clock[1]}"]
+    if stepped:
+        (folder / "clock").symlink_to(stepped.path)
+        flags.append("-DSTEPPED")
     subprocess.run(["cc", *flags, "-o", library, HERE / "preload.c"], check=True)
     return library
 
 
 @contextmanager
-def started(binary: Path, flags: Sequence[str]) -> Iterator[Server]:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+def started(binary: Path, flags: Sequence[str], clock: Clock | None = None) -> Iterator[Server]:
+    port = free_port()
     # The data is in memory: a slow disk would add turns to every repetition.
     with (
         tempfile.TemporaryDirectory() as name,
         tempfile.TemporaryDirectory(dir="/dev/shm") as data,
     ):
         folder = Path(name)
-        library = prepare(binary, folder)
+        library = prepare(binary, folder, clock)
         command = ["valgrind", "--tool=callgrind", "--vgdb=no", "--callgrind-out-file=dump"]
         command += ["--separate-threads=yes", "--dump-before=*::sleep_ns"]
         # Valgrind may keep its lock during io_uring_enter; other threads need their turn.
         command += ["--fair-sched=yes", "./quoring", "--port", str(port), "--dir", data]
-        command += ["--cores", "1", "--log-segment-bytes", str(8 << 20)]
+        command += ["--log-segment-bytes", str(8 << 20)]
         command += ["--enable-debug-command", "yes", *flags]
         variables = {"PATH": os.environ["PATH"], "LD_PRELOAD": str(library), "QUORING_IO": "uring"}
         with (
@@ -226,17 +275,97 @@ def started(binary: Path, flags: Sequence[str]) -> Iterator[Server]:
                 process.kill()
 
 
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return int(probe.getsockname()[1])
+
+
+def measure_pipelines(flags: Sequence[str], binary: Path) -> dict[str, Profile]:
+    with started(binary, ["--cores", "1", *flags]) as server:
+        server.run(DATA)
+        found = {"empty-turn": server.cost(server.run_empty_turns, EMPTY_TURNS)}
+        for name, load in LOADS.items():
+            work = partial(server.run, load.counted)
+            found[name] = server.cost(work, len(load.counted), load.undo)
+        return found
+
+
+def measure_crossing(binary: Path) -> dict[str, Profile]:
+    """Both cores' turns for one command. Keys a and b have different owners."""
+    with ExitStack() as stack:
+        clock = Clock(stack)
+        flags = ["--cores", "2", "--client-move-threshold", "0"]
+        server = stack.enter_context(started(binary, flags, clock))
+        clock.allow_timeouts(False)
+
+        def run(command: str) -> None:
+            for _ in range(SINGLES):
+                server.run([command])
+                server.await_rest()
+
+        return {
+            name: max(server.cost(partial(run, f"{name} {key} {rest}"), SINGLES) for key in "ab")
+            for name, rest in (("SET", VALUE), ("GET", ""))
+        }
+
+
+def measure_cluster(binary: Path) -> dict[str, Profile]:
+    """All turns for one SET. The leader gets each follower's answer in a turn of its own."""
+    with ExitStack() as stack:
+        clock = Clock(stack)
+        members = ",".join(f"{node}=127.0.0.1:{free_port()}" for node in (1, 2, 3))
+        flags = ["--cores", "1", "--nodes", members, "--election-timeout-ms", "5000"]
+        flags += ["--cluster-token", os.urandom(16).hex(), "--node"]
+        # Founders wait for each other.
+        with ThreadPoolExecutor(3) as pool:
+            starts = [started(binary, [*flags, node], clock) for node in "123"]
+            nodes: list[Server] = list(pool.map(stack.enter_context, starts))
+
+        def pass_time(ns: int) -> None:
+            for node in nodes:
+                node.await_rest()
+            clock.advance(ns)
+
+        for _ in range(ELECTION_STEPS):
+            time.sleep(0.02)
+            pass_time(100 * STEP_NS)
+        *followers, leader = sorted(nodes, key=Server.leads)
+        if not leader.leads():
+            sys.exit("the nodes have elected no leader")
+        clock.allow_timeouts(False)
+
+        def run(held: Sequence[Server]) -> None:
+            for _ in range(SINGLES):
+                for node in held:
+                    wait_for("a follower to stop", node.try_to_stop)
+                leader.socket.sendall(encode(f"SET a {VALUE}"))
+                for node in held:
+                    leader.await_rest()
+                    node.process.send_signal(signal.SIGCONT)
+                    node.await_rest()
+                leader.skip_reply()
+                pass_time(0)
+                pass_time(STEP_NS)
+
+        return {
+            "leader": leader.cost(partial(run, followers), SINGLES),
+            "follower": followers[0].cost(partial(run, []), SINGLES),
+        }
+
+
+SETUPS: dict[str, Callable[[Path], dict[str, Profile]]] = {
+    "sync": partial(measure_pipelines, []),
+    "none": partial(measure_pipelines, ["--durability", "none"]),
+    "4-shards": partial(measure_pipelines, ["--shards", "4"]),
+    "2-cores": measure_crossing,
+    "3-nodes": measure_cluster,
+}
+
+
 def measure(binary: Path, setup: str, profiles: Path | None) -> Counts:
     counts = {}
-    with started(binary, SETUPS[setup]) as server:
-        server.run(DATA)
-        dump_alone = server.least(lambda: None).instructions
-        found = {"empty-turn": (server.least(server.run_empty_turns), EMPTY_TURNS)}
-        for name, load in LOADS.items():
-            profile = server.least(partial(server.run, load.counted), load.undo)
-            found[name] = (profile, len(load.counted))
-    for name, (profile, times) in found.items():
-        counts[setup, name] = round((profile.instructions - dump_alone) / times)
+    for name, profile in SETUPS[setup](binary).items():
+        counts[setup, name] = profile.instructions
         if profiles:
             profiles.mkdir(parents=True, exist_ok=True)
             # callgrind_annotate takes calls that began before the dump for the caller's own cost.
@@ -278,6 +407,8 @@ def main() -> None:
         write_counts(options.counts, counts)
         return
     kept = read_counts(options.counts)
+    if options.counts == KEPT:
+        kept |= {key: min(count, kept[key]) for key, count in read_counts(RELEASED).items()}
     # A busy machine may have disturbed all repetitions. A regression is there again.
     for setup in {setup for setup, _ in find_risen(counts, kept)}:
         again = measure(binary, setup, options.profiles)
@@ -286,7 +417,7 @@ def main() -> None:
         before = kept[setup, name]
         print(f"{setup:9} {name:11} {count:6}   kept {before:6}   {count / before - 1:+6.1%}")
     if risen := ", ".join(f"{name} ({setup})" for setup, name in find_risen(counts, kept)):
-        sys.exit(f"error: more instructions for {risen}; if that is meant, use --write")
+        sys.exit(f"error: more instructions for {risen}; if that is meant, raise the kept counts")
     if find_risen(kept, counts):
         print("Some counts have fallen. Keep the gain with --write.")
 

@@ -1,16 +1,55 @@
 /* A library for LD_PRELOAD that lets a server of any commit run repeatably under callgrind. */
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <link.h>
+#include <poll.h>
 #include <stdarg.h>
 #include <string.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
 #include <time.h>
 
+#ifdef STEPPED
+/* For several cores or nodes: the file `clock`, through which the script steps the time. */
+static volatile struct {
+    long elapsed_ns, has_timeouts;
+} *stepped;
+static long (*real_syscall)(long, ...);
+
+static int read_stopped_clock(clockid_t clock, struct timespec *time) {
+    long ns = stepped->elapsed_ns;
+    time->tv_sec = (clock == CLOCK_REALTIME ? 1800000000 : 1000) + ns / 1000000000;
+    time->tv_nsec = ns % 1000000000;
+    return 0;
+}
+
+__attribute__((constructor)) static void map_clock(void) {
+    real_syscall = dlsym(RTLD_NEXT, "syscall");
+    stepped = mmap(NULL, sizeof *stepped, PROT_READ, MAP_SHARED, open("clock", O_RDONLY), 0);
+}
+
+/* A core sleeps in poll, since valgrind would stop all threads during io_uring_enter. While the
+ * script counts, no timeout ends that sleep. */
+long syscall(long number, long fd, long submitted, long awaited, long flags, long more, long size) {
+    static __thread __attribute__((tls_model("initial-exec"))) int ring;
+    int sleeps = number == SYS_io_uring_enter && (int)awaited > 0;
+    long result = real_syscall(number, fd, submitted, sleeps ? 0 : awaited, flags, more, size);
+    if (number == SYS_io_uring_setup) {
+        ring = result;
+    } else if (sleeps && result >= 0) {
+        poll(&(struct pollfd){.fd = ring, .events = POLLIN}, 1, stepped->has_timeouts ? 20 : -1);
+        real_syscall(number, fd, 0, 0, flags, more, size);
+    }
+    return result;
+}
+#else
 static int read_stopped_clock(clockid_t clock, struct timespec *time) {
     *time = (struct timespec){.tv_sec = clock == CLOCK_REALTIME ? 1800000000 : 1000};
     return 0;
 }
+#endif
 
 /* The server reads clocks through a function pointer of rustix, at CLOCK_OFFSET of the program.
  * With clocks that stand still no timer fires and no turn is long. And rustix does not look for
