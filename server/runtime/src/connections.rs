@@ -144,21 +144,25 @@ impl Connections {
     }
 
     /// Submits the queued sends.
+    #[inline]
     pub fn submit_sends(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
-        self.submit_first(ring, self.queued_sends.len())
+        match self.queued_sends.len() {
+            0 => Ok(()),
+            count => self.submit_first(ring, count),
+        }
     }
 
     /// Submits the sends on links that were queued before any other.
+    #[inline]
     pub(crate) fn submit_link_sends(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
         let links = self.queued_sends.iter().take_while(|it| self.slots[**it as usize].is_link);
-        self.submit_first(ring, links.count())
+        match links.count() {
+            0 => Ok(()),
+            count => self.submit_first(ring, count),
+        }
     }
 
-    #[inline]
     fn submit_first(&mut self, ring: &mut Ring, count: usize) -> Result<(), RuntimeError> {
-        if count == 0 {
-            return Ok(());
-        }
         for index in self.queued_sends.drain(..count) {
             let slot = &mut self.slots[index as usize];
             // Skip connections closed later in the same turn.

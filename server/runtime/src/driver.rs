@@ -209,7 +209,9 @@ impl<M: Drives> Driver<M> {
         let mut has_write = false;
         for operation in self.file_operations.drain(..) {
             has_write |= matches!(operation, Operation::Write(_));
-            self.done.extend(files.start(&mut self.ring, operation)?);
+            if let Some(done) = files.start(&mut self.ring, operation)? {
+                self.done.push(done);
+            }
         }
         // Among several submissions, the kernel holds a write back until it has issued the last.
         match self.ring.uring() {

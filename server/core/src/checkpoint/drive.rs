@@ -37,7 +37,9 @@ impl Checkpoints {
         let is_active = self.active.is_some() || self.begin_checkpoint(context, store, groups);
         self.report_activity(context);
         if !is_active {
-            self.remove_old_checkpoint(context, groups);
+            if self.needs_cleanup.iter().next().is_some() {
+                self.remove_old_checkpoint(context, groups);
+            }
             return None;
         }
         let finished = self.advance_checkpoint(context, store, groups);

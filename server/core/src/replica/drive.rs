@@ -324,6 +324,9 @@ impl Replication {
     /// At the end of a turn, chooses the tick at which the core wakes next. None is skipped while a
     /// shard may need a marker, the log entry that tells followers which transactions are complete.
     pub(crate) fn schedule_next_tick(&mut self, context: &Context, store: &Store) {
+        if !self.replicas.is_grouped() {
+            return;
+        }
         let is_steady = self.is_steady(context);
         let Replicas { clock, scheduled, awake, .. } = &mut self.replicas;
         let soonest = awake.iter().map(|shard| match scheduled.has(shard) {

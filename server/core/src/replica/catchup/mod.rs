@@ -86,9 +86,11 @@ impl CatchUp {
         awaited.map(|cursor| cursor.reader.wants()).min()
     }
 
+    #[inline]
     fn is_idle(&self) -> bool {
         self.chunk_reads.is_empty()
-            && (self.read_in_flight.is_some()
+            && (self.log_cursors.is_empty()
+                || self.read_in_flight.is_some()
                 || self.log_cursors.values().all(|cursor| !cursor.is_awaited))
     }
 
