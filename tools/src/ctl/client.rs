@@ -78,6 +78,14 @@ pub enum Value {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refusal(pub String);
 
+/// An error reply, in a message that does not name its origin otherwise.
+#[derive(Debug)]
+pub(super) struct ServerSays(pub String);
+
+/// The cause of a timeout. The server may still run what it was sent.
+#[derive(Debug)]
+struct Silence(Duration);
+
 /// Retries reads and writes until `timeout`, unless it `polls`.
 struct TimedStream {
     stream: Stream,
@@ -94,11 +102,27 @@ pub fn encode(bytes: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
 /// Whether a retry on a new connection may succeed.
 pub fn is_transient(error: &anyhow::Error) -> bool {
     const STARTS: &str = "MOVED,CLUSTERDOWN,READONLY,LOADING,TRYAGAIN,BUSY ,MASTERDOWN,\
-                          NOMASTERLINK,ERR This node has lost the lead,ERR max number of clients";
-    match error.downcast_ref() {
-        Some(Refusal(text)) => STARTS.split(',').any(|start| text.starts_with(start)),
+                          NOMASTERLINK,ERR This node has lost the lead,ERR max number of clients,\
+                          ERR no cut: a shard has no leader,ERR no cut: peer timeout";
+    match refusal_of(error) {
+        Some(text) => STARTS.split(',').any(|start| text.starts_with(start)),
         None => error.is::<io::Error>(),
     }
+}
+
+/// Separates an error that calls for a retry, which is the outer one, from a final outcome.
+pub(super) fn unless_transient<T>(outcome: Result<T>) -> Result<Result<T>> {
+    if outcome.as_ref().is_err_and(is_transient) { outcome.map(Ok) } else { Ok(outcome) }
+}
+
+/// The error reply that caused `error`.
+pub(super) fn refusal_of(error: &anyhow::Error) -> Option<&str> {
+    let said = error.downcast_ref().map(|ServerSays(text)| &**text);
+    said.or(error.downcast_ref().map(|Refusal(text)| &**text))
+}
+
+pub(super) fn is_silence(error: &anyhow::Error) -> bool {
+    error.downcast_ref().and_then(io::Error::get_ref).is_some_and(|it| it.is::<Silence>())
 }
 
 /// Runs one command on a new connection, and returns its reply as text.
@@ -188,11 +212,10 @@ impl Link {
         read_value(&mut self.0)
     }
 
-    /// Sends QUIT, and discards replies until the connection closes or fails.
-    pub(super) fn close(mut self) {
-        if self.send(&["QUIT"]).is_ok() {
-            let _ = io::copy(&mut self.0, &mut io::sink());
-        }
+    /// Sends QUIT, and discards replies until the connection ends. False after a timeout.
+    pub(super) fn close(mut self) -> bool {
+        let ended = self.send(&["QUIT"]).and_then(|()| Ok(io::copy(&mut self.0, &mut io::sink())?));
+        !ended.as_ref().is_err_and(is_silence)
     }
 
     /// The next line that is not empty. A primary sends empty ones while it saves.
@@ -225,7 +248,7 @@ pub fn read_reply(reader: &mut impl BufRead) -> Result<String> {
     // At the maximum depth, arrays are rejected.
     match read_nested(&mut reader, DEPTH_MAX) {
         Ok(Value::Error(Refusal(text))) if text.starts_with("NOAUTH") => bail!(PASSWORD_REQUIRED),
-        Ok(Value::Error(refusal)) => bail!("the server says: {refusal}"),
+        Ok(Value::Error(Refusal(text))) => bail!(ServerSays(text)),
         Err(_) if reader.limit() == 0 => bail!("the reply exceeds {REPLY_BYTES_MAX} bytes"),
         value => Ok(escape_controls(&value?.text()?)),
     }
@@ -318,6 +341,22 @@ impl std::fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
+impl std::fmt::Display for ServerSays {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the server says: {}", self.0)
+    }
+}
+
+impl std::error::Error for ServerSays {}
+
+impl std::fmt::Display for Silence {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "timeout: no answer within {} s", self.0.as_secs())
+    }
+}
+
+impl std::error::Error for Silence {}
+
 impl TimedStream {
     fn retry<T>(
         &mut self,
@@ -360,7 +399,7 @@ fn check_timeout(elapsed: Duration, timeout: Duration) -> io::Result<()> {
     if elapsed < timeout {
         return Ok(());
     }
-    Err(io::Error::other(format!("timeout: no answer within {} s", timeout.as_secs())))
+    Err(io::Error::other(Silence(timeout)))
 }
 
 fn is_timeout(error: &io::Error) -> bool {

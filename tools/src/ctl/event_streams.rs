@@ -1,6 +1,6 @@
 //! A server writes its event streams itself, so tools neither count them as data nor replace them.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use engine::keyspace::event_stream::{PREFIX, key_of};
 
 use super::client::{Link, Value};
@@ -27,7 +27,10 @@ pub fn count_existing(link: &mut Link, info: &Info, keys: &[String]) -> Result<u
         link.ask(&["SELECT", &db.to_string()])?;
         for key in keys {
             link.send(&["EXISTS", key])?;
-            count += u64::from(link.read()? == Value::Text(b"1".into()));
+            match link.read()? {
+                Value::Error(refusal) if refusal.0.starts_with("CLUSTERDOWN") => bail!(refusal),
+                reply => count += u64::from(reply == Value::Text(b"1".into())),
+            }
         }
     }
     Ok(count)

@@ -26,7 +26,6 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use commands::Arrival;
@@ -34,7 +33,7 @@ use engine::hash::Hasher64;
 use engine::keyspace;
 use engine::rdb::{self, file::Record};
 use engine::value::limits::EncodingLimits;
-use pipeline::{Moved, Pipeline};
+use pipeline::Pipeline;
 use progress::Progress;
 use routes::Routes;
 use source::{Entry, Source, Unreadable};
@@ -43,21 +42,14 @@ use support::Support;
 use super::archive::time;
 use super::capacity::Demand;
 pub use super::client as link;
-use super::client::{self, Server};
+use super::client::{self, Server, is_silence, is_transient};
 use super::destination::Destination;
 use super::event_streams::{self, MERGE_SCRIPT, is_stream_key};
-use super::masters::{Masters, are_spread};
-use super::operator::require_consent;
+use super::failover::Failover;
+use super::masters::Masters;
+use super::operator::{hint_at_interrupt, require_consent};
 use super::status::Info;
 use super::unfinished::RestoreMarker;
-
-pub(super) const RESUME_HINT: &str = "--resume continues from there";
-
-/// Maximum redirects without progress: one to reach the leader, and one per hand-over.
-const REDIRECTS_MAX: usize = 8;
-
-/// The time for all nodes to learn of a shard's new leader.
-const MOVE_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args, Default)]
 #[command(group(clap::ArgGroup::new("online").multiple(true).conflicts_with("dir")
@@ -101,6 +93,8 @@ pub struct Options {
     key: super::encryption::KeyFlags,
     #[arg(skip)]
     existing: Option<Existing>,
+    #[arg(skip)]
+    is_restore: bool,
 }
 
 /// How a restore treats keys that the server already has. Either way it counts them, and sends each
@@ -136,6 +130,10 @@ struct Transfer {
     unmerged_count: u64,
     existing: Option<Existing>,
     existing_count: u64,
+    /// Keys before this offset may exist only because an earlier attempt has sent them.
+    unsent_offset: u64,
+    /// Such keys were sent again, so `existing_count` may be too low.
+    has_repeated: bool,
 }
 
 /// Imports the file. Returns false if it is refused, or if unread events were left out.
@@ -148,25 +146,27 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     if let Some(path) = &options.destination.dir {
         return offline::import(options, &mut options.stores.open(&options.file)?, path, out);
     }
-    import_sources(options, options.paths().map(|path| options.stores.open(path)), server, out)
+    let mut target = (!options.check).then(|| Failover::open(server)).transpose()?;
+    let opened = options.paths().map(|path| options.stores.open(path));
+    import_sources(options, opened, target.as_mut(), out)
 }
 
-/// Imports RDB files into a server. `opened` has one for each path of the options.
+/// Imports RDB files, or only checks them without a target. `opened` has one for each path.
 pub(super) fn import_sources(
     options: &Options,
     opened: impl IntoIterator<Item = Result<Source>>,
-    server: &Server,
+    mut target: Option<&mut Failover>,
     out: &mut impl Write,
 ) -> Result<bool> {
-    if !options.check {
-        let may_have_keys = options.replace || options.resume;
+    let mut support = Support::of(None)?;
+    if let Some(target) = &mut target {
         ensure!(
-            !has_keys(server)? || may_have_keys,
+            !target.retry(has_keys)? || options.replace || options.resume,
             "the server has keys: give --replace or --resume"
         );
+        support = target.retry(|server| Support::of(Some(server)))?;
     }
     let (mut sources, mut total) = (Vec::new(), FileSummary::default());
-    let mut support = Support::of((!options.check).then_some(server))?;
     let mut demand = Demand::default();
     for (path, source) in options.paths().zip(opened) {
         let (mut source, mut summary) = (source?, FileSummary::default());
@@ -180,32 +180,38 @@ pub(super) fn import_sources(
         total.checksum = total.checksum.rotate_left(1) ^ summary.checksum;
         sources.push(source);
     }
-    if sources.len() < options.paths().count() || !options.accept_size(&demand, server, out)? {
-        return Ok(false);
-    }
-    if options.check { Ok(true) } else { load(options, sources, (&total, support), server, out) }
+    let is_sound = sources.len() == options.paths().count();
+    let Some(target) = target.filter(|_| is_sound) else { return Ok(is_sound) };
+    Ok(options.accept_size(&demand, target, out)?
+        && load(options, sources, (&total, support), target, out)?)
 }
 
 fn load(
     options: &Options,
     sources: Vec<Source>,
     (summary, support): (&FileSummary, Support),
-    server: &Server,
+    target: &mut Failover,
     out: &mut impl Write,
 ) -> Result<bool> {
     let local = options.file.file_name().filter(|_| stores::is_remote(&options.file));
     let name = local.map_or(&*options.file, Path::new).display();
     let path = options.progress_file.clone().unwrap_or_else(|| format!("{name}.progress").into());
-    let info = Info::parse(&client::command(server, &["INFO"])?);
+    let info = Info::parse(&target.retry(|server| client::command(server, &["INFO"]))?);
     let mut progress = Progress::new(path, summary.checksum, info.data_id()?);
     progress.check_path()?;
     // Saved progress does not apply to an empty server.
-    let start = if options.resume && has_keys(server)? { progress.load()? } else { 0 };
+    let start = if options.resume && target.retry(has_keys)? { progress.load()? } else { 0 };
     progress.save(start)?;
+    let hint = match options.is_restore {
+        true => "repeat the command to finish",
+        false if info.text("durability").ok() == Some("sync") => "--resume continues from there",
+        false => "--resume continues from there. If the server has crashed, use --replace instead",
+    };
+    hint_at_interrupt(hint)?;
     // A restore has a marker of its own.
-    let marker =
-        options.existing.is_none().then(|| RestoreMarker { server, command: "import".into() });
-    marker.as_ref().map(|marker| marker.begin(0)).transpose()?;
+    if !options.is_restore {
+        target.retry(|server| marker(server).begin(0))?;
+    }
     let mut transfer = Transfer {
         support,
         progress,
@@ -216,30 +222,45 @@ fn load(
         unmerged_count: 0,
         existing: options.existing,
         existing_count: 0,
+        unsent_offset: 0,
+        has_repeated: false,
     };
     let sent = sources.into_iter().try_fold(0, |mut count, mut source| {
         if transfer.start < source.snapshot_len() {
-            count += transfer.run(&mut source, server.clone(), options.rate)?;
+            count += transfer.run(&mut source, target, options.rate)?;
         }
         transfer.start = transfer.start.saturating_sub(source.snapshot_len());
         transfer.progress.earlier_bytes += source.snapshot_len();
         anyhow::Ok(count)
     });
-    // Flatten the error, so that a broken server connection is not mistaken for closed stdout.
-    let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {RESUME_HINT}"))?;
-    let Transfer { progress, server_evicts, evicted_count, unmerged_count, .. } = transfer;
-    let Transfer { existing, existing_count, .. } = transfer;
-    marker.iter().try_for_each(RestoreMarker::finish)?;
-    progress.remove()?;
+    let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {hint}"))?;
+    if !options.is_restore {
+        target.retry(|server| marker(server).finish())?;
+    }
+    transfer.progress.remove()?;
+    report(&transfer, count, summary, out)?;
+    Ok(transfer.unmerged_count == 0 || options.skip_unsupported)
+}
+
+fn marker(server: &Server) -> RestoreMarker<'_> {
+    RestoreMarker { server, command: "import".into() }
+}
+
+fn report(
+    transfer: &Transfer,
+    count: u64,
+    summary: &FileSummary,
+    out: &mut impl Write,
+) -> Result<()> {
+    let Transfer { server_evicts, evicted_count, unmerged_count, .. } = *transfer;
+    let Transfer { existing, existing_count, has_repeated, .. } = *transfer;
     let kept_count = if existing == Some(Existing::Keep) { existing_count } else { 0 };
     let imported = count.saturating_sub(evicted_count + kept_count);
     writeln!(out, "imported {imported} keys of {}", summary.key_count)?;
-    match existing {
-        Some(Existing::Overwrite) => {
-            writeln!(out, "{existing_count} existing keys were overwritten")?
-        }
-        Some(Existing::Keep) => writeln!(out, "{existing_count} existing keys were kept")?,
-        None => {}
+    if let Some(existing) = existing {
+        let bound = if has_repeated { "at least " } else { "" };
+        let fate = if existing == Existing::Keep { "kept" } else { "overwritten" };
+        writeln!(out, "{bound}{existing_count} existing keys were {fate}")?;
     }
     if evicted_count > 0 {
         writeln!(out, "warning: {evicted_count} keys were evicted while they arrived")?;
@@ -254,7 +275,7 @@ fn load(
              server's own streams have been trimmed, or have an earlier copy of them."
         )?;
     }
-    Ok(unmerged_count == 0 || options.skip_unsupported)
+    Ok(())
 }
 
 /// Event streams do not count. Refuses the port of a core, which shows only a part of the keys.
@@ -263,13 +284,22 @@ pub(super) fn has_keys(server: &Server) -> Result<bool> {
         !client::command(server, &["INFO", "cluster"])?.contains("quoring_at_core_port:1"),
         "this is the port of one core: give --at the node's own port"
     );
-    let masters = if are_spread(server)? { Masters::ask(server)? } else { Masters::alone(server) };
-    masters.servers.iter().try_fold(false, |has_keys, master| {
+    masters(server)?.servers.iter().try_fold(false, |has_keys, master| {
         let mut link = client::Link::open(master)?;
         let info = Info::parse(&link.ask(&["INFO"])?.text()?);
         let streams = event_streams::live_keys(&info);
         Ok(has_keys || info.keys()? > event_streams::count_existing(&mut link, &info, &streams)?)
     })
+}
+
+/// A user who may not look up a single leader finds it by a redirect.
+fn masters(server: &Server) -> Result<Masters> {
+    let info = Info::parse(&client::command(server, &["INFO", "replication", "cluster"])?);
+    match info.is_spread() {
+        true => Masters::ask(server),
+        false if info.text("role").ok() == Some("master") => Ok(Masters::alone(server)),
+        false => Masters::of(server, &info).or_else(|_| Ok(Masters::alone(server))),
+    }
 }
 
 fn check(
@@ -311,6 +341,7 @@ impl Options {
             progress_file: Some(progress_file),
             replace: true,
             yes: true,
+            is_restore: true,
             existing,
             ..Options::default()
         }
@@ -330,8 +361,13 @@ impl Options {
     }
 
     /// Returns false, and prints why, if the keys do not fit the server.
-    fn accept_size(&self, demand: &Demand, server: &Server, out: &mut impl Write) -> Result<bool> {
-        let shortage = if self.check || self.yes { None } else { demand.shortage(server)? };
+    fn accept_size(
+        &self,
+        demand: &Demand,
+        target: &mut Failover,
+        out: &mut impl Write,
+    ) -> Result<bool> {
+        let shortage = if self.yes { None } else { target.retry(|it| demand.shortage(it))? };
         match shortage.map(|shortage| require_consent(false, &shortage)) {
             Some(Err(refusal)) => Ok(writeln!(out, "{refusal}").map(|()| false)?),
             _ => Ok(true),
@@ -384,34 +420,41 @@ impl FileSummary {
 }
 
 impl Transfer {
-    /// Follows redirects. Returns the number of keys sent.
+    /// After a failure it continues at the first unacknowledged key. Returns the keys sent.
     fn run(
         &mut self,
         source: &mut Source,
-        mut server: Server,
+        target: &mut Failover,
         rate: Option<NonZeroU32>,
     ) -> Result<u64> {
-        let (mut offset, mut redirects) = (self.start, 0);
-        while redirects <= REDIRECTS_MAX {
-            let is_spread = are_spread(&server)?;
-            let masters = if is_spread { Masters::ask(&server)? } else { Masters::alone(&server) };
-            let mut routes = Routes::open(masters, rate, offset)?;
+        let mut offset = self.start;
+        self.unsent_offset = 0;
+        loop {
+            let opened = masters(target.server()).and_then(|it| Routes::open(it, rate, offset));
+            let mut routes = match opened {
+                Ok(routes) => routes,
+                Err(error) => {
+                    target.recover(&error)?;
+                    continue;
+                }
+            };
             let sent = self.send(source, &mut routes);
             self.existing_count += routes.existing_count();
-            redirects = if routes.done_offset() > offset { 1 } else { redirects + 1 };
+            if sent.is_ok() || routes.done_offset() > offset {
+                target.on_progress();
+            }
             offset = routes.done_offset();
             self.progress.save(offset)?;
-            let moved: Moved = match sent {
-                Ok(count) => return Ok(count),
-                Err(error) => error.downcast()?,
+            let error = match sent {
+                Err(error) if is_transient(&error) => error,
+                outcome => return outcome,
             };
-            routes.close();
-            match is_spread {
-                true => std::thread::sleep(MOVE_WAIT),
-                false => Moved { host: server.host, port: server.port } = moved,
-            }
+            ensure!(
+                !is_silence(&error) && routes.close(),
+                "{error:#}. A node is silent, and may still run what it was sent: stop it first"
+            );
+            target.recover(&error)?;
         }
-        anyhow::bail!("the nodes redirected more than {REDIRECTS_MAX} times")
     }
 
     fn send(&mut self, source: &mut Source, routes: &mut Routes) -> Result<u64> {
@@ -435,7 +478,7 @@ impl Transfer {
                         }
                         None => key.send(entry.expanded_bytes, pipeline)?,
                         Some(existing) => {
-                            pipeline.probe(name)?;
+                            self.probe(entry.offset, name, pipeline)?;
                             let replaces = existing == Existing::Overwrite;
                             key.send_atomically(entry.expanded_bytes, replaces, pipeline)?
                         }
@@ -456,6 +499,15 @@ impl Transfer {
             self.progress.advance(routes.done_offset())
         })?;
         routes.finish().map(|()| count)
+    }
+
+    fn probe(&mut self, offset: u64, name: &[u8], pipeline: &mut Pipeline) -> Result<()> {
+        if offset < self.unsent_offset {
+            self.has_repeated = true;
+            return Ok(());
+        }
+        self.unsent_offset = offset + 1;
+        pipeline.probe(name)
     }
 
     fn is_event_stream(&self, key: &commands::Key<'_>) -> bool {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use engine::search::Catalog;
 use engine::system::Records;
 
-use super::client::{Link, Server, Value};
+use super::client::{Link, Server, Value, unless_transient};
 
 type CommandArgs = Vec<Vec<u8>>;
 
@@ -85,24 +85,22 @@ impl CopiedIndexes {
         let mut define = |name: Vec<u8>| {
             Ok((name.clone(), create_command(&name, &source.ask(&[&b"FT.INFO"[..], &name])?)))
         };
-        let before = std::mem::replace(
-            &mut self.0,
-            names.into_iter().map(&mut define).collect::<Result<_>>()?,
-        );
+        let wanted: BTreeMap<_, _> = names.into_iter().map(&mut define).collect::<Result<_>>()?;
         let (mut target, mut lines) = (Link::open(target)?, Vec::new());
-        for name in before.keys().filter(|name| before.get(*name) != self.0.get(*name)) {
+        for name in self.0.keys().filter(|name| self.0.get(*name) != wanted.get(*name)) {
             // A replicated flush may have dropped it already.
-            target.send(&[&b"FT.DROPINDEX"[..], name]).and_then(|()| target.read())?;
+            let _ = unless_transient(target.ask(&[&b"FT.DROPINDEX"[..], name]))?;
         }
+        self.0 = wanted;
         for (name, args) in &self.0 {
-            match (name.escape_ascii(), create(&mut target, args)) {
+            match (name.escape_ascii(), unless_transient(create(&mut target, args))?) {
                 (_, Ok(false)) => {}
                 (name, Ok(true)) => {
                     lines.push(format!("the index {name} is copied, without its aliases"))
                 }
                 (name, Err(why)) => lines.push(format!("the index {name} is NOT COPIED: {why:#}")),
             }
-            if let Err(why) = copy_synonyms(name, source, &mut target) {
+            if let Err(why) = unless_transient(copy_synonyms(name, source, &mut target))? {
                 let name = name.escape_ascii();
                 lines.push(format!("the synonyms of the index {name} are NOT COPIED: {why:#}"));
             }

@@ -1,5 +1,7 @@
 //! Maps a cluster's slots to their leaders' client addresses.
 
+use std::io;
+
 use anyhow::{Context, Result, ensure};
 use engine::slot::slot_of;
 
@@ -44,7 +46,10 @@ impl Masters {
             }));
         }
         masters.ranges.sort_unstable();
-        ensure!(matches!(masters.ranges[..], [(0, _), ..]), "slot 0 has no master");
+        ensure!(
+            matches!(masters.ranges[..], [(0, _), ..]),
+            io::Error::other("slot 0 has no master")
+        );
         Ok(masters)
     }
 

@@ -35,6 +35,10 @@ pub(super) fn parse_limit(text: &str) -> Result<u64, &'static str> {
 }
 
 impl MemoryFlags {
+    pub(super) fn is_limited(&self) -> bool {
+        self.maxmemory.is_some()
+    }
+
     /// The settings for restored shards. Values go to the new directory, or else to scratch files.
     pub(super) fn settings(&self, directory: Option<&NewDirectory>) -> Result<Settings> {
         let Some(bytes) = self.maxmemory else { return Ok(Settings::default()) };

@@ -52,7 +52,6 @@ const PAUSE_MS: &str = "31536000000";
 
 struct Migration<'a, W> {
     options: &'a Options,
-    target: &'a Server,
     indexes: super::indexes::CopiedIndexes,
     shards: Vec<Shard>,
     feeds: Vec<Box<dyn Feed>>,
@@ -78,7 +77,6 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
     let (feeds, primaries, reported_at) = (Vec::new(), Vec::new(), Instant::now());
     let mut migration = Migration {
         options,
-        target: server,
         indexes: Default::default(),
         shards,
         feeds,
@@ -137,6 +135,10 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
     require_supported(refused_count).map(|()| shards)
 }
 
+fn target_support(replay: &mut Replay) -> Result<Support> {
+    replay.failover().retry(|server| Support::of(Some(server)))
+}
+
 impl<W: Write> Migration<'_, W> {
     fn start(&mut self, mut scans: Vec<Scan>, replay: &mut Replay) -> Result<()> {
         let Options { psync_command, stores, .. } = self.options;
@@ -154,7 +156,7 @@ impl<W: Write> Migration<'_, W> {
         let mut refused_count = 0;
         // All shards send their snapshots at once.
         for (shard, spool) in Vec::from_iter(self.shards.iter().map(receive)) {
-            let target = (Support::of(Some(self.target))?, self.options.skip_unsupported);
+            let target = (target_support(replay)?, self.options.skip_unsupported);
             let (name, mut feed) = (shard.name(), Psync::new(shard, spool, target));
             refused_count += loop {
                 if let Some(count) = feed.check_snapshot(replay).with_context(|| name.clone())? {
@@ -199,7 +201,7 @@ impl<W: Write> Migration<'_, W> {
         // Download all files before loading any key: no expiry time is deferred during a download,
         // so loaded keys could expire.
         let mut sources = snapshot.iter().map(|it| stores.open(it)).collect::<Result<Vec<_>>>()?;
-        let (mut support, mut refused_count) = (Support::of(Some(self.target))?, 0);
+        let (mut support, mut refused_count) = (target_support(replay)?, 0);
         for (source, path) in sources.iter_mut().zip(snapshot) {
             let name = path.display().to_string();
             ensure!(
@@ -244,7 +246,11 @@ impl<W: Write> Migration<'_, W> {
 
     fn copy_indexes(&mut self, replay: &mut Replay) -> Result<()> {
         replay.settle()?;
-        let lines = self.indexes.refresh(&mut self.shards[0].connect()?, self.target);
+        let lines = replay.failover().retry(|target| {
+            // As text, it is not mistaken for an outage of the target.
+            let mut source = self.shards[0].connect().map_err(|error| anyhow!("{error:#}"))?;
+            self.indexes.refresh(&mut source, target)
+        });
         lines.context("search indexes")?.iter().for_each(|line| self.report(line));
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The commands of `quoring-ctl`, for data directories, running servers and clusters.
 //!
 //! - [`log`]: prints log segments. [`verify`]: checks a data directory.
-//! - [`client`]: the RESP client. [`doctor`]: measures a machine.
+//! - [`client`]: the RESP client. `failover`: retries. [`doctor`]: measures a machine.
 //! - [`effects`]: formats logged effects.
 //! - [`nodes`]: membership. [`token`]: rotates the cluster token.
 //! - [`can_stop`]: whether the cluster tolerates the loss of a node.
@@ -38,6 +38,7 @@ pub mod encryption;
 mod event_streams;
 pub mod events;
 pub mod export;
+mod failover;
 pub mod grow;
 mod health;
 pub mod import;

@@ -38,23 +38,41 @@ pub struct Interrupt(Arc<AtomicBool>);
 impl Interrupt {
     pub fn catch() -> Result<Interrupt> {
         let interrupt = Interrupt::default();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-        for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
-            let (mut signals, Interrupt(flag)) =
-                (runtime.block_on(async { signal(kind) })?, interrupt.clone());
-            runtime.spawn(async move {
-                while signals.recv().await.is_some() {
-                    flag.store(true, Ordering::Relaxed);
-                    let _ = writeln!(std::io::stderr(), "stopping at the next safe point");
-                }
-            });
-        }
-        std::thread::Builder::new()
-            .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+        let Interrupt(flag) = interrupt.clone();
+        let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+        on_signals(&kinds, move || {
+            flag.store(true, Ordering::Relaxed);
+            let _ = writeln!(std::io::stderr(), "stopping at the next safe point");
+        })?;
         Ok(interrupt)
     }
 
     pub fn has_come(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
+}
+
+/// At a terminal, lets Ctrl-C print `hint` before it ends the process.
+pub fn hint_at_interrupt(hint: &'static str) -> Result<()> {
+    if !has_terminal() {
+        return Ok(());
+    }
+    on_signals(&[SignalKind::interrupt()], move || {
+        let _ = writeln!(std::io::stderr(), "\ninterrupted; {hint}");
+        std::process::exit(128 + SignalKind::interrupt().as_raw_value());
+    })
+}
+
+fn on_signals(kinds: &[SignalKind], handler: impl Fn() + Clone + Send + 'static) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    for kind in kinds {
+        let (mut signals, handler) = (runtime.block_on(async { signal(*kind) })?, handler.clone());
+        runtime.spawn(async move {
+            while signals.recv().await.is_some() {
+                handler();
+            }
+        });
+    }
+    std::thread::Builder::new().spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    Ok(())
 }

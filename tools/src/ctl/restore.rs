@@ -5,6 +5,7 @@ pub(super) mod delivery;
 
 use std::io::Write;
 use std::num::NonZeroU32;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Error, Result, anyhow, ensure};
@@ -25,9 +26,10 @@ use super::archive::location::Location;
 use super::archive::{hold, list, time};
 use super::client::Server;
 use super::destination::{self, Destination};
-use super::import::{self, Existing};
+use super::failover::Failover;
+use super::import::Existing;
 use super::memory::MemoryFlags;
-use super::{parallel, unfinished};
+use super::parallel;
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("moment").required(true).args(["to", "to_mark", "latest"])))]
@@ -95,9 +97,9 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let path = options.destination.dir.as_deref();
     let is_online = path.is_none() && !options.dry_run;
     let is_unformed = is_online && options.cluster && cluster::awaits_init(server)?;
-    let has_keys = is_online && !is_unformed && import::has_keys(server)?;
-    let marker = unfinished::RestoreMarker { server, command: options.describe(&catalogue) };
-    let resumed = if has_keys { marker.interrupted_cut()? } else { None };
+    let mut target = (is_online && !is_unformed).then(|| Failover::open(server)).transpose()?;
+    let command = options.describe(&catalogue);
+    let (has_keys, resumed) = delivery::inspect(target.as_mut(), &command)?;
     let Some(plan) = find_and_print_plan(options, &fetcher, &catalogue, resumed, out)? else {
         return Ok(false);
     };
@@ -119,36 +121,55 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let directory = path.map(|path| destination::begin(path, &options.location.key)).transpose()?;
     let is_slow = options.location.archive.contains("://") || options.rate.is_some();
     if let Some(directory) = directory.as_ref().filter(|_| is_slow) {
-        let cache_name =
-            plan.base.name.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
-        let cache =
-            Directory::open(&directory.scratch().join(cache_name), true).map_err(Error::msg)?;
-        let cache: Arc<dyn ObjectStore> = Arc::new(cache);
+        let cache = open_cache(directory, &plan)?;
         fetcher.cache = Some(keys.as_ref().map_or(Arc::clone(&cache), |keys| keys.around(cache)));
     }
     let (memory, settings) = (&options.memory, options.memory.settings(directory.as_ref())?);
     let shards = fetcher.restore_within(&settings, &plan, &random_hasher())?;
-    let mut shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
-    let Some((directory, path)) = directory.zip(path) else {
-        if is_unformed {
-            cluster::form(server, out)?;
-        }
-        // Settings and users are restored before the marker key is written, so a resumed restore
-        // has them already.
-        if options.cluster && resumed.is_none() {
-            cluster::restore_system(shards[0].system.records(), server, out)?;
-        }
-        let keeps = options.all || options.only_missing;
-        let existing = if keeps { Existing::Keep } else { Existing::Overwrite };
-        let cut = plan.cut.point.number;
-        let is_encrypted = keys.is_some();
-        let delivery =
-            Delivery { marker, cut, existing, is_encrypted, memory, ignores_capacity: options.yes };
-        return send(options, &shards, &delivery, out);
-    };
+    let shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
+    if let Some(directory) = directory.zip(path) {
+        return fill_directory(options, directory, shards, &plan, out);
+    }
+    let entries = || shards.iter().flat_map(|shard| shard.entries());
+    let wanted = || entries().filter(|(db, entry)| options.selects(*db, entry.key()));
+    if wanted().next().is_none() && !options.all {
+        writeln!(out, "No key of that moment matches.")?;
+        return Ok(false);
+    } else if options.dry_run {
+        return delivery::list_keys(wanted(), out);
+    }
+    let form = || cluster::form(server, out).and_then(|()| Failover::open(server));
+    let (target, records) = (&mut target.map_or_else(form, Ok)?, shards[0].system.records());
+    // Settings and users precede the marker, so a resumed restore has them already.
+    if options.cluster && resumed.is_none() {
+        target.retry_printing(out, |server, out| cluster::restore_system(records, server, out))?;
+    }
+    let keeps = options.all || options.only_missing;
+    let existing = if keeps { Existing::Keep } else { Existing::Overwrite };
+    let (cut, is_encrypted, ignores_capacity) =
+        (plan.cut.point.number, keys.is_some(), options.yes);
+    let mut delivery =
+        Delivery { target, command, cut, existing, is_encrypted, memory, ignores_capacity };
+    let is_sent = delivery.send(wanted, options.all.then_some(records), out)?;
+    let is_archived = !options.cluster || target.retry_printing(out, cluster::report_archive)?;
+    Ok(is_sent && is_archived)
+}
+
+fn open_cache(directory: &NewDirectory, plan: &Plan) -> Result<Arc<dyn ObjectStore>> {
+    let name = plan.base.name.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
+    Ok(Arc::new(Directory::open(&directory.scratch().join(name), true).map_err(Error::msg)?))
+}
+
+fn fill_directory(
+    options: &Options,
+    (directory, path): (NewDirectory, &Path),
+    mut shards: Vec<Box<Shard>>,
+    plan: &Plan,
+    out: &mut impl Write,
+) -> Result<bool> {
     prepare_system(&mut shards[0], out)?;
     let count = options.destination.shards.map_or(shards.len(), usize::from);
-    let packers = pack(shards, count, settings.maxmemory_bytes > 0);
+    let packers = pack(shards, count, options.memory.is_limited());
     let parent = format!("{} at {}", options.location.archive, time::utc(plan.cut.point.time_ms));
     destination::finish(directory, path, packers, &parent, out)?;
     writeln!(out, "These are new data: their --archive needs a new prefix.")?;
@@ -181,6 +202,12 @@ fn prepare_system(first: &mut Shard, out: &mut impl Write) -> Result<()> {
 }
 
 impl Options {
+    fn selects(&self, db: u16, key: &[u8]) -> bool {
+        self.all
+            || self.db.is_none_or(|only| only == db)
+                && self.keys.iter().any(|pattern| matches(pattern.as_bytes(), key))
+    }
+
     /// The flags that select the keys. They distinguish a rerun from another restore.
     fn describe(&self, catalogue: &Catalogue) -> String {
         let moment = match (self.to, &self.to_mark) {
@@ -267,29 +294,4 @@ fn adjust_ttls(
         }
     }
     Ok(shards.into_iter().map(|shard| shard.retime(count, cut_ms, shift_ms)).collect())
-}
-
-fn send(
-    options: &Options,
-    shards: &[Box<Shard>],
-    delivery: &Delivery<'_>,
-    out: &mut impl Write,
-) -> Result<bool> {
-    let is_wanted = |db, key: &[u8]| {
-        options.all
-            || options.db.is_none_or(|only| only == db)
-                && options.keys.iter().any(|pattern| matches(pattern.as_bytes(), key))
-    };
-    let entries = || shards.iter().flat_map(|shard| shard.entries());
-    let wanted = || entries().filter(|(db, entry)| is_wanted(*db, entry.key()));
-    if wanted().next().is_none() && !options.all {
-        writeln!(out, "No key of that moment matches.")?;
-        return Ok(false);
-    }
-    if options.dry_run {
-        return delivery::list_keys(wanted(), out);
-    }
-    let is_sent = delivery.send(wanted, options.all.then(|| shards[0].system.records()), out)?;
-    let is_archived = !options.cluster || cluster::report_archive(delivery.marker.server, out)?;
-    Ok(is_sent && is_archived)
 }

@@ -8,7 +8,7 @@ use engine::keyspace::Entry;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::types::series::links::rules_of;
 
-use super::client::{Link, Server, Value, command};
+use super::client::{Link, Server, Value, command, unless_transient};
 use super::masters::Masters;
 use super::operator::require_consent;
 use super::status::Info;
@@ -94,7 +94,7 @@ fn find_crossing(server: &Server, shard_count: usize) -> Result<Option<String>> 
 /// `None` also for a key that is no series.
 fn source_of(link: &mut Link, destination: &[u8]) -> Result<Option<Vec<u8>>> {
     link.send(&[b"TS.INFO", destination])?;
-    let fields = link.read()?.items().unwrap_or_default().into_iter();
+    let fields = unless_transient(link.read()?.items())?.unwrap_or_default().into_iter();
     let value = fields.skip_while(|it| *it != Value::Text(b"sourceKey".into())).nth(1);
     Ok(value.and_then(|it| it.bytes().ok()))
 }

@@ -20,10 +20,11 @@ use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;
 use super::archive::{hold, orders, print_flush, time};
 use super::client::Server;
-use super::import::{self, Existing};
+use super::failover::Failover;
+use super::import::Existing;
 use super::memory::MemoryFlags;
-use super::restore::delivery::{Delivery, list_keys};
-use super::{parallel, unfinished};
+use super::restore::delivery::{Delivery, inspect, list_keys};
+use super::{indexes, parallel};
 
 /// After a longer download the archive is brought up to date once more.
 const MARK_AGE_MAX: Duration = Duration::from_secs(2);
@@ -54,13 +55,13 @@ pub struct Options {
 /// Returns false if the archive has no such flush.
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let (memory, settings) = (&options.memory, &options.memory.settings(None)?);
-    let has_keys = !options.dry_run && import::has_keys(server)?;
-    await_archive_current(options, server, out)?;
+    let mut target = (!options.dry_run).then(|| Failover::open(server)).transpose()?;
+    let command = options.describe();
+    let (_, resumed) = inspect(target.as_mut(), &command)?;
+    await_archive_current(options, target.as_mut(), out)?;
     let marked_at = Instant::now();
     let (store, mut catalogue, keys) = options.location.open_with_keys()?;
     let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
-    let marker = unfinished::RestoreMarker { server, command: options.describe() };
-    let resumed = if has_keys { marker.interrupted_cut()? } else { None };
     let is_wanted = |flush: &Flush| {
         resumed.or(options.flush).is_none_or(|number| number == flush.before)
             && options.db.is_none_or(|db| flush.has_database(db))
@@ -87,7 +88,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &before.base));
     let (mut undos, records) = load(&fetcher, settings, &catalogue, &before, after)?;
     if marked_at.elapsed() > MARK_AGE_MAX {
-        await_archive_current(options, server, out)?;
+        await_archive_current(options, target.as_mut(), out)?;
         let previous = std::mem::replace(&mut catalogue, options.location.open()?.1);
         ensure!(previous.shards.len() == catalogue.shards.len(), "the shards were split meanwhile");
         replay(&fetcher, settings, previous.object + 1, &catalogue, &mut undos)?;
@@ -97,21 +98,16 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     }
     report_superseded(options, &undos, out)?;
     let lost = || undos.iter().flat_map(Undo::lost_entries).filter(|(db, _)| options.covers(*db));
-    if options.dry_run {
-        return list_keys(lost(), out);
-    }
+    let Some(target) = &mut target else { return list_keys(lost(), out) };
     let (cut, is_encrypted) = (flush.before, keys.is_some());
-    let delivery = Delivery {
-        marker,
-        cut,
-        existing: Existing::Keep,
-        is_encrypted,
-        memory,
-        ignores_capacity: options.yes,
-    };
+    let (existing, ignores_capacity) = (Existing::Keep, options.yes);
+    let mut delivery =
+        Delivery { target, command, cut, existing, is_encrypted, memory, ignores_capacity };
     let is_sent = delivery.send(lost, None, out)?;
     if flush.has_database(0) && options.covers(0) {
-        super::indexes::restore_except(&records, |name| undos[0].is_redefined(name), server, out)?;
+        target.retry_printing(out, |server, out| {
+            indexes::restore_except(&records, |name| undos[0].is_redefined(name), server, out)
+        })?;
     }
     Ok(is_sent)
 }
@@ -130,9 +126,16 @@ impl Options {
 
 /// Creates a mark (named restore point) and waits until it is archived. That also proves that the
 /// archive is this server's.
-fn await_archive_current(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
-    let name = format!("before-undo-flush-{}", time::now_ms());
-    let is_current = options.dry_run || orders::mark(&options.location, &name, server, out)?;
+fn await_archive_current(
+    options: &Options,
+    target: Option<&mut Failover>,
+    out: &mut impl Write,
+) -> Result<()> {
+    let Some(target) = target else { return Ok(()) };
+    let is_current = target.retry_printing(out, |server, out| {
+        let name = format!("before-undo-flush-{}", time::now_ms());
+        orders::mark(&options.location, &name, server, out)
+    })?;
     ensure!(is_current, "the archive lacks the server's latest writes. Nothing was changed");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The keys in database 0 that mark a migration or a restore until it is finished.
 
-use std::io::Write;
+use std::io::{self, Write};
 
 use anyhow::{Result, bail};
 
@@ -91,5 +91,5 @@ fn query(server: &Server, args: &[&str]) -> Result<Value> {
             None => return reply.checked(),
         }
     }
-    bail!("the nodes redirected more than {REDIRECTS_MAX} times")
+    bail!(io::Error::other(format!("the nodes redirected more than {REDIRECTS_MAX} times")))
 }

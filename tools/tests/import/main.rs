@@ -3,6 +3,7 @@
 
 mod aof;
 mod dictionaries;
+mod failover;
 mod migrate;
 mod newer;
 mod redis;

@@ -16,6 +16,7 @@ use super::support::Support;
 use super::{FileSummary, Options, check, has_keys};
 use crate::ctl::capacity::Demand;
 use crate::ctl::client::Server;
+use crate::ctl::failover::Failover;
 use crate::ctl::masters::require_together;
 
 pub fn is_aof(path: &Path) -> bool {
@@ -49,7 +50,7 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         checked => checked?,
     };
     let Some(summary) = options.accept(Ok(summary), out)? else { return Ok(false) };
-    if !options.accept_size(&demand, server, out)? {
+    if !options.check && !options.accept_size(&demand, &mut Failover::open(server)?, out)? {
         return Ok(false);
     }
     let amount = format!("{} keys and {command_count} commands", summary.key_count);

@@ -108,6 +108,8 @@ impl Key<'_> {
         let staged = staging_name(self.name);
         let arrival = Key { name: &staged, ..*self }.send(expanded_bytes, outlet)?;
         if let Arrival::Complete = arrival {
+            // Await the replies: an election may refuse the deadlines, and then allow the rename.
+            outlet.length(&[b"EXISTS", &staged])?;
             outlet.send(&[if replaces { b"RENAME" } else { b"RENAMENX" }, &staged, self.name])?;
         }
         outlet.send(&[b"DEL", &staged]).map(|()| arrival)

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use super::commands::Outlet;
-use crate::ctl::client::{Link, Refusal, Server, TRANSFER_TIMEOUT, UNEXPECTED, Value, encode};
+use crate::ctl::client::{
+    Link, Refusal, Server, ServerSays, TRANSFER_TIMEOUT, UNEXPECTED, Value, encode,
+};
 
 const BATCH_BYTES: usize = 128 * 1024;
 
@@ -19,19 +21,10 @@ const IN_FLIGHT_BYTES_MAX: u64 = 16 << 20;
 const NAME_BYTES_MAX: usize = 100;
 
 /// A redirect to the leader.
-#[derive(Debug)]
 pub struct Moved {
     pub host: String,
     pub port: u16,
 }
-
-impl std::fmt::Display for Moved {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the leader is at {}:{}", self.host, self.port)
-    }
-}
-
-impl std::error::Error for Moved {}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
@@ -146,9 +139,9 @@ impl Pipeline {
         self.flush(0)
     }
 
-    /// Waits until the server has answered all that was sent, or the connection fails.
-    pub fn close(self) {
-        self.link.close();
+    /// Waits until the connection has ended. False after a timeout.
+    pub fn close(self) -> bool {
+        self.link.close()
     }
 
     fn flush(&mut self, count_max: usize) -> Result<()> {
@@ -188,10 +181,7 @@ impl Pipeline {
         if is_gone || is_kept {
             return Ok(reply);
         }
-        match parse_redirect(&format!("-{text}")) {
-            Some(moved) => bail!(moved),
-            None => bail!("the server says: {}", text.trim_end_matches('.')),
-        }
+        bail!(ServerSays(text.trim_end_matches('.').into()))
     }
 }
 

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 
 /// Input bytes between two saves.
 const STEP_BYTES: u64 = 4 << 20;
@@ -60,10 +60,12 @@ impl Progress {
         temporary.push(".new");
         std::fs::write(&temporary, format!("{}{offset}\n", self.line_prefix))
             .and_then(|()| std::fs::rename(&temporary, &self.path))
+            // As text, it is not mistaken for a lost connection.
+            .map_err(|error| anyhow!("{error}"))
             .with_context(|| format!("cannot write {} (see --progress-file)", self.path.display()))
     }
 
-    pub fn remove(self) -> Result<()> {
+    pub fn remove(&self) -> Result<()> {
         std::fs::remove_file(&self.path).with_context(|| self.path.display().to_string())
     }
 }

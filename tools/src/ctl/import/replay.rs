@@ -27,6 +27,7 @@ use super::source::{self, Entry, Source};
 use super::support::Support;
 use crate::ctl::client::{self, Server};
 use crate::ctl::event_streams::{self, is_stream_key};
+use crate::ctl::failover::Failover;
 use crate::ctl::status::Info;
 
 /// While a snapshot is only read, deadlines are deferred after this many records.
@@ -210,6 +211,10 @@ impl Replay {
     pub fn settle(&mut self) -> Result<()> {
         self.deadlines.advance(&mut self.target)?;
         self.deadlines.check(&mut self.target)
+    }
+
+    pub(crate) fn failover(&mut self) -> &mut Failover {
+        &mut self.target.failover
     }
 
     pub fn now_ms(&self) -> i64 {

@@ -48,7 +48,8 @@ impl Routes {
     }
 
     /// Waits until no sent command can still run, or it would interleave with its retry.
-    pub fn close(self) {
-        self.pipelines.into_iter().for_each(Pipeline::close);
+    /// False after a timeout.
+    pub fn close(self) -> bool {
+        self.pipelines.into_iter().all(Pipeline::close)
     }
 }

@@ -125,7 +125,9 @@ impl Source {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                 bail!("the file became shorter")
             }
-            read => Ok(read.map(|()| more > 0)?),
+            // As text, it is not mistaken for a lost connection.
+            Err(error) => bail!("{error}"),
+            Ok(()) => Ok(more > 0),
         }
     }
 

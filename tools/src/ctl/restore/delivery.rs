@@ -2,7 +2,7 @@
 
 use std::io::{BufWriter, Write};
 
-use anyhow::{Context, Error, Result, anyhow};
+use anyhow::{Context, Error, Result};
 use engine::checkpoint::Contents;
 use engine::checkpoint::record::Head;
 use engine::keyspace::Entry;
@@ -12,16 +12,20 @@ use engine::system::Records;
 
 use crate::ctl::archive::time;
 use crate::ctl::capacity::Demand;
+use crate::ctl::client::Server;
 use crate::ctl::event_streams::is_stream_key;
+use crate::ctl::failover::Failover;
 use crate::ctl::import::source::Source;
 use crate::ctl::import::{self, Existing};
 use crate::ctl::memory::MemoryFlags;
 use crate::ctl::operator::require_consent;
-use crate::ctl::rules;
-use crate::ctl::unfinished::{self, is_internal_key};
+use crate::ctl::unfinished::{RestoreMarker, is_internal_key};
+use crate::ctl::{indexes, rules};
 
 pub(in crate::ctl) struct Delivery<'a> {
-    pub marker: unfinished::RestoreMarker<'a>,
+    pub target: &'a mut Failover,
+    /// The name of this restore in the marker.
+    pub command: String,
     /// The number of the restore point.
     pub cut: u64,
     pub existing: Existing,
@@ -34,7 +38,7 @@ pub(in crate::ctl) struct Delivery<'a> {
 impl Delivery<'_> {
     /// Sends the keys through an unnamed RDB file.
     pub fn send<'e, Keys: Iterator<Item = (u16, &'e Entry)>>(
-        &self,
+        &mut self,
         keys: impl Fn() -> Keys,
         libraries: Option<&Records>,
         out: &mut impl Write,
@@ -43,7 +47,7 @@ impl Delivery<'_> {
         let alive = || keys().filter(|it| it.1.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms));
         let mut demand = Demand::default();
         alive().for_each(|(db, entry)| demand.add(db, entry));
-        if let Some(shortage) = demand.shortage(self.marker.server)? {
+        if let Some(shortage) = self.target.retry(|server| demand.shortage(server))? {
             require_consent(self.ignores_capacity, &shortage)?;
         }
         let mut file = self.memory.temporary_file(self.is_encrypted)?;
@@ -55,25 +59,36 @@ impl Delivery<'_> {
         let progress_dir = tempfile::tempdir()?;
         // Large values are normally built under a staging key and then renamed. A user who may not
         // write this tool's keys overwrites in place instead.
-        let is_marked = self.marker.begin(self.cut)?;
+        let is_marked = self.target.retry(|it| marker(it, &self.command).begin(self.cut))?;
         let existing = Some(self.existing).filter(|it| is_marked || *it == Existing::Keep);
         let options = import::Options::replacing(
             "the restored keys".into(),
             progress_dir.path().join("progress"),
             existing,
         );
-        let sent = import::import_sources(&options, [Source::of(file)], self.marker.server, out);
-        let is_sent = sent.map_err(|error| {
-            anyhow!(
-                format!("{error:#}").replace(import::RESUME_HINT, "repeat the command to finish")
-            )
-        })?;
-        libraries.into_iter().try_for_each(|records| {
-            crate::ctl::indexes::restore(records, self.marker.server, out)
-        })?;
-        self.marker.finish()?;
-        rules::report_missing(alive(), self.marker.server, out).map(|()| is_sent)
+        let is_sent = import::import_sources(&options, [Source::of(file)], Some(self.target), out)?;
+        self.target.retry_printing(out, |server, out| {
+            libraries.map_or(Ok(()), |records| indexes::restore(records, server, out))?;
+            marker(server, &self.command).finish()?;
+            rules::report_missing(alive(), server, out).map(|()| is_sent)
+        })
     }
+}
+
+/// Whether the target has keys, and the cut of an interrupted run of `command`.
+pub(in crate::ctl) fn inspect(
+    target: Option<&mut Failover>,
+    command: &str,
+) -> Result<(bool, Option<u64>)> {
+    let Some(target) = target else { return Ok((false, None)) };
+    target.retry(|server| match import::has_keys(server)? {
+        true => Ok((true, marker(server, command).interrupted_cut()?)),
+        false => Ok((false, None)),
+    })
+}
+
+fn marker<'a>(server: &'a Server, command: &str) -> RestoreMarker<'a> {
+    RestoreMarker { server, command: command.into() }
 }
 
 /// For a dry run.

@@ -4,25 +4,24 @@
 //!
 //! Invariant: a batch is sent only after an acknowledged WATCH of the marker and MULTI. So after
 //! another write to the marker, a batch in doubt can no longer run, and the marker tells if it has.
+//! An error rolls the batch back, so the marker also tells that a lost reply had none.
 
 use std::num::NonZeroU32;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use engine::args::Args;
 use engine::rdb::aof;
 use engine::types::bloom;
 
-use crate::ctl::client::{Link, Refusal, Server, Value, encode, is_transient};
-use crate::ctl::import::pipeline::{Moved, parse_redirect};
+use crate::ctl::client::{Link, Refusal, Server, Value, encode, is_transient, unless_transient};
+use crate::ctl::failover::Failover;
 pub use crate::ctl::unfinished::MIGRATION as MARKER;
 
 /// A transaction of this size takes the server some milliseconds.
 const BATCH_BYTES: usize = 256 * 1024;
 /// A longer transaction of the source is split, to stay below a cluster's bound.
 const TRANSACTION_BYTES_MAX: usize = 8 << 20;
-const OUTAGE_MAX: Duration = Duration::from_secs(180);
-const RETRY_WAIT: Duration = Duration::from_millis(100);
 const NAME_BYTES_MAX: usize = 100;
 
 /// Each shard of a Redis Cluster deletes the same library, and Redis propagates additions that a
@@ -30,8 +29,12 @@ const NAME_BYTES_MAX: usize = 100;
 const EXPECTED_ERRORS: [&str; 4] =
     ["ERR Library not found", bloom::FULL, "CMS: INCRBY overflow", "CMS: INCRBY underflow"];
 
+const ROLLBACK_ON: [&str; 3] = ["CLIENT", "ROLLBACK", "ON"];
+
 pub struct Target {
-    addresses: Addresses,
+    pub(super) failover: Failover,
+    /// False if the cluster's version or the user's rights lack CLIENT ROLLBACK.
+    rolls_back: bool,
     /// `None` after a failure.
     link: Option<Link>,
     run_id: u64,
@@ -50,15 +53,15 @@ struct Batch {
     bytes: Vec<u8>,
     count: usize,
     database: usize,
+    /// It has an expected error, and was sent again without a rollback.
+    is_unguarded: bool,
 }
-
-/// The given node, and the leaders that it has named. The first is in use.
-struct Addresses(Vec<Server>);
 
 impl Target {
     pub fn open(server: &Server) -> Result<Target> {
         let mut target = Target {
-            addresses: Addresses(vec![server.clone()]),
+            failover: Failover::open(server)?.allowing_lossy_restarts(),
+            rolls_back: false,
             link: None,
             run_id: storage::archive::random_hasher().hash(b"run"),
             open_batch: Batch::default(),
@@ -69,9 +72,10 @@ impl Target {
             keeps_together: false,
         };
         let stamp = target.marker_value(0);
-        let link = target.addresses.retry(|mut link| {
+        let link = retry(&mut target.failover, |mut link| {
             let before = link.ask(&["SET", MARKER, &stamp, "GET"])?.text();
             target.was_unfinished |= before.is_ok_and(|before| before != stamp);
+            target.rolls_back = unless_transient(link.ask(&ROLLBACK_ON))?.is_ok();
             begin_transaction(&mut link).map(|()| link)
         })?;
         Ok(Target { link: Some(link), ..target })
@@ -101,7 +105,7 @@ impl Target {
     /// Runs a command at the leader, after all that was sent. It may run more than once.
     pub fn query(&mut self, database: usize, args: &[&str]) -> Result<Value> {
         self.finish()?;
-        self.addresses.retry(|mut link| {
+        retry(&mut self.failover, |mut link| {
             link.ask(&["SELECT", &database.to_string()])?;
             link.ask(&["MULTI"])?;
             // The key routes the transaction to the leader.
@@ -157,7 +161,10 @@ impl Target {
     fn recover(&mut self, batch: &mut Batch) -> Result<Link> {
         let (before, after) =
             (self.marker_value(self.sent_count - 1), self.marker_value(self.sent_count));
-        let link = self.addresses.retry(|mut link| {
+        let link = retry(&mut self.failover, |mut link| {
+            if self.rolls_back {
+                link.ask(&ROLLBACK_ON)?;
+            }
             link.ask(&["APPEND", MARKER, " "])?;
             link.ask(&["WATCH", MARKER])?;
             let found = link.ask(&["GET", MARKER])?.text()?;
@@ -167,14 +174,20 @@ impl Target {
                     found.trim_end() == before && batch.count > 0,
                     "the target has lost writes, or another client has changed {MARKER}"
                 );
+                batch.is_unguarded = false;
                 link.write(&batch.bytes)?;
                 batch.read_replies(&mut link)?;
                 begin_transaction(&mut link)?;
             }
             Ok(link)
         })?;
-        if batch.count > 0 {
-            eprintln!("target: {} commands ran once, and their replies were lost", batch.count);
+        ensure!(!batch.is_unguarded, "the target's reply was lost, and may have had errors");
+        if batch.count > 0 && !self.rolls_back {
+            eprintln!(
+                "warning: the replies to {} commands were lost. They ran once, but the target \
+                 refuses CLIENT ROLLBACK, so some may have failed",
+                batch.count
+            );
         }
         Ok(link)
     }
@@ -207,7 +220,13 @@ impl Batch {
         for index in 0..self.count {
             link.read()?.checked().with_context(|| self.describe_failure(index))?;
         }
-        let replies = link.read()?.checked().context("the target refuses a transaction")?;
+        let reply = link.read()?;
+        if let Some((index, why)) = parse_rollback(&reply).filter(|it| it.0 < self.count) {
+            let is_expected = EXPECTED_ERRORS.contains(&why) && !self.is_unguarded;
+            ensure!(is_expected, "{}: {why}", self.describe_failure(index));
+            return self.run_unguarded(link);
+        }
+        let replies = reply.checked().context("the target refuses a transaction")?;
         ensure!(replies != Value::Null, std::io::Error::other("the watch has ended"));
         for (index, reply) in replies.items()?.into_iter().enumerate() {
             // BF.MADD reports a failure as its last element.
@@ -225,6 +244,15 @@ impl Batch {
         Ok(())
     }
 
+    fn run_unguarded(&mut self, link: &mut Link) -> Result<()> {
+        link.ask(&["CLIENT", "ROLLBACK", "OFF"])?;
+        begin_transaction(link)?;
+        self.is_unguarded = true;
+        link.write(&self.bytes)?;
+        self.read_replies(link)?;
+        link.ask(&ROLLBACK_ON).map(drop)
+    }
+
     fn describe_failure(&self, index: usize) -> String {
         let (mut start, mut end, mut ranges) = (0, 0, Vec::new());
         for _ in 0..=index {
@@ -235,24 +263,15 @@ impl Batch {
     }
 }
 
-impl Addresses {
-    /// Tries new connections until the work succeeds or fails permanently.
-    fn retry<T>(&mut self, mut work: impl FnMut(Link) -> Result<T>) -> Result<T> {
-        let began = Instant::now();
-        loop {
-            let error = match Link::open(&self.0[0]).and_then(&mut work) {
-                Err(error) if is_transient(&error) && began.elapsed() < OUTAGE_MAX => error,
-                // Flatten the error, so that it is not mistaken for a transient one of the source.
-                outcome => return outcome.map_err(|error| anyhow!("target: {error:#}")),
-            };
-            self.0.rotate_left(1);
-            if let Some(Moved { host, port }) = parse_redirect(&format!("-{}", error.root_cause()))
-            {
-                let leader = Server { host, port, ..self.0[0].clone() };
-                self.0.retain(|known| (&known.host, known.port) != (&leader.host, port));
-                self.0.insert(0, leader);
-            }
-            std::thread::sleep(RETRY_WAIT);
-        }
-    }
+/// The index of the command that has rolled a transaction back, and its error.
+fn parse_rollback(reply: &Value) -> Option<(usize, &str)> {
+    let Value::Error(Refusal(text)) = reply else { return None };
+    let rest = text.strip_prefix("EXECABORT Transaction rolled back because command ")?;
+    let (number, why) = rest.split_once(" failed: ")?;
+    Some((number.parse::<usize>().ok()?.checked_sub(1)?, why))
+}
+
+/// Tries new connections until the work succeeds or fails permanently.
+fn retry<T>(failover: &mut Failover, mut work: impl FnMut(Link) -> Result<T>) -> Result<T> {
+    failover.retry(|server| work(Link::open(server)?)).context("target")
 }
