@@ -256,23 +256,55 @@ fn standby_of_a_standby_is_not_ready_until_that_is_promoted() {
     site.run(&other, "ready", true);
 }
 
+/// Leaves a switch as a command that is killed does.
+fn demote(standby: &Server, primary: &Server) {
+    let status = |server| serde_json::from_str::<Status>(&ask(server, "STANDBY STATUS")).unwrap();
+    let began = Instant::now();
+    while status(primary).role.standby().is_none() {
+        assert!(began.elapsed().as_secs() < 60);
+        let (server, role) = match planned(&status(standby), &status(primary)).unwrap() {
+            Step::AtStandby(role) => (standby, role),
+            Step::AtPrimary(role) => (primary, role),
+            _ => continue,
+        };
+        ask(server, &format!("STANDBY SET {}", serde_json::to_string(&role).unwrap()));
+    }
+    wait(primary, "SET k 1", "READONLY");
+}
+
+#[test]
+fn switch_is_not_undone_once_the_old_primary_has_other_data() {
+    for accepts_loss in [false, true] {
+        let (site, primary, standby) = pair();
+        let _other = archived(&site, "north", "--archive @n --shards 3");
+        demote(&standby, &primary);
+        wait(&standby, "STANDBY STATUS", "\"token\":{");
+        site.run(&primary, "follow @n --yes", true);
+        let undo = format!("follow --primary {}", primary.address());
+        let said = site.run(&standby, &undo, false);
+        assert!(said.contains("could lose data"), "{said}");
+        assert!(ask(&primary, "INCR k").contains("READONLY"));
+        if accepts_loss {
+            // It goes on to wait for the standby, which cannot follow the other data.
+            let mut command =
+                std::process::Command::new(tests::harness::server::ctl_binary().unwrap());
+            let flags = format!("{undo} --yes --at {}", standby.address());
+            let mut follow = command.args(flags.split(' ')).spawn().unwrap();
+            wait(&primary, "SET k 1", "OK");
+            follow.kill().and_then(|()| follow.wait()).unwrap();
+        } else {
+            switch(&site, &standby, &primary);
+            assert_eq!(ask(&standby, "INCR k"), "2");
+        }
+    }
+}
+
 #[test]
 fn interrupted_switch_is_undone_at_both() {
     let (site, primary, standby) = pair();
     let other = site.start("north", "--standby-of @a").unwrap();
     await_equal(&other, &primary);
-    let status = |server| serde_json::from_str::<Status>(&ask(server, "STANDBY STATUS")).unwrap();
-    let began = Instant::now();
-    while status(&primary).role.standby().is_none() {
-        assert!(began.elapsed().as_secs() < 60);
-        let (server, role) = match planned(&status(&standby), &status(&primary)).unwrap() {
-            Step::AtStandby(role) => (&standby, role),
-            Step::AtPrimary(role) => (&primary, role),
-            _ => continue,
-        };
-        ask(server, &format!("STANDBY SET {}", serde_json::to_string(&role).unwrap()));
-    }
-    wait(&primary, "SET k 1", "READONLY");
+    demote(&standby, &primary);
     for side in [&primary, &standby] {
         wait(side, "INFO standby", "standby_switch_unfinished:1");
         assert!(site.run(side, "status", false).contains("UNFINISHED"));

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, bail, ensure};
 use archive::split::WERE_SPLIT;
-use archive::standby::progress::Stage;
+use archive::standby::progress::{Progress, Stage};
 use archive::standby::promotion::{self, Force, Status, Step};
 use base::config::archive::parse_duration;
 use checks::Checked;
@@ -137,7 +137,7 @@ fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
     let result = run.drive(|status, primary| checked_step(status, primary, checked.newest_cut_s));
     run.interrupt = Interrupt::default();
     if let Err(error) = result {
-        run.drive(|status, primary| Ok(promotion::cancel(status, primary))).with_context(|| {
+        run.drive(checked_cancel).with_context(|| {
             format!(
                 "{error:#}. The switch is UNFINISHED, and both may refuse writes. Repeat this \
                  command, or run promote --force at the one that is left"
@@ -174,6 +174,9 @@ fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
 /// That proves that the standby reads the archive which the primary writes now.
 fn checked_step(standby: &Status, primary: &Status, newest_cut_s: i64) -> archive::Result<Step> {
     let step = promotion::planned(standby, primary)?;
+    if matches!(&step, Step::AtPrimary(role) if role.standby().is_none()) {
+        return checked_cancel(standby, primary);
+    }
     let has_cut = standby.shards.iter().all(|(_, it)| it.time_ms / 1000 >= newest_cut_s);
     // A new archive may begin within the second of the old one's last cut.
     let is_ahead =
@@ -200,6 +203,29 @@ fn checked_step(standby: &Status, primary: &Status, newest_cut_s: i64) -> archiv
         }
         _ => Ok(step),
     }
+}
+
+/// Undoes a switch only if each shard of the old primary still has the data of its demotion.
+fn checked_cancel(standby: &Status, primary: &Status) -> archive::Result<Step> {
+    let step = promotion::cancel(standby, primary);
+    let Some(demoted) = primary.role.standby().filter(|_| step != Step::Done) else {
+        return Ok(step);
+    };
+    // A shard first logs the token, and drops it with the first change of its data.
+    let is_intact = |it: &Progress| {
+        it.epoch < demoted.since || it.token == demoted.handover && !it.is_loading()
+    };
+    if let Some((shard, _)) = primary.shards.iter().find(|(_, it)| !is_intact(it)) {
+        let remedy =
+            if matches!(step, Step::AtStandby(_)) { "--primary" } else { "--force --offline" };
+        return Err(format!(
+            "shard {shard} of the old primary has changed since its writes stopped, so undoing \
+             the switch could lose data. Finish it with promote {remedy} at the standby, or \
+             accept the loss with follow --primary and --yes"
+        ));
+    }
+    let is_complete = primary.shards.iter().map(|it| usize::from(it.0)).eq(0..primary.shard_count);
+    Ok(if is_complete { step } else { primary.wait("all shards of the old primary to report") })
 }
 
 impl<'a, W: Write> Promotion<'a, W> {

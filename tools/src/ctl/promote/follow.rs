@@ -11,8 +11,8 @@ use archive::seal::Seal;
 use archive::standby::promotion::{self, Status, Step};
 use archive::standby::role::{Mode, Source, Standby, history};
 
-use super::Promotion;
 use super::database::Database;
+use super::{Promotion, checked_cancel};
 use crate::ctl::archive::location::Location;
 use crate::ctl::client::Server;
 use crate::ctl::encryption::KeyFlags;
@@ -37,8 +37,9 @@ pub struct FollowOptions {
     /// At a sealed primary: first write the changes that its successor lacks to this new file
     #[arg(long, value_name = "FILE", requires = "archive")]
     save_surplus: Option<PathBuf>,
-    /// Follow the archive even if it belongs to another database, or cannot be read from here
-    #[arg(long, requires = "archive")]
+    /// Follow the archive even if it belongs to another database, or cannot be read from here.
+    /// With --primary: undo the switch even if that may have lost data
+    #[arg(long)]
     yes: bool,
     #[command(flatten)]
     key: KeyFlags,
@@ -47,7 +48,7 @@ pub struct FollowOptions {
 pub fn follow(options: &FollowOptions, server: &Server, out: &mut impl Write) -> Result<bool> {
     let primary = Database::open_primary(server, options.primary.as_deref())?;
     let mut run = Promotion::new(Database::open(server)?, primary, TIMEOUT, out);
-    undo_switch(&mut run)?;
+    undo_switch(&mut run, options.yes)?;
     let status = run.standby.status()?;
     let (standby, fallback) = match &status.role.mode {
         Mode::Standby(before) => {
@@ -206,7 +207,7 @@ fn save_surplus(archive: &Location, server: &Server, path: &Path) -> Result<usiz
 }
 
 /// With `--primary`: undoes an unfinished planned switch at both databases.
-fn undo_switch(run: &mut Promotion<'_, impl Write>) -> Result<()> {
+fn undo_switch(run: &mut Promotion<'_, impl Write>, accepts_loss: bool) -> Result<()> {
     let Some(primary) = &mut run.primary else { return Ok(()) };
     let (at, address) = (run.standby.server.address(), primary.server.address());
     // Cancelling at the standby alone would leave its real primary read-only.
@@ -215,7 +216,10 @@ fn undo_switch(run: &mut Promotion<'_, impl Write>) -> Result<()> {
         "there is no unfinished switch from {address} to {at}; nothing was changed. To change a \
          standby's source, run follow ARCHIVE. To reverse a finished switch, run promote"
     );
-    run.drive(|status, primary| Ok(promotion::cancel(status, primary)))?;
+    run.drive(|status, primary| match accepts_loss {
+        true => Ok(promotion::cancel(status, primary)),
+        false => checked_cancel(status, primary),
+    })?;
     ensure!(run.standby.status()?.role.standby().is_some(), "{at} was promoted meanwhile");
     Ok(writeln!(run.out, "{address} is the primary, and accepts writes")?)
 }
