@@ -143,3 +143,55 @@ fn small_volume_is_refused_by_grow_and_restore() {
     assert!(!ask(&server, "NODES").contains("node=2"));
     wait(&server, "SET k v", "OK");
 }
+
+#[test]
+#[ignore = "needs root"]
+fn restore_with_maxmemory_refuses_a_small_disk_unless_the_values_compress() {
+    let (site, volume) = (Site::new().unwrap(), Volume::mount(Kind::Tmpfs, 6).unwrap());
+    let server = archived(&site, "data", "--archive @a");
+    let mark_with_base = |name: &str, count: usize| {
+        ask(&server, "ARCHIVE BASE");
+        wait(&server, "INFO archive", &format!("archive_bases:{count}"));
+        site.run(&server, &format!("archive mark @a {name}"), true);
+    };
+    fill(&server);
+    mark_with_base("compressible", 2);
+    ask(&server, "FLUSHALL");
+    let noise = "local\tt={}for\tn=1,200\tdo\tt[n]=redis.sha1hex(n..'-'..k)end";
+    let set = "redis.call('SET',k,table.concat(t))";
+    ask(&server, &format!("EVAL for\tk=1,{KEYS}\tdo\t{noise}\t{set}end 0"));
+    site.run(&server, "archive mark @a logged", true);
+    mark_with_base("based", 3);
+
+    let folder = volume.mounted.display();
+    let (dir, spool) = (format!("--dir {folder}/new"), format!("--spool {folder}"));
+    let said = site.ctl(&format!("archive verify @a --maxmemory 1mb {spool}"), false);
+    assert!(said.contains("is too small") && !said.contains("DAMAGED"), "{said}");
+    ask(&server, "FLUSHALL");
+    for (command, says) in [
+        (format!("restore @a --to-mark based {dir}"), "has 6.0 MiB free"),
+        (format!("restore @a --to-mark based --all {spool}"), "has 6.0 MiB free"),
+        (format!("undo-flush @a {spool}"), "has 6.0 MiB free"),
+        (format!("restore @a --to-mark logged --keys * {spool}"), "is too small"),
+        (format!("restore @a --to-mark based --yes {dir}"), "is too small"),
+    ] {
+        let said = site.run(&server, &format!("{command} --maxmemory 1mb"), false);
+        assert!(said.contains(says), "{command}: {said}");
+        assert_eq!(ask(&server, "DBSIZE"), "0");
+        assert!(!volume.mounted.join("new/values").exists());
+    }
+    site.ctl(&format!("restore @a --to-mark compressible {dir} --maxmemory 1mb"), true);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn switch_to_a_delayed_standby_with_a_small_disk_is_refused() {
+    let (site, volume) = (Site::new().unwrap(), Volume::mount(Kind::Tmpfs, 30).unwrap());
+    let primary = archived(&site, "east", "--archive @a");
+    let flags = "--standby-of @a --standby-delay 1h --archive @b --log-segment-bytes 1mb";
+    let standby = archived(&site, volume.mounted.join("west").to_str().unwrap(), flags);
+    ask(&primary, "SETRANGE long 40000000 end");
+    let said = site.run(&standby, &format!("promote --primary {}", primary.address()), false);
+    assert!(said.contains("MiB more disk space"), "{said}");
+    assert_eq!(ask(&primary, "SET k v"), "OK");
+}

@@ -103,7 +103,7 @@ pub fn verify_within(
     memory: &MemoryFlags,
     out: &mut impl Write,
 ) -> Result<bool> {
-    let ((store, catalogue), settings) = (location.open()?, memory.settings(None)?);
+    let ((store, catalogue), space) = (location.open()?, memory.space(None)?);
     let is_restorable = list(&catalogue, out)?;
     let Some(oldest) = catalogue.bases.first() else { return Ok(false) };
     let (_hold, mut parts, mut errors) = (hold(&store, oldest), BTreeSet::new(), Vec::new());
@@ -115,18 +115,19 @@ pub fn verify_within(
     }
     let names = parts.into_iter().chain((oldest.first_object..=catalogue.object).map(log_name));
     let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
-    fetcher.read_within(&settings, "reading", names, |objects| {
+    fetcher.read_within(&space, "reading", names, |objects| {
         errors.extend(objects.into_iter().filter_map(Result::err));
         Ok(())
     })?;
     let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Latest).map_err(Error::msg);
-    let restore = |plan| fetcher.restore_within(&settings, &plan, &random_hasher());
+    let restore = |plan| fetcher.restore_within(&space, &plan, &random_hasher());
     match plan.and_then(|plan| plan.map_or(Ok(Vec::new()), restore)) {
         Ok(shards) => writeln!(
             out,
             "the newest cut restores with {} keys",
             shards.iter().map(|shard| shard.key_count()).sum::<u64>()
         )?,
+        Err(error) if space.check_not_full().is_err() => return Err(error),
         Err(error) => errors.push(format!("the newest cut does not restore: {error}")),
     }
     print_errors(&errors, out)?;

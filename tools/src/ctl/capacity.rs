@@ -18,7 +18,7 @@ const SAMPLE_KEYS: usize = 256;
 /// The size of the keys that are to be sent.
 pub struct Demand {
     tiering: Tiering,
-    total_bytes: u64,
+    pub total_bytes: u64,
     movable_bytes: u64,
     /// The database and key at each multiple of `stride_bytes`, so all stand for equal sizes.
     sample: Vec<(u16, Rc<[u8]>)>,

@@ -72,7 +72,7 @@ pub struct Options {
     rate: Option<NonZeroU32>,
     #[command(flatten)]
     memory: MemoryFlags,
-    /// Send the keys even if they exceed the server's memory or disk
+    /// Go on even if the data seems to exceed a disk, or the server's memory
     #[arg(long)]
     yes: bool,
     /// Show what would be restored, and write nothing
@@ -124,8 +124,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         let cache = open_cache(directory, &plan)?;
         fetcher.cache = Some(keys.as_ref().map_or(Arc::clone(&cache), |keys| keys.around(cache)));
     }
-    let (memory, settings) = (&options.memory, options.memory.settings(directory.as_ref())?);
-    let shards = fetcher.restore_within(&settings, &plan, &random_hasher())?;
+    let shards = load(options, &fetcher, &plan, directory.as_ref().zip(path))?;
     let shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
     if let Some(directory) = directory.zip(path) {
         return fill_directory(options, directory, shards, &plan, out);
@@ -148,11 +147,28 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let existing = if keeps { Existing::Keep } else { Existing::Overwrite };
     let (cut, is_encrypted, ignores_capacity) =
         (plan.cut.point.number, keys.is_some(), options.yes);
+    let memory = &options.memory;
     let mut delivery =
         Delivery { target, command, cut, existing, is_encrypted, memory, ignores_capacity };
     let is_sent = delivery.send(wanted, options.all.then_some(records), out)?;
     let is_archived = !options.cluster || target.retry_printing(out, cluster::report_archive)?;
     Ok(is_sent && is_archived)
+}
+
+fn load(
+    options: &Options,
+    fetcher: &Fetcher,
+    plan: &Plan,
+    directory: Option<(&NewDirectory, &Path)>,
+) -> Result<Vec<Box<Shard>>> {
+    let space = options.memory.space(directory)?;
+    space.check_plan(&*fetcher.store, plan, options.all, options.yes)?;
+    let shards = fetcher.restore_within(&space, plan, &random_hasher());
+    if let (Err(_), Some((directory, _))) = (&shards, directory) {
+        // They are of no use to a retry, and may have filled the disk.
+        directory.remove_values()?;
+    }
+    shards
 }
 
 fn open_cache(directory: &NewDirectory, plan: &Plan) -> Result<Arc<dyn ObjectStore>> {

@@ -12,7 +12,6 @@ use archive::flushes::Flush;
 use archive::plan::{Plan, Target};
 use archive::undo::Undo;
 use engine::keyspace::Shards;
-use engine::settings::Settings;
 use engine::system::Records;
 use storage::archive::random_hasher;
 
@@ -22,7 +21,7 @@ use super::archive::{hold, orders, print_flush, time};
 use super::client::Server;
 use super::failover::Failover;
 use super::import::Existing;
-use super::memory::MemoryFlags;
+use super::memory::{MemoryFlags, Space};
 use super::restore::delivery::{Delivery, inspect, list_keys};
 use super::{indexes, parallel};
 
@@ -42,7 +41,7 @@ pub struct Options {
     /// Only the keys of this database, and by default its last flush
     #[arg(long)]
     db: Option<u16>,
-    /// Send the keys even if they exceed the server's memory or disk
+    /// Go on even if the data seems to exceed a disk, or the server's memory
     #[arg(long)]
     yes: bool,
     /// List the keys by what the archive has so far, and write nothing
@@ -54,7 +53,7 @@ pub struct Options {
 
 /// Returns false if the archive has no such flush.
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let (memory, settings) = (&options.memory, &options.memory.settings(None)?);
+    let (memory, space) = (&options.memory, &options.memory.space(None)?);
     let mut target = (!options.dry_run).then(|| Failover::open(server)).transpose()?;
     let command = options.describe();
     let (_, resumed) = inspect(target.as_mut(), &command)?;
@@ -85,13 +84,14 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         plan.map_err(Error::msg)?.context("the time of this flush is not restorable")
     });
     let (before, after) = (before?, after?);
+    space.check_plan(&*fetcher.store, &before, false, options.yes)?;
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &before.base));
-    let (mut undos, records) = load(&fetcher, settings, &catalogue, &before, after)?;
+    let (mut undos, records) = load(&fetcher, space, &catalogue, &before, after)?;
     if marked_at.elapsed() > MARK_AGE_MAX {
         await_archive_current(options, target.as_mut(), out)?;
         let previous = std::mem::replace(&mut catalogue, options.location.open()?.1);
         ensure!(previous.shards.len() == catalogue.shards.len(), "the shards were split meanwhile");
-        replay(&fetcher, settings, previous.object + 1, &catalogue, &mut undos)?;
+        replay(&fetcher, space, previous.object + 1, &catalogue, &mut undos)?;
     }
     if catalogue.ranges.iter().any(|it| it.end == End::Gap && it.last.number >= flush.after) {
         writeln!(out, "warning: the archive has a gap since. Keys deleted in it may come back")?;
@@ -143,7 +143,7 @@ fn await_archive_current(
 /// Restores the shards and system records from before the flush, and replays all later entries.
 fn load(
     fetcher: &Fetcher,
-    settings: &Settings,
+    space: &Space,
     catalogue: &Catalogue,
     before: &Plan,
     after: Plan,
@@ -157,7 +157,7 @@ fn load(
         "the shards were split since. Use restore --to '{}' --all --only-missing",
         time::utc(before.cut.point.time_ms)
     );
-    let mut shards = fetcher.restore_within(settings, before, &hasher)?;
+    let mut shards = fetcher.restore_within(space, before, &hasher)?;
     if split.is_some() {
         let counts = (shards.len(), indexes.len());
         shards = shards.into_iter().flat_map(|shard| shard.split(counts, 0)).collect();
@@ -172,7 +172,7 @@ fn load(
         Some(split) => split.cursor().entry_object,
         None => first_object_after(fetcher, before)?,
     };
-    replay(fetcher, settings, first_object, catalogue, &mut undos)?;
+    replay(fetcher, space, first_object, catalogue, &mut undos)?;
     Ok((undos, records))
 }
 
@@ -189,16 +189,16 @@ fn first_object_after(fetcher: &Fetcher, Plan { cut, base, .. }: &Plan) -> Resul
 
 fn replay(
     fetcher: &Fetcher,
-    settings: &Settings,
+    space: &Space,
     first: u64,
     newest: &Catalogue,
     undos: &mut [Undo],
 ) -> Result<()> {
     let names = (first..=newest.object).map(log_name);
-    fetcher.read_within(settings, "reading later writes", names, |objects| {
+    fetcher.read_within(space, "reading later writes", names, |objects| {
         let bodies = objects.into_iter().collect::<Result<Vec<_>, _>>()?;
         let apply = |undo: &mut Undo| {
-            bodies.iter().try_for_each(|body| undo.apply_object_within(body, settings))
+            bodies.iter().try_for_each(|body| undo.apply_object_within(body, &space.settings))
         };
         parallel::map(undos.iter_mut(), parallel::processors(), apply).collect()
     })

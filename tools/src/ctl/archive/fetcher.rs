@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Error, Result};
+use anyhow::{Context, Error, Result};
 use archive::limits::OBJECT_BYTES;
 use archive::object;
 use archive::plan::Plan;
@@ -12,10 +12,10 @@ use archive::replay::Replay;
 use archive::store::ObjectStore;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
-use engine::settings::Settings;
 use indicatif::{ProgressBar, ProgressStyle};
 use storage::archive::random_hasher;
 
+use crate::ctl::memory::Space;
 use crate::ctl::parallel;
 
 /// Concurrent requests. Full-size objects then use 256 MiB.
@@ -37,24 +37,24 @@ impl Fetcher {
     }
 
     pub fn restore_with(&self, plan: &Plan, hasher: &Hasher64) -> Result<Vec<Box<Shard>>> {
-        self.restore_within(&Settings::default(), plan, hasher)
+        self.restore_within(&Space::default(), plan, hasher)
     }
 
-    /// Keeps to the memory limit of `settings`, so values may be cold.
+    /// Keeps to the memory limit of `space`, so values may be cold.
     pub(crate) fn restore_within(
         &self,
-        settings: &Settings,
+        space: &Space,
         plan: &Plan,
         hasher: &Hasher64,
     ) -> Result<Vec<Box<Shard>>> {
-        let new = |shard| Replay::new(plan, shard, settings, hasher.clone());
+        let new = |shard| Replay::new(plan, shard, &space.settings, hasher.clone());
         let mut replays: Vec<_> = (0..plan.images.len() as u16).map(new).collect();
         // Interleave the shards' parts, so that each batch has work for every thread.
         let mut parts: Vec<_> =
             plan.images.iter().flat_map(|image| image.parts.iter().enumerate()).collect();
         parts.sort_unstable();
         let names = parts.into_iter().map(|(_, name)| name.clone()).chain(plan.log_objects());
-        self.read_within(settings, "restoring", names, |objects| {
+        self.read_within(space, "restoring", names, |objects| {
             let bodies = objects.into_iter().collect::<Result<Vec<_>, _>>()?;
             let apply =
                 |replay: &mut Replay<'_>| bodies.iter().try_for_each(|body| replay.take(body));
@@ -71,21 +71,21 @@ impl Fetcher {
         names: impl Iterator<Item = String>,
         on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
     ) -> Result<()> {
-        self.read_within(&Settings::default(), activity, names, on_batch)
+        self.read_within(&Space::default(), activity, names, on_batch)
     }
 
-    /// As [`Fetcher::read`], in batches that fit the memory limit of `settings`.
+    /// As [`Fetcher::read`], in batches that fit the memory limit of `space`.
     pub(crate) fn read_within(
         &self,
-        settings: &Settings,
+        space: &Space,
         activity: &'static str,
         mut names: impl Iterator<Item = String>,
         mut on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
     ) -> Result<()> {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} objects {eta}")?;
-        let bar =
-            ProgressBar::new(names.size_hint().0 as u64).with_style(style).with_message(activity);
-        let concurrency = match settings.maxmemory_bytes as usize {
+        let count = names.size_hint().0 as u64;
+        let bar = ProgressBar::new(count).with_style(style).with_message(activity);
+        let concurrency = match space.settings.maxmemory_bytes as usize {
             _ if self.megabytes_per_second.is_some() => 1,
             0 => REQUESTS_MAX,
             bytes => (bytes / REQUEST_BYTES).clamp(1, REQUESTS_MAX),
@@ -100,6 +100,8 @@ impl Fetcher {
             )
             .map_err(Error::msg)?;
             bar.inc(next.len() as u64);
+            let position = || format!("after {} of {count} objects", bar.position());
+            space.check_not_full().with_context(position)?;
         }
     }
 

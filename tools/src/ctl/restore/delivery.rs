@@ -19,6 +19,7 @@ use crate::ctl::import::source::Source;
 use crate::ctl::import::{self, Existing};
 use crate::ctl::memory::MemoryFlags;
 use crate::ctl::operator::require_consent;
+use crate::ctl::status::bytes;
 use crate::ctl::unfinished::{RestoreMarker, is_internal_key};
 use crate::ctl::{indexes, rules};
 
@@ -54,8 +55,10 @@ impl Delivery<'_> {
         // Event streams go first, since the events of other keys would create them.
         let is_stream = |it: &(u16, &Entry)| is_stream_key(it.1.key());
         let ordered = keys().filter(is_stream).chain(keys().filter(|it| !is_stream(it)));
-        write_rdb(ordered, libraries, BufWriter::new(file.writer()))
-            .context("cannot write the keys to a temporary file")?;
+        write_rdb(ordered, libraries, BufWriter::new(file.writer())).with_context(|| {
+            let folder = if self.memory.is_limited() { "--spool" } else { "TMPDIR" };
+            format!("cannot write about {} of keys to {folder}", bytes(demand.total_bytes))
+        })?;
         let progress_dir = tempfile::tempdir()?;
         // Large values are normally built under a staging key and then renamed. A user who may not
         // write this tool's keys overwrites in place instead.

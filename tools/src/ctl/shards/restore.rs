@@ -24,6 +24,7 @@ use storage::archive::random_hasher;
 
 use super::placement::{Placement, list};
 use super::{Change, LEADER_WAIT, POLL_PERIOD, WaitFlags};
+use crate::ctl::archive::fetcher::Fetcher;
 use crate::ctl::archive::location::Location;
 use crate::ctl::archive::{hold, time};
 use crate::ctl::client::{Link, Server, UNEXPECTED, command};
@@ -82,17 +83,21 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     if has_no_gap {
         plan.cut.point.object = catalogue.object;
     }
+    let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
     let mut change = Change::new(server, options.patience, out);
     for &shard in &lost {
-        let (settings, mut file) =
-            (options.memory.settings(None)?, options.memory.temporary_file(true)?);
+        let (space, mut file) = (options.memory.space(None)?, options.memory.temporary_file(true)?);
         let archived = catalogue.shards[usize::from(shard)].index;
         let children = (plan.cut.indexes.len() / plan.images.len()) as u16;
-        let mut replay = Replay::new(&plan, shard / children, &settings, random_hasher());
+        let mut replay = Replay::new(&plan, shard / children, &space.settings, random_hasher());
         replay.through = if has_no_gap { u64::MAX } else { replay.through };
         // No node is removed before the archive has proved readable.
+        let parts = plan.images[usize::from(shard / children)].parts.iter().cloned();
+        fetcher.read_within(&space, "restoring", parts.chain(plan.log_objects()), |objects| {
+            objects.into_iter().try_for_each(|body| replay.take(&body?))
+        })?;
         let data =
-            replay.run_split(&*store).map_err(Error::msg)?.swap_remove((shard % children).into());
+            replay.finish_split().map_err(Error::msg)?.swap_remove((shard % children).into());
         for node in &options.lost_nodes {
             ensure!(change.send_command(&format!("FORGET {node}"))?, "node {node} was not removed");
         }
@@ -109,15 +114,9 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         let index = Index(index.max(archived) + (time::now_ms() / 1000).unsigned_abs());
         let ((node, target), term) = (&nodes[0], Term(term + TERM_MARGIN));
         writeln!(change.out, "shard {shard}: sending {} keys to node {node}", data.key_count())?;
-        let identity = CheckpointIdentity {
-            cluster,
-            node: *node,
-            shard: ShardId(shard),
-            index,
-            term,
-            stamp: index.0,
-        };
-        encode(identity, data, settings.tiering.store, file.writer())?;
+        let (node, shard) = (*node, ShardId(shard));
+        let identity = CheckpointIdentity { cluster, node, shard, index, term, stamp: index.0 };
+        encode(identity, data, space.settings.tiering.store, file.writer())?;
         upload(target, identity, &file)?;
     }
     await_replicas(change)
