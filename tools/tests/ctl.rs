@@ -433,3 +433,22 @@ fn drain_and_removal_fail_unless_they_finish_in_time() {
         );
     }
 }
+
+/// Version 0.4 may close the range that stands for a gap in progress, instead of replacing it.
+#[test]
+fn archive_list_shows_a_gap_once_and_fails_while_it_lasts() {
+    use archive::catalogue::{Catalogue, End, Point, Range};
+    let point = |number| Point { number, time_ms: 1000 * number as i64, ..Point::default() };
+    let range = |first, last, end| Range { first: point(first), last: point(last), end };
+    for (later, range_count) in [
+        (vec![range(5, 5, End::Open)], 1),
+        (vec![range(6, 6, End::Open)], 2),
+        (vec![range(5, 5, End::Gap), range(6, 7, End::Open)], 2),
+    ] {
+        let (ranges, mut out) = ([vec![range(1, 5, End::Gap)], later].concat(), Vec::new());
+        let catalogue = Catalogue { ranges, ..Catalogue::default() };
+        assert_eq!(tools::ctl::archive::list(&catalogue, &mut out).unwrap(), range_count == 2);
+        let text = String::from_utf8(out).unwrap();
+        assert_eq!([" .. ", "gap"].map(|it| text.matches(it).count()), [range_count, 1], "{text}");
+    }
+}

@@ -13,7 +13,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use anyhow::{Error, Result, bail, ensure};
-use archive::catalogue::{Base, Catalogue, End, Head, log_name};
+use archive::catalogue::{Base, Catalogue, End, Head, Range, log_name};
 use archive::expiry::{Swept, sweep};
 use archive::flushes::Flush;
 use archive::object;
@@ -33,7 +33,8 @@ const EXPIRE_ATTEMPTS: usize = 10;
 
 /// Returns false if nothing is restorable, or the newest range ends in a gap.
 pub fn list(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {
-    for range in catalogue.restorable() {
+    let ranges = distinct_ranges(catalogue);
+    for range in &ranges {
         writeln!(out, "restorable  {} .. {}", utc(range.first.time_ms), utc(range.last.time_ms))?;
         match range.end {
             End::Open => {}
@@ -53,7 +54,14 @@ pub fn list(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {
     for (name, point) in &catalogue.marks {
         writeln!(out, "mark        {}  {}", utc(point.time_ms), name.escape_debug())?;
     }
-    Ok(catalogue.is_whole())
+    Ok(catalogue.is_whole() && ranges.last().is_some_and(|range| range.end == End::Open))
+}
+
+/// The restorable ranges, without those that only repeat the last cut before a gap.
+pub(super) fn distinct_ranges(catalogue: &Catalogue) -> Vec<Range> {
+    let mut ranges = catalogue.restorable();
+    ranges.dedup_by_key(|range| range.last);
+    ranges
 }
 
 pub fn describe(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Error, Result, anyhow, ensure};
-use archive::catalogue::Catalogue;
+use archive::catalogue::{Catalogue, End};
 use archive::plan::{Plan, Target};
 use archive::standby::role::TIERING_RECORD;
 use archive::store::ObjectStore;
@@ -23,7 +23,7 @@ use storage::new_directory::NewDirectory;
 
 use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;
-use super::archive::{hold, list, time};
+use super::archive::{distinct_ranges, hold, list, time};
 use super::client::Server;
 use super::destination::{self, Destination};
 use super::failover::Failover;
@@ -249,7 +249,7 @@ fn find_and_print_plan(
     let target = match (options.to, &options.to_mark) {
         (Some(at_ms), _) => {
             writeln!(out, "asked for   {}", time::both(at_ms))?;
-            if catalogue.ranges.iter().filter(|range| range.has_time(at_ms)).count() > 1 {
+            if distinct_ranges(catalogue).iter().filter(|range| range.has_time(at_ms)).count() > 1 {
                 writeln!(
                     out,
                     "The leader's clock showed this time twice. The later one is taken."
@@ -279,7 +279,8 @@ fn find_and_print_plan(
         None => {
             writeln!(out, "The archive does not have this moment. It has:")?;
             list(catalogue, out)?;
-            if catalogue.ranges.last().is_some_and(|range| Some(range.last.time_ms) < options.to) {
+            let newest = distinct_ranges(catalogue).pop().filter(|range| range.end == End::Open);
+            if newest.is_some_and(|range| Some(range.last.time_ms) < options.to) {
                 writeln!(out, "A running server sends it within about a minute. Repeat then.")?;
             }
         }
