@@ -4,7 +4,7 @@ use tests::harness::cluster::STEADY_MS;
 use tests::harness::site::Site;
 use tests::harness::{Cluster, Server};
 
-use crate::standby::{archived, ask, pair, wait};
+use crate::standby::{archived, ask, leader_of, pair, wait};
 
 const STREAMED: &str = "--shards 1 --event-stream-classes A";
 const STREAM: &str = "__events__:{3560}";
@@ -129,4 +129,22 @@ fn flush_right_after_a_split_is_undone() {
     client.run("FLUSHALL").unwrap();
     site.run(&server, "undo-flush @a", true);
     assert_eq!(ask(&server, "DBSIZE"), "50");
+}
+
+#[test]
+fn standby_with_a_lost_node_names_the_way_past_a_split() {
+    let site = Site::new().unwrap();
+    let primary = archived(&site, "east", "--archive @a --shards 4");
+    let flags = site.expand(&format!("--standby-of @a --election-timeout-ms {STEADY_MS}"));
+    let mut cluster = Cluster::start_with(3, &Vec::from_iter(flags.split(' '))).unwrap();
+    ask(&primary, "SET x 2");
+    let leader = leader_of(&cluster);
+    let lost = (leader + 1) % 3;
+    cluster.kill(lost).unwrap();
+    site.run(&primary, "split --shards 8", true);
+    ask(&primary, "SET x after");
+    let standby = cluster.servers[leader].as_ref().unwrap();
+    wait(standby, "INFO standby", "remove-node");
+    site.run(standby, &format!("remove-node {}", lost + 1), true);
+    wait(standby, "GET x", "after");
 }

@@ -61,7 +61,7 @@ pub fn pair() -> (Site, Server, Server) {
 }
 
 /// `Cluster::leader` needs a write.
-fn leader_of(cluster: &Cluster) -> usize {
+pub fn leader_of(cluster: &Cluster) -> usize {
     let mut running = (0..3).filter(|place| cluster.servers[*place].is_some());
     running.clone().for_each(|place| cluster.await_reply(place, "GET x", "2").unwrap());
     running.find(|place| cluster.ask_at(*place, "ROLE").unwrap().flat().contains("master")).unwrap()
