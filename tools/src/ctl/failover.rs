@@ -86,9 +86,9 @@ impl Failover {
         let leader = redirect.and_then(|(_slot, address)| self.server().at(address));
         let is_routine = leader.is_some() && self.outage.is_none();
         let (began, shown) = self.outage.get_or_insert_with(|| (Instant::now(), String::new()));
-        let (began, cause) = (*began, error.root_cause().to_string());
+        let (began, cause) = (*began, format!("{error:#}"));
         if !is_routine && std::mem::replace(shown, cause.clone()) != cause {
-            eprintln!("{}: {cause}; connecting again", self.server().address());
+            eprintln!("{cause}; connecting again");
         }
         self.servers.rotate_left(1);
         if let Some(leader) = leader {

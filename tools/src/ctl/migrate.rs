@@ -88,6 +88,7 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
     };
     let outcome = migration.start(scans, &mut replay).and_then(|()| migration.follow(&mut replay));
     let outcome = outcome.inspect_err(|_| migration.unpause());
+    let last = replay.failover().server().clone();
     if let Err(error) = replay.end(outcome) {
         migration.unpause();
         return Err(anyhow!("{error:#}\nThere was no cut-over. Clients stay at the source."));
@@ -96,6 +97,8 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
         let ms = since.elapsed().as_millis();
         migration.report(&format!("writes at the source have waited {ms} ms, and stay paused"));
     }
+    let is_lost = last.address() != server.address() && Link::open(server).is_err();
+    let server = if is_lost { &last } else { server };
     migration.report(&format!("cut over: move the clients to {}:{}", server.host, server.port));
     Ok(())
 }
