@@ -1,10 +1,12 @@
 //! Checks that data fits the memory and the disks of a database before it is sent there.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::Result;
 use base::config::totals::disk_bytes_min;
 use engine::keyspace::Entry;
+use engine::slot::{SLOT_COUNT, shard_of_slot, slot_of};
 use engine::tier::Tiering;
 
 use super::client::{Link, Server, Value, command};
@@ -20,6 +22,8 @@ pub struct Demand {
     tiering: Tiering,
     pub total_bytes: u64,
     movable_bytes: u64,
+    /// By slot: the memory without tiering, and with it.
+    slot_bytes: Vec<[u64; 2]>,
     /// The database and key at each multiple of `stride_bytes`, so all stand for equal sizes.
     sample: Vec<(u16, Rc<[u8]>)>,
     stride_bytes: u64,
@@ -30,7 +34,14 @@ impl Default for Demand {
         let mut tiering = Tiering::default();
         // The nodes may admit smaller values than the default.
         tiering.value_bytes_min = 0;
-        Demand { tiering, total_bytes: 0, movable_bytes: 0, sample: Vec::new(), stride_bytes: 1 }
+        Demand {
+            tiering,
+            total_bytes: 0,
+            movable_bytes: 0,
+            slot_bytes: vec![[0; 2]; SLOT_COUNT as usize],
+            sample: Vec::new(),
+            stride_bytes: 1,
+        }
     }
 }
 
@@ -39,6 +50,8 @@ impl Demand {
         let (total, movable) = self.tiering.footprint(entry);
         self.total_bytes += total as u64;
         self.movable_bytes += movable as u64;
+        let [all, fixed] = &mut self.slot_bytes[usize::from(slot_of(entry.key()))];
+        (*all, *fixed) = (*all + total as u64, *fixed + (total - movable) as u64);
         let mut key = None;
         while (self.sample.len() as u64 + 1) * self.stride_bytes <= self.total_bytes {
             self.sample.push((db, Rc::clone(key.get_or_insert_with(|| entry.key().into()))));
@@ -75,7 +88,25 @@ impl Demand {
             memory_bytes =
                 with_present(share_of(info, fixed_bytes), self.total_bytes - self.movable_bytes);
         }
-        memory_shortage(info, memory_bytes).or_else(|| disk_shortage(info, total_bytes))
+        memory_shortage(info, memory_bytes)
+            .or_else(|| self.shard_shortage(info, memory_bytes))
+            .or_else(|| disk_shortage(info, total_bytes))
+    }
+
+    /// A spread shard can exceed its share only while its nodes are under three quarters full.
+    /// The check leaves a margin for tables, which the sizes lack.
+    fn shard_shortage(&self, info: &Info, node_bytes: u64) -> Option<String> {
+        let limit = info.number("maxmemory").ok().filter(|it| *it > 0 && info.is_spread())?;
+        let (held, count) = held_shards(info);
+        let mut sizes = vec![0; count as usize];
+        for (slot, size) in (0..).zip(&self.slot_bytes) {
+            sizes[shard_of_slot(slot, count as usize)] += size[usize::from(info.has_tiering())];
+        }
+        let (share, (size, shard)) = (limit.checked_div(held)?, sizes.into_iter().zip(0..).max()?);
+        (size > share && node_bytes.max(size) > limit / 10 * 7).then(|| {
+            let [size, share] = [size, share].map(bytes);
+            format!("shard {shard} needs {size} of memory, and its share of maxmemory is {share}")
+        })
     }
 
     /// A key that cannot be looked up counts as present.
@@ -95,6 +126,12 @@ impl Demand {
         }
         Ok(f64::from(new_count) / self.sample.len() as f64)
     }
+}
+
+/// The keys that each running node has evicted, by the ID of its run.
+pub fn evictions(server: &Server) -> Result<BTreeMap<String, u64>> {
+    let nodes = reachable_members(server, &Info::parse(&command(server, &["INFO"])?));
+    nodes.iter().map(|it| Ok((it.text("run_id")?.into(), it.number("evicted_keys")?))).collect()
 }
 
 /// The part of a database's `bytes` that a node holds, if they are spread evenly.

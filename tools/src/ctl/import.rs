@@ -40,7 +40,7 @@ use source::{Entry, Source, Unreadable};
 use support::Support;
 
 use super::archive::time;
-use super::capacity::Demand;
+use super::capacity::{Demand, evictions};
 pub use super::client as link;
 use super::client::{self, Server, is_silence, is_transient};
 use super::destination::Destination;
@@ -136,7 +136,7 @@ struct Transfer {
     has_repeated: bool,
 }
 
-/// Imports the file. Returns false if it is refused, or if unread events were left out.
+/// Imports the file. Returns false if it is refused, or if keys or unread events were lost.
 pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let paths: Vec<_> = options.paths().collect();
     if paths.iter().any(|path| aof::is_aof(path)) {
@@ -225,6 +225,8 @@ fn load(
         unsent_offset: 0,
         has_repeated: false,
     };
+    let evicted_before =
+        (info.evicts() && !options.yes).then(|| target.retry(evictions)).transpose()?;
     let sent = sources.into_iter().try_fold(0, |mut count, mut source| {
         if transfer.start < source.snapshot_len() {
             count += transfer.run(&mut source, target, options.rate)?;
@@ -239,6 +241,14 @@ fn load(
     }
     transfer.progress.remove()?;
     report(&transfer, count, summary, out)?;
+    if let Some(before) = evicted_before {
+        let added =
+            |(run, count): (String, u64)| count.saturating_sub(*before.get(&run).unwrap_or(&0));
+        if let count @ 1.. = target.retry(evictions)?.into_iter().map(added).sum::<u64>() {
+            writeln!(out, "The server has EVICTED {count} keys meanwhile. Raise maxmemory.")?;
+            return Ok(false);
+        }
+    }
     Ok(transfer.unmerged_count == 0 || options.skip_unsupported)
 }
 
@@ -335,12 +345,13 @@ impl Options {
         file: PathBuf,
         progress_file: PathBuf,
         existing: Option<Existing>,
+        yes: bool,
     ) -> Options {
         Options {
             file,
             progress_file: Some(progress_file),
             replace: true,
-            yes: true,
+            yes,
             is_restore: true,
             existing,
             ..Options::default()
@@ -367,7 +378,11 @@ impl Options {
         target: &mut Failover,
         out: &mut impl Write,
     ) -> Result<bool> {
-        let shortage = if self.yes { None } else { target.retry(|it| demand.shortage(it))? };
+        let shortage = if self.yes || self.is_restore {
+            None
+        } else {
+            target.retry(|it| demand.shortage(it))?
+        };
         match shortage.map(|shortage| require_consent(false, &shortage)) {
             Some(Err(refusal)) => Ok(writeln!(out, "{refusal}").map(|()| false)?),
             _ => Ok(true),

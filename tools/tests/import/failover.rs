@@ -194,3 +194,22 @@ fn lost_reply_of_a_replayed_batch_hides_no_error() {
         target.run("FLUSHALL");
     }
 }
+
+#[test]
+fn restore_fails_if_the_server_evicts_meanwhile() {
+    let (site, server) = filled();
+    for (flag, succeeds) in [("", false), (" --yes", true)] {
+        ask(&server, "CONFIG SET maxmemory 99mb maxmemory-policy allkeys-lru");
+        let mut client = server.client().unwrap();
+        let at = relay(server.address(), move |name| {
+            if name.starts_with("APPEND") {
+                client.run("CONFIG SET maxmemory 1").unwrap();
+                client.await_reply("EXISTS a b c", "0").unwrap();
+                client.run("CONFIG SET maxmemory 99mb").unwrap();
+            }
+            None
+        });
+        let said = site.ctl(&format!("restore @a --to-mark m --keys * --at {at}{flag}"), succeeds);
+        assert_eq!(said.contains("EVICTED"), !succeeds, "{said}");
+    }
+}

@@ -1,6 +1,7 @@
 //! Tests `maxmemory` on a node that follows shards, from which it cannot evict.
 
 use tests::harness::cluster::{SHARDS, STEADY_MS};
+use tests::harness::site::Site;
 
 use super::nodes::{Nodes, await_that, key_of};
 
@@ -67,4 +68,16 @@ fn nodes_that_tiering_keeps_full_answer_and_report_room() {
         };
         sum("keys=") == 300 && (1..1 << 20).contains(&sum("bytes="))
     });
+}
+
+#[test]
+fn import_refuses_a_shard_that_can_neither_fit_its_share_nor_borrow() {
+    let (site, nodes) = (Site::new().unwrap(), Nodes::start_with(3, STEADY_MS, " --maxmemory 4mb"));
+    nodes.order("leaders spread --replicas 3");
+    let source = site.start("source", "").unwrap();
+    for number in 0..60 {
+        source.client().unwrap().run(&format!("SETRANGE {{a}}{number} {VALUE_BYTES} x")).unwrap();
+    }
+    site.run(&source, "export @all.rdb", true);
+    nodes.refuses(&site.expand("import @all.rdb --replace"), "its share of maxmemory is 1.0 MiB");
 }

@@ -68,6 +68,7 @@ impl Delivery<'_> {
             "the restored keys".into(),
             progress_dir.path().join("progress"),
             existing,
+            self.ignores_capacity,
         );
         let is_sent = import::import_sources(&options, [Source::of(file)], Some(self.target), out)?;
         self.target.retry_printing(out, |server, out| {
