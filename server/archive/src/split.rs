@@ -90,7 +90,11 @@ impl Catalogue {
 
     /// Joins the range that the first cut after a split has begun to the one before it.
     pub(crate) fn join_across_split(&mut self) {
+        // Cuts were being lost before the split, so that time stays a gap.
+        let was_in_gap =
+            matches!(&self.ranges[..], [.., before, old, _] if before.last == old.last);
         if let [.., old, new] = &mut self.ranges[..]
+            && !was_in_gap
             && old.last.number + 1 == new.first.number
         {
             if new.first.time_ms < old.last.time_ms {
@@ -98,6 +102,30 @@ impl Catalogue {
             }
             (old.last, old.end) = (new.last, new.end);
             self.ranges.pop();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalogue::{Point, Range};
+
+    #[test]
+    fn split_hides_no_gap_that_was_in_progress() {
+        let range = |number, time_ms| {
+            let point = Point { number, time_ms, ..Point::default() };
+            Range { first: point, last: point, end: End::Open }
+        };
+        for has_gap in [false, true] {
+            let mut catalogue = Catalogue { ranges: vec![range(1, 10)], ..Catalogue::default() };
+            if has_gap {
+                catalogue.begin_gap();
+            }
+            catalogue.end_range(End::Gap);
+            catalogue.ranges.push(range(2, 30));
+            catalogue.join_across_split();
+            assert_eq!(catalogue.ranges.iter().any(|it| it.has_time(20)), !has_gap);
         }
     }
 }
