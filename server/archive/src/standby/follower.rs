@@ -261,7 +261,7 @@ impl Follower {
             }
             // A standby's archive never finishes loading, so it must not replace readable data.
             let is_readable = is_unadopted && progress.history != history || is_switching(progress);
-            if is_readable && is_standby(store, &catalogue)? {
+            if is_readable && is_standby(store, &catalogue, is_switching(progress))? {
                 return Err(NOT_PROMOTED.into());
             }
             let is_in_gap = gap.is_some();
