@@ -58,7 +58,7 @@ impl Catalogue {
         if split.is_some_and(|it| [it.parents.len(), it.shards].contains(&shard_count)) {
             return self.check_owner(&Owner { shard_count, ..input.owner() }).map(|()| self);
         }
-        if self.ends_at_split(input) == Some(true) {
+        if self.ends_at_split(input) == Some(true) || self.lacks_cut_since_split(input) {
             self.shards = vec![Position { index: FIRST_INDEX, last: (0, 0) }; input.shard_count];
             self.request = None;
             self.flushes.pending.clear();
@@ -74,6 +74,17 @@ impl Catalogue {
         let archived: u128 = self.shards.iter().map(|it| u128::from(it.index)).sum();
         // A cluster logs its decision after the final cut.
         Some(archived == entries || archived < entries && note.contains(ARCHIVED_AT))
+    }
+
+    /// Whether a writer has stored entries of the new shards, and stopped before their first cut.
+    /// Its base is not listed, so the next writer begins at the split again.
+    fn lacks_cut_since_split(&self, input: &StepInput) -> bool {
+        let is_of_parent =
+            |cut: &Cut| input.policy.parent.starts_with(&origin(input.cluster, cut.indexes.len()));
+        input.share.is_none()
+            && self.shards.len() == input.shard_count
+            && self.is_after_split()
+            && self.last_cut.as_ref().is_some_and(is_of_parent)
     }
 
     /// The base with which the history goes on, if the shards were split right after this cut.

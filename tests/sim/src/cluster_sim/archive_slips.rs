@@ -155,17 +155,18 @@ mod tests {
         check_no_gap(world)
     }
 
-    /// The power fails again before any node has logged a record.
+    /// The power fails again when only some cores have logged a record. Their number stays.
     fn cut_power_during_start(seed: u64) -> Result<(), String> {
         let mut world = World::new(Plan { cores: 1, ..slowly_archived(seed) })?;
+        (0..world.machines.len()).for_each(|machine| world.stop(machine, false, 0));
+        world.machines.iter_mut().for_each(|it| it.config.cores = 3);
         world.hosts.store().end_faults();
         world.await_archive_base()?;
         let left = world.left;
         world.run_until(20_000 * MS, "writes", |world| world.left < left - 100)?;
-        for machine in 0..world.machines.len() {
-            world.stop(machine, false, 0);
-            world.boot(machine)?;
-            world.stop(machine, false, MS);
+        for tenths in 1..8 {
+            (0..world.machines.len()).for_each(|machine| world.stop(machine, false, 0));
+            world.pass_time(tenths * MS / 10)?;
         }
         check_no_gap(world)
     }
@@ -189,21 +190,45 @@ mod tests {
 
     /// Clients write throughout. No checkpoint replaces the first ones of the new shards.
     fn split_under_writes(seed: u64) -> Result<(), String> {
+        let mut world = split_with_restart(seed, |_| {})?;
+        let left = world.left;
+        world.run_until(20_000 * MS, "writes", |world| world.left < left - 100)?;
+        check_no_gap(world)
+    }
+
+    /// Each entry fills an object. Returns whether one was stored before the first cut.
+    fn cut_power_after_split(seed: u64) -> Result<bool, String> {
+        let mut world = split_with_restart(seed, |archive| archive.policy.object_bytes = 1)?;
+        let newest = |world: &World| Catalogue::fetch(&world.hosts.store().inner).ok().flatten();
+        world.run_until(20_000 * MS, "entries of the new shards", |world| {
+            newest(world).is_some_and(|it| {
+                it.shards.len() == 5 && it.shards.iter().any(|shard| shard.index > 1)
+            })
+        })?;
+        let lacks_cut = newest(&world).is_some_and(|it| it.is_after_split());
+        world.start_all_again()?;
+        check_no_gap(world).map(|()| lacks_cut)
+    }
+
+    /// `configure` changes the settings for the restart.
+    fn split_with_restart(
+        seed: u64,
+        configure: fn(&mut server::config::archive::Archive),
+    ) -> Result<World, String> {
         let mut world = World::new(slowly_archived(seed))?;
         world.hosts.store().end_faults();
         world.machines.iter_mut().for_each(|it| it.config.checkpoint_log_bytes = 1 << 40);
         world.await_archive_base()?;
         world.order(MembershipChange::Raise(None));
         world.run_for(500 * MS)?;
+        world.machines.iter_mut().for_each(|it| configure(&mut it.config.archive));
         world.order(MembershipChange::Split(5));
         world.run_until(20_000 * MS, "a stop", |world| world.outcome.stops > 0)?;
         world.is_archived()?.then_some(()).ok_or("the split has left writes out")?;
         world.run_until(20_000 * MS, "the split", |world| {
             world.members().iter().all(|it| world.machines[*it].shards() == 5)
         })?;
-        let left = world.left;
-        world.run_until(20_000 * MS, "writes", |world| world.left < left - 100)?;
-        check_no_gap(world)
+        Ok(world)
     }
 
     impl World {
@@ -252,6 +277,11 @@ mod tests {
     #[test]
     fn split_leaves_no_gap() {
         check(split_under_writes, 4, &[(Fault::SplitUnarchived, "left writes out")]);
+    }
+
+    #[test]
+    fn crash_before_the_first_cut_after_a_split_leaves_no_gap() {
+        assert!((0..12).any(|seed| cut_power_after_split(seed).unwrap()), "no seed gets there");
     }
 
     #[test]
