@@ -99,6 +99,11 @@ impl Shard {
         self.waiters.signal(db, &key);
     }
 
+    /// The live records in the shard's value files. After a split, its siblings share those files.
+    pub fn live_value_bytes(&self) -> u64 {
+        self.tier.as_ref().map_or(0, |tier| tier.usage().live_bytes)
+    }
+
     /// The values that commands on a thread have read since the last call.
     pub fn take_thread_misses(&mut self) -> u64 {
         self.tier.as_mut().map_or(0, |tier| std::mem::take(&mut tier.offload.thread_misses))

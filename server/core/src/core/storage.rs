@@ -211,7 +211,7 @@ impl Core {
                 return checkpoints.on_file_operation_done(context, store, result);
             }
             LogDone::Piece { order: request, piece } => {
-                return replication.on_chunk_read(context, &request, piece);
+                return replication.on_chunk_read(context, store, &request, piece);
             }
             LogDone::Verified { order, result } => {
                 replication.on_checkpoint_verified(context, store, checkpoints, &order, result);

@@ -36,6 +36,7 @@
 //! | 35 | a step of an online split | JSON; see `super::split` |
 //! | 36 | hot keys, or the repair of a cold value | see `routes/cold/peers.rs` |
 //! | 37 | subscribers follow this hand-over | the sender's term, their number: u64 each |
+//! | 38 | the size of a shard's values on disk, sent before its checkpoint | u64 |
 //!
 //! Kinds 32 and 33 carry a search request and its result.
 
@@ -76,6 +77,7 @@ pub(crate) const READ_POINT: u8 = 34;
 pub(crate) const ONLINE_SPLIT: u8 = 35;
 pub(crate) const COLD_VALUES: u8 = 36;
 pub(crate) const SUBSCRIBERS: u8 = 37;
+pub(crate) const VALUE_BYTES: u8 = 38;
 
 /// Whether a message refers to shards by their numbers, which a split changes.
 pub(crate) fn names_shards(message: &[u8]) -> bool {
@@ -85,6 +87,7 @@ pub(crate) fn names_shards(message: &[u8]) -> bool {
             &(OF_GROUP
                 | CHECKPOINT_CHUNK
                 | TRANSFER_PROGRESS
+                | VALUE_BYTES
                 | SHARD_REPORTS
                 | TARGET_PLACEMENT
                 | FOLLOWER_READY

@@ -12,6 +12,7 @@ use crate::mesh::kinds::{
     CORE_PORTS, CUT, DISK_FULL, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, READ_POINT, REMOVED,
     REPLICA_PORT, ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SHARD_REPORTS,
     SPLIT_VOTE, STALL_WARNING, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS,
+    VALUE_BYTES,
 };
 use crate::mesh::message::Message;
 use crate::routes::cold::messages::{ColdMessage, Step};
@@ -65,7 +66,7 @@ impl Replication {
             crate::mesh::kinds::SUBSCRIBERS => self.on_subscriber_notice(body),
             HEALTH => self.membership.health.on_report(from, body),
             STALL_WARNING => self.stall_warnings.on_received(context, from, shard),
-            CHECKPOINT_CHUNK | TRANSFER_PROGRESS => {
+            CHECKPOINT_CHUNK | TRANSFER_PROGRESS | VALUE_BYTES => {
                 self.on_transfer_message(context, checkpoints, (from, shard), kind, body)
             }
             _ => context.stats.group_messages_unknown += 1,

@@ -5,13 +5,14 @@
 //! less time.
 
 use engine::rng::Rng;
+use engine::tier::Mode;
 use replication::checkpoint::catalogue::parse_name;
 use replication::checkpoint::file::PAGE_BYTES;
 use replication::fault::{ExtraFault, Fault};
 
 use super::bounds::{MS, ask_once, leader, others, seen};
 use super::plan::Plan;
-use super::scripted::on_seeds;
+use super::scripted::{on_seeds, quiet_plan};
 use super::tests::plan;
 use super::world::World;
 use crate::planted::assert_detects;
@@ -233,6 +234,44 @@ fn one_checkpoint_suffices_although_writes_go_on() {
     run().unwrap();
     let result = ExtraFault::PinEndsWithTransfer.plant_in(run);
     assert!(result.as_ref().is_err_and(|it| it.contains("has received")), "{result:?}");
+}
+
+/// The leader has cold values, so the length of its checkpoint is unknown at first.
+fn disk_is_too_small(seed: u64) -> Result<(), String> {
+    let mut world = World::new(Plan { forgetful: true, ..quiet_plan(seed) })?;
+    for machine in &mut world.machines {
+        let tiering = &mut machine.config.tiering;
+        (tiering.mode, tiering.value_bytes_min) = (Mode::Always, 0);
+    }
+    world.start_all_again()?;
+    world.pass_time(3_000 * MS)?;
+    let (follower, mut rng) = (others(leader(&world))[0], Rng::new(seed));
+    let writer = world.open_client(leader(&world));
+    world.cut_off(follower);
+    for key in 0..50 {
+        let letters = (0..VALUE_BYTES).map(|_| char::from(b'a' + rng.below(26) as u8));
+        world.run_ok(writer, &format!("SET {key} {}", letters.collect::<String>()))?;
+    }
+    world.pass_time(2_000 * MS)?;
+    world.wires.of_machine(follower).into_iter().for_each(|wire| world.break_wire(wire));
+    let machine = &mut world.machines[follower];
+    machine.capacity_bytes = machine.node().map(|node| node.disk.used_bytes() + 400_000);
+    world.mend()?;
+    for _ in 0..500 {
+        world.pass_time(10 * MS)?;
+        let node = world.machines[follower].node().ok_or("the follower has stopped")?;
+        if !node.disk.values.state().files.is_empty() {
+            return Err("the follower stores values that cannot fit".into());
+        }
+    }
+    world.machines[follower].enlarge_disk();
+    world.pass_time(CAUGHT_UP_NS_MAX)?;
+    await_caught_up(&mut world, follower)
+}
+
+#[test]
+fn checkpoint_that_cannot_fit_is_refused_until_the_disk_has_room() {
+    on_seeds(2, disk_is_too_small).unwrap();
 }
 
 /// Returns how many seeds reached the scenario.

@@ -42,6 +42,8 @@ pub struct CatchUp {
     rate_limiter: RateLimiter,
     /// A checkpoint that another node is sending.
     receiving: Option<IncomingTransfer>,
+    /// The size on disk of the values in the next one, whose length its sender does not know.
+    announced_values: Option<(ShardId, u64)>,
     /// The delay after a checkpoint that could not be received.
     backoff: backoff::Backoff,
     log_cursors: BTreeMap<RemoteReplica, LogCursor>,

@@ -57,8 +57,10 @@ impl Replication {
             // The directory is busy, or the backoff is running. The sender will retry.
             None if checkpoints.uses_directory() || self.catch_up.backoff.waits(now_ns) => {}
             None if offset == 0 => {
-                let first_chunk = Piece { size, stamp, bytes: chunk };
-                self.catch_up.begin_receiving(context, from, shard, index, first_chunk);
+                if self.catch_up.check_disk_space(context, shard, size) {
+                    let first_chunk = Piece { size, stamp, bytes: chunk };
+                    self.catch_up.begin_receiving(context, from, shard, index, first_chunk);
+                }
             }
             None if is_injected(Fault::RestartUnsaid) => {}
             // The earlier chunks were lost in a restart.
@@ -239,6 +241,29 @@ impl CatchUp {
                 self.submit_receive_step(context);
             }
         }
+    }
+
+    /// Refuses a checkpoint that would fill the disk, and so stop the node's other shards. The old
+    /// replica cannot make room, since a majority may need its entries.
+    fn check_disk_space(&mut self, context: &Context, shard: ShardId, file_bytes: u64) -> bool {
+        let has_tiering = context.settings.tiering.writable_store().is_some();
+        let needed_bytes = match (file_bytes, self.announced_values.take()) {
+            (UNKNOWN_SIZE, Some((announced, bytes))) if announced == shard && has_tiering => bytes,
+            (UNKNOWN_SIZE, _) => 0,
+            _ => file_bytes,
+        };
+        let free_bytes = context.host.available_bytes(&context.config.dir).unwrap_or(u64::MAX);
+        if needed_bytes <= free_bytes || !context.config.multicore.join_checks_capacity {
+            return true;
+        }
+        let retry_s = self.backoff.on_failed(context.now.mono_ns) / 1_000_000_000;
+        tracing::error!(
+            core = context.id,
+            shard = shard.0,
+            "cannot catch up: the shard needs {needed_bytes} bytes, and the disk has {free_bytes} \
+             free; retrying in {retry_s} s. Enlarge the disk, or replace this node"
+        );
+        false
     }
 
     fn begin_receiving(

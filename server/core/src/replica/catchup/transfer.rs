@@ -2,6 +2,7 @@
 //! follower has written the previous one ([`super::receiving`]). The Raft snapshot message comes
 //! last.
 
+use archive::values::UNKNOWN_SIZE;
 use base::directory::orders::{Piece, PieceOrder};
 use base::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 use replication::buggify::{Point, takes_rare_path};
@@ -9,6 +10,7 @@ use replication::checkpoint::catalogue::file_name;
 use replication::fault::{Fault, is_injected};
 use replication::group::{NodeId, Role, SnapshotMeta};
 use replication::ids::{Index, ShardId};
+use replication::version::Version;
 
 use super::CatchUp;
 use super::OutgoingTransfer;
@@ -16,12 +18,15 @@ use super::pin::LogPin;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::kinds::{
-    CHECKPOINT_CHUNK, OF_GROUP, TRANSFER_CORRUPT, TRANSFER_DONE, TRANSFER_PROGRESS,
+    CHECKPOINT_CHUNK, OF_GROUP, TRANSFER_CORRUPT, TRANSFER_DONE, TRANSFER_PROGRESS, VALUE_BYTES,
 };
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
+
+/// From this cluster version on, a follower is told the size of the values that it will get.
+const SIZED_TRANSFERS: Version = Version(10);
 
 impl Replica {
     /// The index after which followers need all entries, during their transfers and just after.
@@ -62,6 +67,7 @@ impl Replication {
             (TRANSFER_PROGRESS, Some(index), Some(offset), _) => {
                 self.on_transfer_progress(context, from, shard, Index(index), offset);
             }
+            (VALUE_BYTES, Some(bytes), ..) => self.catch_up.announced_values = Some((shard, bytes)),
             _ => context.stats.group_messages_unknown += 1,
         }
     }
@@ -69,6 +75,7 @@ impl Replication {
     pub(crate) fn on_chunk_read(
         &mut self,
         context: &mut Context,
+        store: &Store,
         request: &PieceOrder,
         chunk: Result<Piece, String>,
     ) {
@@ -85,6 +92,16 @@ impl Replication {
                     && let Some(byte) = bytes.last_mut()
                 {
                     *byte ^= 1;
+                }
+                if (offset, size) == (0, UNKNOWN_SIZE)
+                    && replica.group.version() >= SIZED_TRANSFERS
+                    && let Some(data) = store.shards.get(shard.0.into())
+                {
+                    // Too high an estimate would refuse a catch-up that fits.
+                    let mean_bytes =
+                        context.settings.tiering.usage().live_bytes / context.shard_count() as u64;
+                    let value_bytes = data.live_value_bytes().min(mean_bytes).to_le_bytes();
+                    self.links.send(to, shard, &[&value_bytes[..], &[VALUE_BYTES]].concat());
                 }
                 let mut message = Vec::with_capacity(bytes.len() + 33);
                 for number in [index.0, size, stamp, offset] {
