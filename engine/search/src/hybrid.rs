@@ -40,7 +40,7 @@ struct Similarity<'a> {
     vector: &'a [u8],
     filter: Option<&'a [u8]>,
     neighbors: Option<usize>,
-    radius: Option<f32>,
+    radius: Option<f64>,
     effort: Option<usize>,
     is_exact: bool,
 }
@@ -57,8 +57,12 @@ impl Hybrid {
         accept_alias(request, &mut args, TEXT)?;
         let similarity = Similarity::parse(request, expect_clause(&mut args, "VSIM")?)?;
         let mut window = similarity.neighbors.unwrap_or(0).max(20);
-        let fusion = Fusion::parse(request, &mut args, &mut window)?;
         let (options, mut steps) = request.parse_options(args)?;
+        let mut clauses = Vec::from_iter(steps.extract_if(.., |(name, _)| name == "COMBINE"));
+        if clauses.len() > 1 {
+            return Err(bad("COMBINE", "It may be given only once"));
+        }
+        let fusion = Fusion::parse(request, clauses.pop().map(|it| it.1), &mut window)?;
         if !steps.iter().any(|(name, _)| name == "LOAD") {
             request.add_column("__key", Origin::Key)?;
             if !request.columns.iter().any(|it| it.origin == Origin::Fused(COMBINED)) {
@@ -118,12 +122,15 @@ impl Hybrid {
 }
 
 impl Fusion {
-    fn parse(request: &mut Request, args: &mut Words<'_>, window: &mut usize) -> Result<Fusion> {
+    fn parse(
+        request: &mut Request,
+        mut clause: Option<Words<'_>>,
+        window: &mut usize,
+    ) -> Result<Fusion> {
         let (mut constant, mut weights, mut is_linear) = (60.0, [None; 2], false);
-        if args.accept("COMBINE") {
-            is_linear = args.choice("COMBINE", &[("RRF", false), ("LINEAR", true)])?;
-            let has_list = args.clone().number::<usize>("").is_ok();
-            let mut list = if has_list { args.list("COMBINE")? } else { Words(&[]) };
+        if let Some(args) = &mut clause {
+            let mut list;
+            (is_linear, list) = fusion_method(args)?;
             while let Some((option, given)) = list.keyword() {
                 match (option.as_str(), is_linear) {
                     ("WINDOW", _) => *window = list.number_in(&option, 1, RESULTS_MAX)?,
@@ -179,7 +186,7 @@ impl<'a> Similarity<'a> {
         while let Some((name, given)) = list.keyword() {
             match (clause_name, name.as_str()) {
                 ("KNN", "K") => self.neighbors = Some(list.number_in(&name, 1, RESULTS_MAX)?),
-                ("RANGE", "RADIUS") => self.radius = Some(list.number_in(&name, 0.0, f32::MAX)?),
+                ("RANGE", "RADIUS") => self.radius = Some(list.number_in(&name, 0.0, f64::MAX)?),
                 (_, "EF_RUNTIME") => self.effort = Some(list.number_in(&name, 1, RESULTS_MAX)?),
                 (_, "EPSILON" | "BATCH_SIZE" | "SHARD_K_RATIO") => {
                     list.number_in(&name, 0.0, 1e9)?;
@@ -210,11 +217,24 @@ impl<'a> Similarity<'a> {
             self.vector.strip_prefix(b"$").ok_or_else(|| bad("VSIM", "Expected a $parameter"))?;
         let mut query = VectorQuery::new(field, kind, options.parameter(name)?)?;
         query.neighbors = self.radius.is_none().then(|| self.neighbors.unwrap_or(10).min(window));
-        query.radius = self.radius.unwrap_or(f32::INFINITY);
+        query.radius = self.radius.unwrap_or(f64::INFINITY);
         query.effort = self.effort.unwrap_or(query.effort);
         query.is_exact |= self.is_exact;
         Ok(query)
     }
+}
+
+/// Moves past the arguments of COMBINE.
+pub(crate) fn skip_fusion(args: &mut Words<'_>) -> Result<()> {
+    fusion_method(args)?;
+    if args.accept("YIELD_SCORE_AS") { args.value("YIELD_SCORE_AS").map(drop) } else { Ok(()) }
+}
+
+/// Whether the method is LINEAR, and its options.
+fn fusion_method<'a>(args: &mut Words<'a>) -> Result<(bool, Words<'a>)> {
+    let is_linear = args.choice("COMBINE", &[("RRF", false), ("LINEAR", true)])?;
+    let has_list = args.clone().number::<usize>("").is_ok();
+    Ok((is_linear, if has_list { args.list("COMBINE")? } else { Words(&[]) }))
 }
 
 fn subquery(
@@ -223,7 +243,8 @@ fn subquery(
     options: &Options<'_>,
     limit: usize,
 ) -> Result<Request> {
-    let query = Query::parse(&request.schema, text, options)?;
+    // As in Redis, tags only filter here.
+    let query = Query { has_scored_tags: false, ..Query::parse(&request.schema, text, options)? };
     if query.vector.is_some() {
         return Err(
             "Vector expressions are not allowed in the SEARCH or FILTER of FT.HYBRID".into()

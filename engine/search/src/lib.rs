@@ -34,7 +34,7 @@ mod tokens;
 pub mod vector;
 mod words;
 
-pub use tokens::lowercase;
+pub use tokens::{fold_characters, lowercase};
 
 /// An error is the text of a reply. Like Redis's search errors, it has no code.
 pub type Result<T> = std::result::Result<T, String>;

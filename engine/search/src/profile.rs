@@ -2,7 +2,7 @@
 //! estimated time. The counts follow the number of results in a shard's [`Partial`].
 
 use crate::Result;
-use crate::query::{Node, Pattern, Query};
+use crate::query::{Node, Query};
 use crate::request::{Command, Request};
 use crate::rows::Partial;
 use crate::words::{Words, unsupported};
@@ -93,8 +93,8 @@ fn describe(node: &Node, query: &Query) -> (&'static str, Option<String>) {
         Node::Phrase { slots, .. } => {
             ("TEXT", Some(Vec::from_iter(slots.iter().flatten().map(word)).join(" ")))
         }
-        Node::Tags { patterns, .. } => {
-            ("TAG", Some(Vec::from_iter(patterns.iter().map(Pattern::text)).join("|")))
+        Node::Tags(tags) => {
+            ("TAG", Some(Vec::from_iter(tags.clone().map(|at| query.tags[at].1.text())).join("|")))
         }
         Node::Numbers { min, max, .. } => ("NUMERIC", Some(format!("{min:?} - {max:?}"))),
         Node::Circle { .. } => ("GEO", None),

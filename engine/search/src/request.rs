@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use crate::Result;
 use crate::aggregate::Pipeline;
 use crate::highlight::Highlighting;
-use crate::hybrid::{COMBINED, Hybrid};
+use crate::hybrid::{COMBINED, Hybrid, skip_fusion};
 use crate::index::scoring::{SCORERS, Scorer};
 use crate::limits::{
     CLAUSES_MAX, COLUMNS_MAX, CURSOR_IDLE_MS_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT,
@@ -92,7 +92,7 @@ pub struct Column {
     pub(crate) origin: Origin,
     /// LOAD or RETURN names it.
     pub(crate) is_loaded: bool,
-    /// Steps see its text in lower case.
+    /// Steps see its text case-folded.
     pub(crate) is_folded: bool,
 }
 
@@ -210,7 +210,18 @@ impl Request {
     /// Nodes read the same arguments alike if they have the same value.
     pub fn parser_id(&self) -> u64 {
         let db = self.labels.as_ref().map(|(db, _)| u64::from(*db));
-        db.unwrap_or(self.schema.id ^ u64::from(self.default_dialect - 1))
+        let reading = u64::from(self.default_dialect - 1) | u64::from(self.scores_tags()) << 8;
+        db.unwrap_or(self.schema.id ^ reading)
+    }
+
+    /// Whether the reply depends on the scores of tags, which nodes before cluster version 10 lack.
+    pub fn scores_tags(&self) -> bool {
+        self.query.has_scored_tags && self.uses_scores()
+    }
+
+    /// Reads the query as those nodes do.
+    pub fn ignore_tag_scores(&mut self) {
+        self.query.has_scored_tags = false;
     }
 
     /// The least cluster version whose nodes can all parse the request.
@@ -246,13 +257,23 @@ impl Request {
         if let Some(hybrid) = &self.hybrid {
             return hybrid.queries[0].needs_statistics();
         }
+        self.query.scored_count() > 0 && self.uses_scores() && !self.is_ranked_by_one_tag()
+    }
+
+    /// Any statistics then give the same order, which saves the first pass.
+    pub(crate) fn is_ranked_by_one_tag(&self) -> bool {
+        self.scores_tags()
+            && self.query.scored_count() == 1
+            && !self.shape.has_score
+            && self.schema.score_field.is_none()
+    }
+
+    fn uses_scores(&self) -> bool {
         let is_ranked = self.command == Command::Search
             && self.sort.is_none()
             && self.limit > 0
             && self.query.vector.is_none();
-        !self.query.terms.is_empty()
-            && self.scorer.weighs_terms()
-            && (is_ranked || self.shape.has_score)
+        self.scorer.weighs_terms() && (is_ranked || self.shape.has_score)
     }
 
     /// The number of best rows that each shard returns. `None` for all.
@@ -335,6 +356,7 @@ impl Request {
             }
             let is_known = match self.command {
                 Command::Search => skip_search_option(&option, &mut words)?,
+                Command::Hybrid if option == "COMBINE" => skip_fusion(&mut words).map(|()| true)?,
                 _ => Pipeline::skip_step(&option, &mut words)?,
             };
             if !is_known {
@@ -388,7 +410,7 @@ impl Request {
             return first;
         }
         // Nodes of earlier releases use dialect 1. They must refuse a query whose meaning differs.
-        let plan = |it: &Query| format!("{:?}{:?}", it.root, it.terms);
+        let plan = |it: &Query| format!("{:?}{:?}{:?}", it.root, it.terms, it.tags);
         if first.as_ref().map(plan) != second.as_ref().map(plan) {
             self.default_dialect = 2;
         }

@@ -141,6 +141,11 @@ impl Schema {
             schema.prefixes.push(Vec::new());
         }
         while !args.0.is_empty() {
+            // FT.ALTER keeps these words before a name that is also an option. No type is `ADD`.
+            let mut ahead = args.clone();
+            if !schema.fields.is_empty() && ahead.accept("SCHEMA") && ahead.accept("ADD") {
+                (args, schema.cluster_version) = (ahead, 10);
+            }
             schema.add_field(Field::parse(&mut args, schema.key_type)?)?;
         }
         if schema.fields.is_empty() {
@@ -175,7 +180,7 @@ impl Schema {
             .map(|it| it.0)
     }
 
-    /// Whether a field's text is sorted in lower case. JSON never is.
+    /// Whether a field's text is sorted case-folded. JSON never is.
     pub(crate) fn is_sorted_folded(&self, field: usize) -> bool {
         let field = &self.fields[field];
         let is_text = matches!(field.kind, FieldKind::Text { .. } | FieldKind::Tag { .. });
@@ -215,7 +220,7 @@ impl Schema {
             self.text_fields.push((at, weight));
         }
         if at >= VERSION_8_FIELDS_MAX || matches!(field.kind, FieldKind::GeoShape { .. }) {
-            self.cluster_version = 9;
+            self.cluster_version = self.cluster_version.max(9);
         }
         self.fields.push(field);
         Ok(())

@@ -3,11 +3,13 @@
 //! The edges of a spherical polygon are arcs of great circles. A gnomonic projection makes those
 //! straight, so the planar predicates of the crate `geo` serve both coordinate systems.
 
-use geo::line_intersection::LineIntersection;
-use geo::sweep::{Cross, Intersections};
+mod edges;
+
+pub(crate) use edges::Relation;
+use edges::{EdgeTree, is_simple, rings};
 use geo::{
-    BoundingRect, Contains, Coord, CoordsIter, Intersects, Line, LineString, MapCoords, Point,
-    Polygon, Rect, Relate, RemoveRepeatedPoints,
+    BoundingRect, Contains, Coord, CoordsIter, Intersects, LineString, MapCoords, Point, Polygon,
+    Rect, Relate, RemoveRepeatedPoints,
 };
 use wkt::TryFromWkt;
 
@@ -30,14 +32,6 @@ pub(crate) struct Shape {
     extent: Extent,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Relation {
-    Within,
-    Contains,
-    Intersects,
-    Disjoint,
-}
-
 pub(crate) const RELATIONS: &[(&str, Relation)] = &[
     ("WITHIN", Relation::Within),
     ("CONTAINS", Relation::Contains),
@@ -51,6 +45,8 @@ pub(crate) struct ShapeQuery {
     shape: Shape,
     /// A spherical shape in the plane that touches its center.
     planar: Figure,
+    /// Those of `planar`, if it is a polygon.
+    edges: Option<EdgeTree>,
 }
 
 #[derive(Clone, Debug)]
@@ -72,15 +68,6 @@ enum Extent {
 /// A unit vector from the center of the Earth.
 #[derive(Clone, Copy, Debug)]
 struct Direction([f64; 3]);
-
-/// An edge of a polygon, with its place in its ring.
-#[derive(Clone)]
-struct Edge {
-    line: Line,
-    ring: usize,
-    position: usize,
-    next_position: usize,
-}
 
 impl Shape {
     /// Parses the well-known text (WKT) of a point or a valid polygon.
@@ -120,25 +107,17 @@ impl Shape {
 
 impl ShapeQuery {
     pub fn new(relation: Relation, shape: Shape) -> ShapeQuery {
-        ShapeQuery { relation, planar: shape.planar(), shape }
+        let planar = shape.planar();
+        let edges = if let Figure::Polygon(it) = &planar { Some(EdgeTree::new(it)) } else { None };
+        ShapeQuery { relation, shape, planar, edges }
     }
 
     /// Whether `stored` has the relation to the query's shape. Adds the estimated time to `ns`.
     pub fn matches(&self, stored: &Shape, ns: &mut usize) -> bool {
         *ns += 50;
-        let mut holds = |stored: &Figure, given: &Figure| {
-            let has_point = [stored, given].iter().any(|it| matches!(it, Figure::Point(_)));
-            *ns += (stored.point_count() + given.point_count()) * if has_point { 10 } else { 500 };
-            match self.relation {
-                Relation::Within => given.contains(stored),
-                Relation::Contains => stored.contains(given),
-                Relation::Intersects => stored.intersects(given),
-                Relation::Disjoint => !stored.intersects(given),
-            }
-        };
         match (self.shape.extent, stored.extent) {
             (Extent::Flat(a), Extent::Flat(b)) if a.intersects(&b) => {
-                holds(&stored.figure, &self.planar)
+                self.matches_planar(&stored.figure, ns)
             }
             (
                 Extent::Cap { center, radius },
@@ -146,12 +125,43 @@ impl ShapeQuery {
             ) if center.angle_to(other) <= radius + other_radius + MARGIN_RADIANS => {
                 let reach = center.angle_to(other) + other_radius;
                 if reach.to_degrees() <= 2.0 * RADIUS_DEGREES_MAX {
-                    return holds(&stored.figure.projected(center), &self.planar);
+                    return self.matches_planar(&stored.figure.projected(center), ns);
                 }
                 let middle = center.halfway_to(other);
-                holds(&stored.figure.projected(middle), &self.shape.figure.projected(middle))
+                self.compare(
+                    &stored.figure.projected(middle),
+                    &self.shape.figure.projected(middle),
+                    ns,
+                )
             }
             _ => self.relation == Relation::Disjoint,
+        }
+    }
+
+    fn matches_planar(&self, stored: &Figure, ns: &mut usize) -> bool {
+        let found = self.edges.as_ref().and_then(|edges| match stored {
+            Figure::Point(point) => Some(edges.relate_point(point.0, ns)),
+            Figure::Polygon(polygon) => edges.relate_polygon(polygon, ns),
+        });
+        match (found, self.relation) {
+            (None, Relation::Intersects | Relation::Disjoint) if self.edges.is_some() => {
+                self.relation == Relation::Intersects
+            }
+            (None, _) => self.compare(stored, &self.planar, ns),
+            (Some(found), Relation::Intersects) => found != Relation::Disjoint,
+            (Some(found), wanted) => found == wanted,
+        }
+    }
+
+    /// Takes time for all points of both figures.
+    fn compare(&self, stored: &Figure, given: &Figure, ns: &mut usize) -> bool {
+        let has_point = [stored, given].iter().any(|it| matches!(it, Figure::Point(_)));
+        *ns += (stored.point_count() + given.point_count()) * if has_point { 10 } else { 500 };
+        match self.relation {
+            Relation::Within => given.contains(stored),
+            Relation::Contains => stored.contains(given),
+            Relation::Intersects => stored.intersects(given),
+            Relation::Disjoint => !stored.intersects(given),
         }
     }
 }
@@ -266,44 +276,4 @@ impl Direction {
         let chord = std::array::from_fn(|at| self.0[at] - other.0[at]);
         2.0 * (Direction(chord).dot(chord).sqrt() / 2.0).min(1.0).asin()
     }
-}
-
-impl Cross for Edge {
-    type Scalar = f64;
-
-    fn line(&self) -> Line {
-        self.line
-    }
-}
-
-fn rings(polygon: &Polygon) -> impl Iterator<Item = &LineString> {
-    [polygon.exterior()].into_iter().chain(polygon.interiors())
-}
-
-/// Whether only consecutive edges meet, and each hole lies in the polygon and in no other hole.
-/// The validation of `geo` would take quadratic time.
-fn is_simple(polygon: &Polygon) -> bool {
-    let edges = rings(polygon).enumerate().flat_map(|(ring, points)| {
-        points.lines().enumerate().map(move |(position, line)| Edge {
-            line,
-            ring,
-            position,
-            next_position: (position + 1) % (points.0.len() - 1),
-        })
-    });
-    let meet_properly = |(a, b, meeting): (Edge, Edge, LineIntersection<f64>)| {
-        matches!(meeting, LineIntersection::SinglePoint { .. })
-            && a.ring == b.ring
-            && (a.next_position == b.position || b.next_position == a.position)
-    };
-    let areas = Vec::from_iter(
-        rings(polygon).map(|ring| (ring.bounding_rect(), Polygon::new(ring.clone(), Vec::new()))),
-    );
-    let lies_in = |point: Coord, (bounds, area): &(Option<Rect>, Polygon)| {
-        bounds.is_some_and(|it| it.intersects(&point)) && area.contains(&point)
-    };
-    Intersections::from_iter(edges).all(meet_properly)
-        && polygon.interiors().iter().all(|hole| {
-            lies_in(hole[0], &areas[0]) && !areas[1..].iter().any(|it| lies_in(hole[0], it))
-        })
 }

@@ -15,11 +15,24 @@ pub trait Source {
 pub trait Document {
     fn expires_at_ms(&self) -> Option<i64>;
 
+    /// The earliest expiry among the fields that are still shown.
+    fn field_expires_at_ms(&self) -> Option<i64> {
+        None
+    }
+
     /// Visits the values to index. A JSON array yields its elements.
     fn values(&self, identifier: &str, visit: &mut dyn FnMut(Scalar<'_>));
 
     /// Appends the vectors at an identifier. False if a value is not a vector of this field.
     fn vectors(&self, identifier: &str, field: &VectorField, out: &mut Vec<f32>) -> bool;
+
+    /// As [`Document::vectors`] for a FLOAT64 field, in its full precision.
+    fn doubles(&self, identifier: &str, field: &VectorField, out: &mut Vec<f64>) -> bool {
+        let mut floats = Vec::new();
+        let is_valid = self.vectors(identifier, field, &mut floats);
+        out.extend(floats.into_iter().map(f64::from));
+        is_valid
+    }
 
     /// Visits the text that a query returns, or `None` for a JSON null. `as_array` asks for all
     /// matches of a path, instead of the first.

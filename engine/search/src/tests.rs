@@ -185,7 +185,8 @@ fn queries_match_and_rank() {
         ("big dogs | covid 19", "DIALECT 1 SORTBY n", "24"),
         ("do* big|covid", "DIALECT 1", "2"),
         ("@g:{dark\\-blue}", "", "1"),
-        ("@g:{ RED | \"\" }", "", "123"),
+        // The rarer tag comes first, and then the shorter document.
+        ("@g:{ RED | \"\" }", "", "312"),
         ("@g:{*blu*}", "", "1"),
         ("ismissing(@g)", "", "4"),
         ("@n:[(-2 +inf]", "", "13"),

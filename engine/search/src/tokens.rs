@@ -76,11 +76,30 @@ pub fn unescape(mut text: &[u8]) -> Vec<u8> {
 /// Folds each character without regard to its place, so that a prefix folds as its word does.
 /// Both small sigmas become one.
 pub fn lowercase(text: &[u8]) -> Token {
+    map_letters(text, |it| if it == 'ς' { 'σ' } else { it }.to_lowercase())
+}
+
+/// Unicode's full case folding, for sorting and grouping: `ß` becomes `ss`.
+pub fn fold_case(text: &[u8]) -> Token {
+    map_letters(text, folded)
+}
+
+/// The folding of Redis's suggestions, which keeps the first character of each result: `ß` becomes
+/// `s`, and `İ` becomes `i`.
+pub fn fold_characters(text: &[u8]) -> Token {
+    map_letters(text, |it| folded(it).take(1))
+}
+
+/// Letters fold alike if their capitals are equal. Unicode's one exception is the dotless `ı`.
+fn folded(letter: char) -> impl Iterator<Item = char> {
+    let capitals = letter.to_lowercase().flat_map(char::to_uppercase);
+    capitals.flat_map(char::to_lowercase).map(move |it| if letter == 'ı' { letter } else { it })
+}
+
+fn map_letters<I: Iterator<Item = char>>(text: &[u8], map: impl Fn(char) -> I) -> Token {
     match str::from_utf8(text) {
         Ok(text) if !text.is_ascii() => {
-            let folded = text.chars().flat_map(char::to_lowercase);
-            let folded: String = folded.map(|it| if it == 'ς' { 'σ' } else { it }).collect();
-            Token::from_slice(folded.as_bytes())
+            Token::from_slice(String::from_iter(text.chars().flat_map(map)).as_bytes())
         }
         _ => text.iter().map(u8::to_ascii_lowercase).collect(),
     }

@@ -298,12 +298,10 @@ pub(super) fn removal(table: &Table, name: &[u8]) -> Vec<Edit> {
 
 /// FT.ALTER appends the arguments to the definition, so they must mean the same there as alone.
 fn add_fields((name, record): (&[u8], &[u8]), fields: &[&[u8]]) -> search::Result<Vec<Edit>> {
-    let alone = Schema::parse(name, &[&[&b"SCHEMA"[..]], fields].concat())?;
-    let (old, first) = (Schema::arguments_of(record), &alone.fields[0].identifier);
+    Schema::parse(name, &[&[&b"SCHEMA"[..]], fields].concat())?;
+    let mut old = Schema::arguments_of(record);
     if Schema::parse(name, &old)?.fields.last().is_some_and(|last| last.takes_option(fields)) {
-        return Err(format!(
-            "The field `{first}` would be read as an option of the last field: recreate the index"
-        ));
+        old.extend([&b"SCHEMA"[..], b"ADD"]);
     }
     define(name, &[&old, fields].concat())
 }

@@ -1,6 +1,6 @@
 //! Presents hashes and JSON values to indexes. Reading them is no access for eviction.
 
-use json::{Path, Value};
+use json::{Array, Path, Value};
 use search::schema::KeyType;
 use search::source::{Document, Scalar, Source};
 use search::vector::VectorField;
@@ -51,7 +51,7 @@ impl Source for Keys<'_> {
         let Some(value) = entry.resident() else { return };
         match (key_type, value) {
             (KeyType::Hash, ValueRef::Hash(hash)) => visit(&Hash(entry, hash.into())),
-            (KeyType::Hash, ValueRef::ExpiringHash(hash)) => {
+            (KeyType::Hash, ValueRef::ExpiringHash(hash)) if !hash.live(self.now_ms).is_empty() => {
                 visit(&Hash(entry, hash.live(self.now_ms)))
             }
             (KeyType::Json, ValueRef::Extension(value)) if value.kind().id == TYPE.id => {
@@ -86,12 +86,20 @@ impl Document for Hash<'_> {
         self.0.expires_at_ms()
     }
 
+    fn field_expires_at_ms(&self) -> Option<i64> {
+        self.1.next_deadline_ms()
+    }
+
     fn values(&self, field: &str, visit: &mut dyn FnMut(Scalar<'_>)) {
         self.1.get(field.as_bytes()).map(Scalar::Text).into_iter().for_each(visit);
     }
 
     fn vectors(&self, field: &str, kind: &VectorField, out: &mut Vec<f32>) -> bool {
         self.1.get(field.as_bytes()).is_none_or(|blob| kind.decode(blob, out))
+    }
+
+    fn doubles(&self, field: &str, kind: &VectorField, out: &mut Vec<f64>) -> bool {
+        self.1.get(field.as_bytes()).is_none_or(|blob| kind.decode_doubles(blob, out))
     }
 
     fn render(&self, field: &str, _: bool, visit: &mut dyn FnMut(Option<&[u8]>)) {
@@ -112,6 +120,24 @@ impl<'a> Json<'a> {
             .values(self.1, &mut json::Budget::new(PATH_STEPS_MAX))
             .ok()
     }
+
+    fn read_vectors<T>(
+        &self,
+        path: &str,
+        kind: &VectorField,
+        out: &mut Vec<T>,
+        read_array: fn(Array<'a>, &mut Vec<T>) -> bool,
+    ) -> bool {
+        let read = |value| match value {
+            Value::Array(array) => {
+                array.len() == kind.dimensions
+                    && out.len() < 8 * PATH_STEPS_MAX
+                    && read_array(array, out)
+            }
+            other => matches!(other, Value::Null),
+        };
+        self.matches(path).is_some_and(|values| values.into_iter().all(read))
+    }
 }
 
 impl Document for Json<'_> {
@@ -130,17 +156,15 @@ impl Document for Json<'_> {
 
     fn vectors(&self, path: &str, kind: &VectorField, out: &mut Vec<f32>) -> bool {
         let start = out.len();
-        let read = |value| match value {
-            Value::Array(array) => {
-                array.len() == kind.dimensions
-                    && out.len() < 8 * PATH_STEPS_MAX
-                    && array.read_floats(out)
-            }
-            other => matches!(other, Value::Null),
-        };
-        let is_valid = self.matches(path).is_some_and(|values| values.into_iter().all(read));
+        let is_valid = self.read_vectors(path, kind, out, Array::read_floats);
         kind.round(&mut out[start..]);
         is_valid
+    }
+
+    fn doubles(&self, path: &str, kind: &VectorField, out: &mut Vec<f64>) -> bool {
+        self.read_vectors(path, kind, out, |array, out| {
+            array.iter().all(|item| item.as_number().map(|it| out.push(it.as_f64())).is_some())
+        })
     }
 
     fn render(&self, path: &str, as_array: bool, visit: &mut dyn FnMut(Option<&[u8]>)) {

@@ -3,8 +3,8 @@
 //! Every change queues its key, whatever its cause: a command, expiry, a replicated entry or an
 //! undo. Queued keys are indexed in slices. A flush or a swap starts the indexes again.
 //!
-//! Invariant: a query reads an index only while no key is queued or partly indexed, and
-//! its backfill is done.
+//! Invariant: a query reads an index only while no key is queued or partly indexed, its backfill is
+//! done, and it has no expired hash field.
 //!
 //! Invariant: only *busy* indexes have work left, or memory that is not yet counted. So a write
 //! costs nothing in the indexes that do not cover its key.
@@ -60,6 +60,8 @@ pub struct Indexes {
     is_idle: bool,
     /// The Unix time that a write gets as its time of use.
     now_ms: i64,
+    /// The Unix time that an indexing failure gets.
+    now_us: i64,
     /// The memory counted in the shard's `data_bytes`, and the memory waiting to be freed.
     bytes: usize,
     pub(crate) garbage_bytes: usize,
@@ -137,7 +139,7 @@ impl Indexes {
         database: &Database,
         update: impl FnOnce(&mut Indexes, &Keys<'_>),
     ) {
-        // Hide no expired hash fields: they stay indexed until their deletion is logged.
+        // Hide no expired hash fields: they stay indexed until a query, or until their deletion.
         let keys = Keys { table: &database.table, now_ms: i64::MIN };
         if self.is_reset || !Arc::ptr_eq(&self.table, &catalog.table) {
             self.sync_with_catalog(catalog, &keys);
@@ -200,6 +202,7 @@ impl Indexes {
     fn update_accounts(&mut self) {
         for at in &self.busy {
             let active = &mut self.active[*at];
+            active.index.date_failure(self.now_us.max(self.now_ms.saturating_mul(1000)));
             let garbage_bytes = active.index.garbage_bytes();
             let bytes = active.index.memory_bytes() - garbage_bytes;
             self.bytes = self.bytes + bytes - active.bytes;
@@ -209,6 +212,20 @@ impl Indexes {
             active.is_busy = !self.is_idle || active.index.has_waste();
         }
         self.busy.retain(|at| self.active[*at].is_busy);
+    }
+
+    /// Indexes documents again without their expired fields. False if the budget ends first.
+    fn remove_expired_fields(&mut self, at: usize, keys: &Keys<'_>, budget: &mut Budget) -> bool {
+        let ActiveIndex { index, is_busy, .. } = &mut self.active[at];
+        while let Some(key) = index.key_with_expired_field(keys.now_ms).map(Key::from) {
+            if budget.is_spent() || !index.is_finished() {
+                return false;
+            }
+            self.is_idle = false;
+            self.busy.extend((!std::mem::replace(is_busy, true)).then_some(at));
+            index.update(keys, &key, Cause::Write, budget);
+        }
+        true
     }
 
     fn index_queued(&mut self, keys: &Keys<'_>, budget: &mut Budget) {
@@ -294,6 +311,11 @@ impl Shard {
     /// Sets the time at which the changes that are indexed next count as uses of their indexes.
     pub fn set_index_time(&mut self, now_ms: i64) {
         self.indexes.iter_mut().for_each(|it| it.now_ms = now_ms);
+    }
+
+    /// Sets a finer time for the next indexing failures, which orders those of different shards.
+    pub fn set_index_failure_time(&mut self, now_us: i64) {
+        self.indexes.iter_mut().for_each(|it| it.now_us = now_us);
     }
 
     /// The Unix time of the last query or write of an index. `None` while one is not indexed yet.
@@ -456,12 +478,13 @@ impl ShardQuery {
         let indexes = shard.indexes.as_mut().ok_or(super::catalog::UNKNOWN)?;
         let at = indexes.position(&request.schema).ok_or(super::catalog::UNKNOWN)?;
         indexes.active[at].used_ms = now_ms;
+        let table = &shard.databases[0].table;
+        let is_current = indexes.remove_expired_fields(at, &Keys { table, now_ms }, budget);
         let ActiveIndex { index, backfill, .. } = &indexes.active[at];
-        let is_partial = backfill.is_some() || !index.is_finished();
+        let is_partial = backfill.is_some() || !index.is_finished() || !is_current;
         if !indexes.queue.is_empty() || is_partial && request.command != Command::Info {
             return Ok(None);
         }
-        let table = &shard.databases[0].table;
         while let Some(request) = request.scans(statistics).get(self.scans_done) {
             let view = View { request, index, source: &Keys { table, now_ms } };
             let statistics = if self.scans_done == 0 { statistics } else { &[] };

@@ -22,6 +22,15 @@ const OTHER_SIZES: &str = "offset_vectors_sz_mb doc_table_size_mb sortable_value
 const GC_STATS: &str = "bytes_collected total_ms_run total_cycles average_cycle_time_ms \
                         last_run_time_ms gc_numeric_trees_missed gc_blocks_denied";
 
+/// The position of the counts of [`cursor_counts`], after those of the shards.
+const CURSOR_COUNTS: usize = IndexStat::UnreadKeys as usize + 1;
+
+/// One core's part of the result: its open cursors, its limit for an index, and those of this one.
+pub fn cursor_counts(total: usize, index_capacity: usize, index_total: usize) -> Partial {
+    let counts = [0; CURSOR_COUNTS].into_iter().chain([total, index_capacity, index_total]);
+    Partial { counts: counts.map(|it| it as f64).collect(), chunks: Vec::new() }
+}
+
 pub fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
     let stat = |it: IndexStat| partial.count(it as usize);
     let (count, megabytes) =
@@ -60,10 +69,11 @@ pub fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
         ("number_of_uses", Count(0)),
         ("cleaning", Count(0)),
         ("gc_stats", Map(zeros(GC_STATS).collect())),
-        ("cursor_stats", zero_counts("global_idle global_total index_capacity index_total")),
+        ("cursor_stats", cursor_stats(partial)),
     ]);
     all.extend(schema.has_custom_stopwords.then(|| ("stopwords_list", texts(&schema.stopwords))));
-    let last_failure = partial.items().min().unwrap_or_default();
+    let time_us = |row| Cells(row).nth(2).and_then(Cell::number).unwrap_or(0.0) as i64;
+    let last_failure = partial.items().max_by_key(|row| (time_us(row), *row)).unwrap_or_default();
     all.extend([
         ("dialect_stats", zero_counts("dialect_1 dialect_2 dialect_3 dialect_4")),
         ("Index Errors", errors(count(IndexStat::Failures), last_failure)),
@@ -71,6 +81,13 @@ pub fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
         ("vector_backlog", count(IndexStat::VectorBacklog)),
     ]);
     Map(all).write(reply);
+}
+
+/// A cursor is read in one step, so all are idle.
+fn cursor_stats(partial: &Partial) -> Item<'static> {
+    let names =
+        [("global_idle", 0), ("global_total", 0), ("index_capacity", 1), ("index_total", 2)];
+    Map(names.map(|(name, at)| (name, Count(partial.count(CURSOR_COUNTS + at) as usize))).into())
 }
 
 fn zero_counts(names: &'static str) -> Item<'static> {

@@ -3,7 +3,7 @@
 //! A set is spread over several records by the hash of each pair's first word. So an edit logs a
 //! small part of it, and a lookup reads the records themselves: no core keeps a parsed copy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use search::limits::PATTERN_BYTES_MAX;
 use search::lowercase;
@@ -26,6 +26,9 @@ const PART_COUNT: u8 = 32;
 
 /// The rest of the system keyspace is left to users, libraries and definitions.
 const BYTES_MAX: usize = SYSTEM_BYTES_MAX / 2;
+
+/// The size of a pair in a record, without its words.
+const PAIR_BYTES: usize = 10;
 
 pub type Pair<'a> = (&'a [u8], &'a [u8]);
 
@@ -60,23 +63,28 @@ impl<'a> PairSet<'a> {
     where
         'a: 'p,
     {
-        let mut parts = BTreeMap::<u8, BTreeSet<Pair<'_>>>::new();
-        for pair in pairs {
-            let part = parts.entry(part_of(pair.0)).or_insert_with_key(|part| {
-                let record = self.table.get(&self.record_name(*part));
-                record.into_iter().flat_map(|record| pairs_in(record)).collect()
-            });
-            _ = if adds { part.insert(pair) } else { part.remove(&pair) };
-        }
-        let encode = |(part, pairs): (u8, BTreeSet<Pair<'_>>)| {
-            let mut record = Vec::new();
-            pairs
-                .into_iter()
-                .flat_map(<[_; 2]>::from)
-                .for_each(|it| Cell::Text(it).put(&mut record));
-            (self.record_name(part), (!record.is_empty()).then(|| record.into()))
+        let mut parts = vec![Vec::new(); PART_COUNT.into()];
+        pairs.for_each(|pair| parts[usize::from(part_of(pair.0))].push(pair));
+        let edit = |(part, mut changed): (u8, Vec<Pair<'p>>)| {
+            changed.sort_unstable();
+            changed.dedup();
+            let (name, mut record) = (self.record_name(part), Vec::new());
+            let mut old = pairs_in(self.table.get(&name).map_or(&[], |it| it)).peekable();
+            let mut put = |(first, second): Pair<'_>| {
+                Cell::Text(first).put(&mut record);
+                Cell::Text(second).put(&mut record);
+            };
+            for pair in changed {
+                std::iter::from_fn(|| old.next_if(|it| *it < pair)).for_each(&mut put);
+                old.next_if_eq(&pair);
+                if adds {
+                    put(pair);
+                }
+            }
+            old.for_each(put);
+            (name, (!record.is_empty()).then(|| record.into()))
         };
-        parts.into_iter().map(encode).collect()
+        (0..PART_COUNT).zip(parts).filter(|it| !it.1.is_empty()).map(edit).collect()
     }
 
     fn record_name(self, part: u8) -> Bytes {
@@ -106,6 +114,7 @@ pub fn add_synonyms(
     words: &[&[u8]],
 ) -> search::Result<Vec<Edit>> {
     check_lengths(words.iter().chain([&group]))?;
+    check_bytes(words.iter().map(|word| 2 * (PAIR_BYTES + word.len() + group.len())).sum())?;
     let words = Vec::from_iter(words.iter().map(|word| lowercase(word)));
     let set = |kind| PairSet { table, kind, owner: index };
     let mut edits = set(GROUPS_BY_WORD).edits(words.iter().map(|word| (&word[..], group)), true);
@@ -122,6 +131,7 @@ pub fn edit_dictionary(
 ) -> search::Result<Vec<Edit>> {
     check_lengths(words.iter().filter(|_| adds).chain([&name]))?;
     let words = words.iter().filter(|word| !word.is_empty());
+    check_bytes(words.clone().filter(|_| adds).map(|word| PAIR_BYTES + 2 * word.len()).sum())?;
     let pairs = Vec::from_iter(words.map(|word| (lowercase(word), *word)));
     let set = PairSet { table, kind: DICTIONARY, owner: name };
     check_room(table, set.edits(pairs.iter().map(|(folded, word)| (&folded[..], *word)), adds))
@@ -199,8 +209,12 @@ fn check_room(table: &Table, edits: Vec<Edit>) -> search::Result<Vec<Edit>> {
     let len = |record: Option<&Bytes>| record.map_or(0, |it| it.len());
     let replaced: usize = edits.iter().map(|(name, _)| len(table.get(name))).sum();
     let wanted = bytes - replaced + edits.iter().map(|(_, new)| len(new.as_ref())).sum::<usize>();
+    check_bytes(wanted).map(|()| edits)
+}
+
+fn check_bytes(wanted: usize) -> search::Result<()> {
     match wanted <= BYTES_MAX {
-        true => Ok(edits),
+        true => Ok(()),
         false => Err(format!(
             "Synonyms and dictionaries are limited to {BYTES_MAX} bytes, and this needs {wanted}"
         )),

@@ -25,6 +25,7 @@ pub use commands::{command_of, deletes_documents, new_default_dialect};
 pub(crate) use documents::is_document;
 pub(crate) use indexes::Indexes;
 pub use indexes::{BACKFILL_OOM, ShardQuery};
+pub use info::cursor_counts;
 pub use replies::{Cursor, write_result};
 pub(crate) use rows::COMMANDS;
 pub use temporary::IdleTimers;

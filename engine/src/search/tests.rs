@@ -1,3 +1,5 @@
+mod results;
+
 use search::Budget;
 use search::request::{Command, Request};
 use search::scan::Cutoff;
@@ -138,6 +140,8 @@ fn hybrid_queries_fuse_the_rankings_of_all_shards() {
         ("RANGE 2 RADIUS 1 YIELD_SCORE_AS s LOAD 1 @v", "+results s 0.5 v 1 v 9 s 1 v 0 +warnings"),
         ("COMBINE LINEAR 2 ALPHA 1", "Missing value for BETA"),
         ("COMBINE LINEAR 4 ALPHA 0 BETA 2 LIMIT 2 1", "+results __key d __score 0.4 +warnings"),
+        ("LIMIT 2 1 COMBINE LINEAR 4 ALPHA 0 BETA 2", "+results __key d __score 0.4 +warnings"),
+        ("COMBINE RRF LIMIT 0 1 COMBINE RRF", "only once"),
         ("GROUPBY 0 REDUCE SUM 1 @v AS sum", "+results sum 12 +warnings"),
         ("LIMIT 5 0", "-The `offset` of the LIMIT must be 0"),
         ("RANGE 2 K 1", "-Unknown argument `K` in RANGE"),
@@ -284,6 +288,7 @@ fn effects_tell_the_cluster_version_that_they_need() {
         ("FT.CREATE i SCHEMA t TEXT", 8),
         ("FT.ALIASADD a i", 8),
         ("FT.ALTER i SCHEMA ADD s GEOSHAPE", 9),
+        ("FT.ALTER i SCHEMA ADD sortable GEOSHAPE", 10),
         ("FT.SYNUPDATE i g a b", 9),
         ("FT.DICTADD d a", 9),
         ("FT.SUGADD s a 1", 9),
@@ -345,12 +350,8 @@ fn a_cursor_read_restarts_the_idle_time_of_a_temporary_index() {
 }
 
 #[test]
-fn ambiguous_fields_are_refused_and_short_paths_read() {
+fn short_paths_are_read() {
     prose().check_flat(&[
-        (
-            "FT.ALTER i SCHEMA ADD sortable TAG",
-            "-The field `sortable` would be read as an option of the last field: recreate the index",
-        ),
         ("FT.CREATE j ON JSON SCHEMA $p AS p NUMERIC", "+OK"),
         ("JSON.SET j $ {\"p\":1}", "+OK"),
         ("FT.SEARCH j @p==1 NOCONTENT", ":1 j"),

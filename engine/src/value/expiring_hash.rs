@@ -217,6 +217,12 @@ impl<'a> LiveFields<'a> {
         self.expiring?.deadline_ms(field)
     }
 
+    /// The earliest deadline of the unexpired fields.
+    pub(crate) fn next_deadline_ms(self) -> Option<i64> {
+        let (deadlines, hidden) = (&self.expiring?.deadlines, self.fields.len() - self.len());
+        deadlines.range(hidden..deadlines.len()).next().map(|(_, at_ms)| at_ms as i64)
+    }
+
     pub fn iter(self) -> impl Iterator<Item = Pair<'a>> {
         self.fields.iter().filter(move |(field, _)| self.is_live(field))
     }

@@ -204,6 +204,8 @@ fn cursors_are_limited_for_each_index_and_end_with_it() {
                 (0..200).position(|_| client.run(&open).unwrap().flat().contains("Too many"));
             assert_eq!(refused, Some(128));
         }
+        let info = client.run("FT.INFO i").unwrap().flat();
+        assert!(info.contains("global_total 256 index_capacity 128 index_total 128"), "{info}");
     }
 }
 

@@ -22,7 +22,7 @@ use crate::query::Parameters;
 use crate::request::{Column, Origin, Request};
 use crate::rows::{Cell, Cells, Partial, Row};
 use crate::schema::Flag;
-use crate::tokens::lowercase;
+use crate::tokens::fold_case;
 use crate::words::{Words, bad};
 use crate::{Budget, Result};
 
@@ -247,9 +247,12 @@ fn value_of(request: &Request, column: &Column, cell: Cell<'_>) -> Value {
     let is_loaded = column.is_loaded || request.loads_all;
     let (value, text) = match cell {
         Cell::Text(text) if is_stored && request.prints_arrays() => {
-            (Value::first_match(text), text)
+            match Value::first_match(text) {
+                (first, true) => return Value::Shown(first.into(), text.into()),
+                (only, false) => (only, text),
+            }
         }
-        Cell::Text(text) if column.is_folded => (Value::Text(lowercase(text).into_vec()), text),
+        Cell::Text(text) if column.is_folded => (Value::Text(fold_case(text).into_vec()), text),
         Cell::Text(text)
             if request.loads_all && request.is_numeric(column) && !column.is_loaded =>
         {

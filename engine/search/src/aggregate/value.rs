@@ -33,17 +33,20 @@ impl Value {
     }
 
     /// The first value among the matches of a JSON path, which are printed as an array.
-    pub(crate) fn first_match(text: &[u8]) -> Value {
+    /// Also whether it is one of a list: of several matches, or of an array.
+    pub(crate) fn first_match(text: &[u8]) -> (Value, bool) {
         let parsed = json::parse(text, None).ok();
-        let first = parsed.as_ref().and_then(|it| match it.value() {
-            json::Value::Array(matches) => matches.get(0),
-            _ => None,
-        });
-        let first = match first {
-            Some(json::Value::Array(elements)) => elements.get(0),
-            other => other,
+        let Some(json::Value::Array(matches)) = parsed.as_ref().map(|it| it.value()) else {
+            return (Value::Null, false);
         };
-        match first {
+        match matches.get(0) {
+            Some(json::Value::Array(all)) => (Value::of_json(all.get(0)), !all.is_empty()),
+            first => (Value::of_json(first), matches.len() > 1),
+        }
+    }
+
+    fn of_json(value: Option<json::Value<'_>>) -> Value {
+        match value {
             None | Some(json::Value::Null) => Value::Null,
             Some(json::Value::Bool(flag)) => Value::of_flag(flag),
             Some(json::Value::Number(number)) => Value::Number(number.as_f64()),

@@ -11,7 +11,6 @@ use crate::schema::{Field, FieldKind, Flag, KeyType, Schema};
 use crate::shape::Shape;
 use crate::source::{Document, Point, Scalar};
 use crate::tokens::{LANGUAGES, Language};
-use crate::vector::is_finite;
 use crate::words::{Words, parse_number, quote};
 use crate::{Budget, Result};
 
@@ -25,7 +24,8 @@ pub struct Extract {
     pub score: f32,
     pub language: Option<Language>,
     pub expires_at_ms: i64,
-    /// A hash of all the above, except the expiry.
+    pub field_expires_at_ms: Option<i64>,
+    /// A hash of all the above, except the expiries.
     pub fingerprint: u64,
 }
 
@@ -57,6 +57,7 @@ impl Extract {
         let language = schema.language_field.as_ref().map(|it| property(document, it));
         self.language = language.and_then(|it| Words(&[&it.text()?]).choice("", LANGUAGES).ok());
         self.expires_at_ms = document.expires_at_ms().unwrap_or(i64::MAX);
+        self.field_expires_at_ms = document.field_expires_at_ms();
         let seed =
             u64::from(self.score.to_bits()) << 8 | self.language.map_or(0, |it| it as u64 + 1);
         self.fingerprint = xxh3_64_with_seed(
@@ -91,9 +92,7 @@ impl Extract {
     ) -> Result<()> {
         let (start, mut result) = (self.floats.len(), Ok(()));
         if let FieldKind::Vector(kind) = &field.kind {
-            if !document.vectors(&field.identifier, kind, &mut self.floats)
-                || !is_finite(&self.floats[start..])
-            {
+            if !kind.extract(document, &field.identifier, &mut self.floats) {
                 return Err(format!(
                     "Field `{}` is not a vector of {} finite {} values",
                     field.name,

@@ -1,4 +1,4 @@
-//! Matches the clauses that give no score: tags, numbers, places, shapes and vector ranges.
+//! Matches tags, and the clauses that give no score: numbers, places, shapes and vector ranges.
 
 use super::matching::{Candidates, Match, Matcher, union, unscored};
 use super::segment::DocId;
@@ -9,7 +9,43 @@ use crate::source::Point;
 use crate::vector::{VectorQuery, prefetch};
 
 impl Matcher<'_> {
-    pub(super) fn match_tags(
+    /// All tags that match a pattern count as one.
+    pub(super) fn match_tag(
+        &mut self,
+        tag: usize,
+        candidates: Candidates<'_>,
+    ) -> Option<Vec<Match>> {
+        let query = &self.view.request.query;
+        let (field, pattern) = &query.tags[tag];
+        let mut matches = match pattern {
+            Pattern::Exact(_) => self.match_tag_page(*field, pattern, 0, candidates),
+            _ => {
+                let pages = self.segment.columns[*field].tags.page_count(pattern);
+                self.union_of(pages, |this, page| {
+                    Some(this.match_tag_page(*field, pattern, page, candidates))
+                })?
+            }
+        };
+        let term = query.terms.len() + tag;
+        if term < self.scoring.idfs.len() {
+            for it in &mut matches {
+                it.score = self.scoring.weigh(term, 1.0, self.segment, it.doc, 0);
+            }
+        }
+        Some(matches)
+    }
+
+    pub(super) fn count_tag(&mut self, tag: usize, is_live: impl Fn(u16) -> bool) -> Option<usize> {
+        match &self.view.request.query.tags[tag] {
+            (field, Pattern::Exact(word)) if self.segment.removed == 0 => {
+                self.allowance.spend(300);
+                Some(self.segment.columns[*field].tags.get(word).map_or(0, |docs| docs.len()))
+            }
+            _ => Some(self.match_tag(tag, None)?.iter().filter(|it| is_live(it.doc)).count()),
+        }
+    }
+
+    fn match_tag_page(
         &mut self,
         field: usize,
         pattern: &Pattern,

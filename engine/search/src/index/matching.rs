@@ -32,7 +32,7 @@ pub struct Matcher<'a> {
     request: &'a Request,
     pub(super) slot: usize,
     pub(super) segment: &'a Segment,
-    scoring: &'a Scoring,
+    pub(super) scoring: &'a Scoring,
     /// Once it is spent, results are incomplete.
     pub(super) allowance: Budget,
     /// The time of this slice in loops of short steps. The allowance does not limit those.
@@ -145,11 +145,15 @@ impl<'a> Matcher<'a> {
         self.resumable_loop(terms.len(), all_pages).map(drop)
     }
 
-    /// Adds the number of documents that have each term.
+    /// Adds the number of documents that have each term, and each tag that scores.
     pub fn count_terms(&mut self, at: Snapshot, counts: &mut [f64]) -> Option<()> {
         let (segment, at) = (self.segment, Snapshot { now_ms: i64::MIN, ..at });
         let is_visible = |doc: u16| segment.removed == 0 || segment.is_visible(doc.into(), at);
         let step = |this: &mut Self, term: usize, _: &mut _| {
+            if let Some(tag) = term.checked_sub(this.request.query.terms.len()) {
+                counts[term] += this.count_tag(tag, is_visible)? as f64;
+                return Some(());
+            }
             counts[term] += match this.is_word(term).then(|| this.occurrences(term, 0, false)) {
                 None => this.match_pattern(term)?.iter().filter(|it| is_visible(it.doc)).count(),
                 Some((all, Some(document_count))) if segment.removed == 0 => {
@@ -161,7 +165,7 @@ impl<'a> Matcher<'a> {
             } as f64;
             Some(())
         };
-        self.resumable_loop(self.request.query.terms.len(), step).map(drop)
+        self.resumable_loop(self.request.query.scored_count(), step).map(drop)
     }
 
     /// Visits the tags of the visible documents.
@@ -219,7 +223,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// The union of `count` lists.
-    fn union_of(
+    pub(super) fn union_of(
         &mut self,
         count: usize,
         mut list: impl FnMut(&mut Self, usize) -> Option<Vec<Match>>,
@@ -264,15 +268,10 @@ impl<'a> Matcher<'a> {
             Node::Term(term) if self.is_word(*term) => self.match_word(*term, candidates),
             Node::Term(term) => self.match_pattern(*term)?,
             Node::Phrase { slots, slop, in_order } => self.phrase(slots, *slop, *in_order)?,
-            Node::Tags { field, patterns } => match &patterns[..] {
-                [tag @ Pattern::Exact(_)] => self.match_tags(*field, tag, 0, candidates),
-                _ => self.union_of(patterns.len(), |this, at| {
-                    let pages = segment.columns[*field].tags.page_count(&patterns[at]);
-                    this.union_of(pages, |this, page| {
-                        Some(this.match_tags(*field, &patterns[at], page, candidates))
-                    })
-                })?,
-            },
+            Node::Tags(tags) if tags.len() == 1 => self.match_tag(tags.start, candidates)?,
+            Node::Tags(tags) => {
+                self.union_of(tags.len(), |this, at| this.match_tag(tags.start + at, candidates))?
+            }
             Node::Numbers { field, min, max } => self.match_numbers(*field, *min, *max, candidates),
             Node::Circle { field, center, meters } => {
                 self.match_circle(*field, (*center, *meters), candidates)

@@ -15,7 +15,7 @@ mod postings;
 pub(crate) mod scoring;
 pub(crate) mod segment;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use extract::Extract;
@@ -25,8 +25,8 @@ use crate::Budget;
 use crate::limits::{LIVE_PER_REMOVED, PIECE_BYTES, WASTE_BYTES_MIN};
 use crate::schema::{FieldKind, Schema};
 use crate::source::Source;
-use crate::vector::VectorField;
 use crate::vector::lists::VectorIndex;
+use crate::vector::{Buffers, VectorField, VectorQuery};
 
 pub struct Index {
     pub schema: Arc<Schema>,
@@ -36,6 +36,9 @@ pub struct Index {
     open_slot: Option<usize>,
     /// The live documents, by a hash of their keys.
     by_key: BTreeSet<(u32, DocId)>,
+    /// The next expiry of a field in each live document that has one, in both directions.
+    field_expiries: BTreeMap<DocId, i64>,
+    by_field_expiry: BTreeSet<(i64, DocId)>,
     seed: u64,
     /// The index of each vector field, with the field's position in the schema.
     pub(crate) vectors: Vec<(usize, VectorIndex)>,
@@ -53,7 +56,8 @@ pub struct Index {
     /// Keys with a hash tag, which are not spread evenly over the shards.
     pub(crate) tagged_keys: usize,
     pub(crate) failures: u64,
-    pub(crate) last_failure: Option<(String, Vec<u8>)>,
+    /// The reason, the key, and the time from [`Index::date_failure`].
+    pub(crate) last_failure: Option<(String, Vec<u8>, Option<i64>)>,
     /// The document that is being indexed.
     scratch: Extract,
     /// Its slot and next piece, if a slice has ended within it.
@@ -82,6 +86,8 @@ impl Index {
             segments: Vec::new(),
             open_slot: None,
             by_key: BTreeSet::new(),
+            field_expiries: BTreeMap::new(),
+            by_field_expiry: BTreeSet::new(),
             seed,
             version: 0,
             compaction: None,
@@ -108,7 +114,8 @@ impl Index {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Index>() + self.segment_bytes + 14 * self.by_key.len() + self.vector_bytes()
+        let tree_bytes = 14 * self.by_key.len() + 56 * self.field_expiries.len();
+        size_of::<Index>() + self.segment_bytes + tree_bytes + self.vector_bytes()
     }
 
     /// The part of [`Index::memory_bytes`] that compaction is about to free.
@@ -136,14 +143,17 @@ impl Index {
         budget.spend(1000 + new.cells.len() + new.floats.len());
         let is_indexed = outcome.unwrap_or_else(|reason| {
             self.failures += 1;
-            self.last_failure = Some((reason, key[..key.len().min(256)].into()));
+            self.last_failure = Some((reason, key[..key.len().min(256)].into(), None));
             false
         });
         match self.find(key) {
             Some(old)
                 if is_indexed
                     && cause != Cause::Compaction
-                    && self.segments[old.slot()].refresh(old.local(), &new) => {}
+                    && self.segments[old.slot()].refresh(old.local(), &new) =>
+            {
+                self.set_field_expiry(old, new.field_expires_at_ms)
+            }
             old => {
                 old.into_iter().for_each(|old| self.remove(key, old));
                 if is_indexed {
@@ -156,6 +166,17 @@ impl Index {
             Cause::Compaction => self.finish_document(budget),
             _ => self.finish(source, budget),
         }
+    }
+
+    /// The key of a document with a field that is indexed, but has expired. An update from a source
+    /// that hides the field corrects that.
+    pub fn key_with_expired_field(&self, now_ms: i64) -> Option<&[u8]> {
+        self.by_field_expiry.first().filter(|it| it.0 < now_ms).map(|it| self.key(it.1))
+    }
+
+    /// Gives a new indexing failure its Unix time, by which FT.INFO finds the latest of all shards.
+    pub fn date_failure(&mut self, now_us: i64) {
+        self.last_failure.iter_mut().for_each(|it| _ = it.2.get_or_insert(now_us));
     }
 
     /// False within a document. The index can then be neither updated nor read.
@@ -211,6 +232,7 @@ impl Index {
     /// Frees part of an index that is no longer used. Returns true once the rest is small.
     pub fn drain(&mut self, budget: &mut Budget) -> bool {
         while !budget.is_spent() && self.by_key.pop_first().is_some() {
+            _ = (self.field_expiries.pop_first(), self.by_field_expiry.pop_first());
             budget.spend(80);
         }
         self.vectors.pop_if(|(_, vectors)| vectors.drain(budget));
@@ -263,6 +285,7 @@ impl Index {
         }
         self.tagged_keys += usize::from(key.contains(&b'{'));
         self.by_key.insert((self.hash(key), id));
+        self.set_field_expiry(id, new.field_expires_at_ms);
         for ((field, vectors), range) in self.vectors.iter_mut().zip(&new.vectors) {
             vectors.add(id, &new.floats[range.clone()]);
             if cause != Cause::Backfill {
@@ -276,6 +299,7 @@ impl Index {
 
     fn remove(&mut self, key: &[u8], id: DocId) {
         self.by_key.remove(&(self.hash(key), id));
+        self.set_field_expiry(id, None);
         self.version += 1;
         let segment = &mut self.segments[id.slot()];
         self.removed_bytes += segment.remove(id.local(), self.version);
@@ -283,6 +307,16 @@ impl Index {
         self.has_waste |= self.garbage_bytes() > 0 || self.is_wasteful(&self.segments[id.slot()]);
         self.tagged_keys -= usize::from(key.contains(&b'{'));
         self.vectors.iter_mut().for_each(|(_, vectors)| vectors.remove(id));
+    }
+
+    fn set_field_expiry(&mut self, id: DocId, at_ms: Option<i64>) {
+        if let Some(old_ms) = self.field_expiries.remove(&id) {
+            self.by_field_expiry.remove(&(old_ms, id));
+        }
+        if let Some(at_ms) = at_ms {
+            self.field_expiries.insert(id, at_ms);
+            self.by_field_expiry.insert((at_ms, id));
+        }
     }
 
     /// Takes one step. False if there is none to take now.
@@ -357,6 +391,16 @@ impl<'a> VectorReader<'a> {
                 }
             },
         );
+    }
+
+    /// `None` if the document has no vector within the query's radius.
+    pub fn distance(&self, id: DocId, query: &VectorQuery, buffers: &mut Buffers) -> Option<f64> {
+        let identifier = &self.schema.fields[self.field].identifier;
+        let (key, mut distance) = (self.segments[id.slot()].key(id.local()), None);
+        self.source.read(key, self.schema.key_type, &mut |document| {
+            distance = query.distance((document, identifier), buffers)
+        });
+        distance
     }
 
     /// Prefetches the vectors of at most 16 documents.

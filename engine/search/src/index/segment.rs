@@ -22,8 +22,8 @@ pub const LIVE: u64 = u64::MAX;
 
 const BLOCK_DOCUMENTS: usize = 64;
 
-/// No phrase spans two elements of a JSON array.
-const VALUE_GAP: u32 = 100;
+/// As in Redis, so many positions lie between two elements of a JSON array.
+const VALUE_GAP: u32 = 99;
 const POSITION_MAX: u32 = (1 << 24) - 1;
 
 /// A segment's slot (its index in the list of segments), and a position in the segment.

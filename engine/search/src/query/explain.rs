@@ -44,8 +44,9 @@ impl Query {
                 &format!("INTERSECT slop={slop} inorder={in_order} "),
                 slots.iter().flatten().flat_map(term),
             ),
-            Node::Tags { field, patterns } => {
-                block(&format!("TAG:@{} ", name(field)), patterns.iter().map(describe))
+            Node::Tags(tags) => {
+                let tags = &self.tags[tags.clone()];
+                block(&format!("TAG:@{} ", name(&tags[0].0)), tags.iter().map(|it| describe(&it.1)))
             }
             Node::Numbers { field, min, max } => {
                 vec![format!("NUMERIC {{{min:?} <= @{} <= {max:?}}}", name(field))]

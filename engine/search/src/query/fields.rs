@@ -61,11 +61,11 @@ impl Parser<'_> {
         self.expect("KNN")?;
         let count = Words(&[self.value()?]).number_in("KNN", 0, RESULTS_MAX)?;
         let field = self.field_name()?.ok_or_else(|| self.error("Unknown field"))?;
-        self.vector(field, Some(count), f32::INFINITY)
+        self.vector(field, Some(count), f64::INFINITY)
     }
 
     /// The rest of a vector clause, from its parameter on.
-    fn vector(&mut self, field: usize, neighbors: Option<usize>, radius: f32) -> Result<()> {
+    fn vector(&mut self, field: usize, neighbors: Option<usize>, radius: f64) -> Result<()> {
         let definition = &self.schema.fields[field];
         let FieldKind::Vector(kind) = &definition.kind else {
             return Err(self.error("Expected a VECTOR field"));
@@ -107,14 +107,15 @@ impl Parser<'_> {
     fn tags(&mut self, field: usize) -> Result<Node> {
         self.check_type(field, "TAG")?;
         self.expect("{")?;
-        let mut patterns = Vec::new();
-        while patterns.is_empty() || self.accept("|") {
+        let first = self.query.tags.len();
+        while self.query.tags.len() == first || self.accept("|") {
             self.count_clause()?;
-            patterns.push(self.tag(field)?);
+            let pattern = self.tag(field)?;
+            self.query.tags.push((field, pattern));
         }
         self.expect("}")?;
         self.check_tags_end()?;
-        Ok(Node::Tags { field, patterns })
+        Ok(Node::Tags(first..self.query.tags.len()))
     }
 
     fn tag(&mut self, field: usize) -> Result<Pattern> {
@@ -122,14 +123,14 @@ impl Parser<'_> {
         if let Some(glob) = self.wildcard(|text| definition.normalize_tag(text))? {
             return Ok(glob);
         }
-        let tag = match self.rest.first() {
-            Some(b'"' | b'\'') => unescape(self.quoted()?),
-            _ => self.unquoted_tag()?,
-        };
-        if tag.is_empty() {
+        let is_quoted = matches!(self.rest.first(), Some(b'"' | b'\''));
+        let tag = if is_quoted { unescape(self.quoted()?) } else { self.unquoted_tag()? };
+        let is_prefix = self.accept("*");
+        // An empty parameter, as from a blank form field, matches nothing instead.
+        if tag.is_empty() && (is_quoted || is_suffix || is_prefix) {
             check_empty(definition.has(Flag::IndexEmpty))?;
         }
-        Ok(affixed(definition.normalize_tag(&tag), is_suffix, self.accept("*")))
+        Ok(affixed(definition.normalize_tag(&tag), is_suffix, is_prefix))
     }
 
     /// Words and parameters. The blanks between them are part of the tag.
@@ -155,7 +156,7 @@ impl Parser<'_> {
     fn range(&mut self, field: usize) -> Result<Node> {
         self.expect("[")?;
         if self.accept("VECTOR_RANGE") {
-            let radius = Words(&[self.value()?]).number_in("VECTOR_RANGE", 0.0, f32::INFINITY)?;
+            let radius = Words(&[self.value()?]).number_in("VECTOR_RANGE", 0.0, f64::INFINITY)?;
             let node = Node::VectorRange(self.query.ranges.len());
             return self.vector(field, None, radius).map(|()| node);
         }
@@ -200,6 +201,7 @@ impl Parser<'_> {
         let [is_open, is_negative, _] = ["(", "-", "+"].map(|it| self.accept(it));
         let (sign, digits): (&[u8], _) = match self.value()? {
             [b'-', digits @ ..] if is_negative => (b"", digits),
+            [b'+', digits @ ..] if is_negative => (b"-", digits),
             digits => (if is_negative { b"-" } else { b"" }, digits),
         };
         Ok([&b"("[..usize::from(is_open)], sign, digits].concat())

@@ -6,6 +6,8 @@ mod fields;
 mod parser;
 mod proximity;
 
+use std::ops::Range;
+
 use crate::Result;
 use crate::limits::CLAUSES_MAX;
 use crate::shape::ShapeQuery;
@@ -19,6 +21,10 @@ pub struct Query {
     pub(crate) root: Node,
     /// The text terms. Nodes and statistics refer to them by position.
     pub(crate) terms: Vec<Term>,
+    /// The tags, each with its field. In statistics they follow the terms.
+    pub(crate) tags: Vec<(usize, Pattern)>,
+    /// A tag that is not negated scores as a term that occurs once.
+    pub(crate) has_scored_tags: bool,
     /// Applies to the matches of `root`.
     pub(crate) vector: Option<VectorQuery>,
     /// Further VECTOR_RANGE clauses that every match must satisfy. They are checked exactly.
@@ -71,10 +77,8 @@ pub(crate) enum Node {
         slop: u32,
         in_order: bool,
     },
-    Tags {
-        field: usize,
-        patterns: Vec<Pattern>,
-    },
+    /// Positions in `tags`, all of one field. Not empty.
+    Tags(Range<usize>),
     /// Both bounds are inclusive.
     Numbers {
         field: usize,
@@ -197,6 +201,11 @@ impl Query {
         }
     }
 
+    /// The number of terms and tags whose documents the statistics count.
+    pub(crate) fn scored_count(&self) -> usize {
+        self.terms.len() + if self.has_scored_tags { self.tags.len() } else { 0 }
+    }
+
     /// The K of a KNN clause.
     pub(crate) fn neighbors(&self) -> Option<usize> {
         self.vector.as_ref()?.neighbors
@@ -247,6 +256,14 @@ impl Node {
 
     pub fn uncounted(&self) -> &Node {
         if let Node::Counted(_, node) = self { node } else { self }
+    }
+
+    fn has_positive_tags(&self) -> bool {
+        match self {
+            Node::Tags(_) => true,
+            Node::Not(_) => false,
+            _ => self.children().iter().any(Node::has_positive_tags),
+        }
     }
 
     fn depth(&self) -> usize {

@@ -54,7 +54,7 @@ impl Query {
             return Err(parser.syntax_error());
         }
         let root = with_proximity(parser.query.root, options.slop, options.in_order)?;
-        Ok(Query { root, ..parser.query })
+        Ok(Query { has_scored_tags: root.has_positive_tags(), root, ..parser.query })
     }
 }
 
@@ -224,10 +224,12 @@ impl<'a> Parser<'a> {
             self.set_phonetic(first_term, is_on)?;
         }
         let node = node.map(|node| with_proximity(node, slop, in_order)).transpose()?;
-        Ok(match weight {
-            Some(weight) => node.map(|node| Node::Weight(weight, node.into())),
-            None => node,
-        })
+        Ok(node.map(|node| match (weight, node) {
+            // As in Redis, a clause has one weight: the outermost.
+            (Some(weight), Node::Weight(_, node)) => Node::Weight(weight, node),
+            (Some(weight), node) => Node::Weight(weight, node.into()),
+            (None, node) => node,
+        }))
     }
 
     pub fn word(&mut self, fields: u128) -> Result<Option<Node>> {

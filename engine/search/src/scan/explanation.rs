@@ -75,6 +75,18 @@ impl Explainer<'_> {
             Node::Phrase { slots, .. } => {
                 (1.0, slots.iter().map(|slot| self.term(slot[0], None)).collect::<Result<_>>()?)
             }
+            Node::Tags(tags) if self.view.request.query.has_scored_tags => {
+                if tags.len() == 1 {
+                    return Ok(Some((score, self.tag(tags.start, score))));
+                }
+                let each = tags.clone().map(|at| self.clause(&Node::Tags(at..at + 1)));
+                (
+                    1.0,
+                    each.filter_map(Result::transpose)
+                        .map(|it| Ok(it?.1))
+                        .collect::<Result<_>>()?,
+                )
+            }
             Node::Not(_) => (1.0, Vec::new()),
             _ => {
                 let children = node.children().iter().map(|it| self.clause(it));
@@ -103,6 +115,16 @@ impl Explainer<'_> {
         let word = self.view.request.query.terms[term].pattern.text();
         let formula = self.scoring.formula(term, frequency, segment, doc);
         Ok(Line(format!("{word}: ({score:.2} = Weight {weight:.2} * {formula})"), vec![]))
+    }
+
+    fn tag(&self, tag: usize, score: f32) -> Line {
+        let query = &self.view.request.query;
+        let segment = &self.view.index.segments[self.hit.id.slot()];
+        let formula = self.scoring.formula(query.terms.len() + tag, 1.0, segment, self.doc());
+        Line(
+            format!("{}: ({score:.2} = Weight 1.00 * {formula})", query.tags[tag].1.text()),
+            vec![],
+        )
     }
 
     fn score(&mut self, scoring: &Scoring, node: &Node) -> Result<Option<f32>> {

@@ -116,7 +116,9 @@ fn write_fields(
     row: &mut Vec<u8>,
 ) {
     let request = view.request;
-    for column in &request.columns {
+    // A hash may lack the field to sort by, and have another one of its alias's name.
+    let mut absent_sort_column = None;
+    for (at, column) in request.columns.iter().enumerate() {
         let start = row.len();
         let mut render = |identifier| {
             document
@@ -131,19 +133,22 @@ fn write_fields(
             Origin::Score => Cell::Number(hit.shown_score()).put(row),
             Origin::Explanation => Cell::Text(explanation).put(row),
             Origin::Distance => Cell::Number(hit.distance()).put(row),
-            Origin::Range(at) => view
-                .range_distance(*at, hit.id)
-                .map_or(Cell::Missing, |it| Cell::Number(it.into()))
-                .put(row),
+            Origin::Range(at) => {
+                view.range_distance(*at, hit.id).map_or(Cell::Missing, Cell::Number).put(row)
+            }
             Origin::Computed | Origin::Fused(_) => {}
         }
         if row.len() == start {
             Cell::Missing.put(row);
+            if request.command == Command::Search && request.sort.is_some_and(|it| it.0 == at) {
+                absent_sort_column = Some(&column.name);
+            }
         }
     }
     let Some(document) = document.filter(|_| request.loads_all) else { return };
+    let names = request.columns.iter().map(|it| &it.name);
     let excluded_names =
-        request.columns.iter().map(|it| &it.name).chain(request.schema.special_fields());
+        names.filter(|it| Some(*it) != absent_sort_column).chain(request.schema.special_fields());
     document.render_all(request.returns_arrays, &mut |name, value| {
         if row.len() <= ROW_BYTES_MAX && !excluded_names.clone().any(|it| it.as_bytes() == name) {
             Cell::Text(name).put(row);

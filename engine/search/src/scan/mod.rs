@@ -30,12 +30,15 @@ use crate::request::{Command, Origin, Request};
 use crate::rows::{Cell, Partial};
 use crate::source::Source;
 use crate::spelling::Spelling;
-use crate::vector::VectorQuery;
 use crate::vector::probe::Probe;
+use crate::vector::{Buffers, VectorQuery};
 use crate::{Budget, Result};
 
 /// A query for more rows has no cutoff, since its hits are sorted in one step.
 const CUTOFF_ROWS_MAX: usize = 10_000;
+
+/// One document of 100 words, which has the tag.
+const ANY_STATISTICS: [f64; 3] = [1.0, 100.0, 1.0];
 
 /// The positions of the counts that FT.INFO collects.
 #[derive(Clone, Copy)]
@@ -88,7 +91,7 @@ pub struct Scan {
     best: TopHits,
     result: Partial,
     result_bytes: usize,
-    floats: Vec<f32>,
+    buffers: Buffers,
     row: Vec<u8>,
 }
 
@@ -106,8 +109,9 @@ impl Scan {
         let mut counts = vec![if is_spelling { index.documents() as f64 } else { 0.0 }];
         if is_first_pass {
             counts = vec![index.documents() as f64, index.total_length];
-            counts.resize(2 + request.query.terms.len(), 0.0);
+            counts.resize(2 + request.query.scored_count(), 0.0);
         }
+        let statistics = if request.is_ranked_by_one_tag() { &ANY_STATISTICS } else { statistics };
         Scan {
             snapshot: Snapshot { version: index.version, now_ms },
             segments: live.map(|(slot, it)| (slot, it.len(), it.pin.clone())).collect(),
@@ -128,7 +132,7 @@ impl Scan {
             best: TopHits::new(request.wanted()),
             result: Partial { counts, chunks: Vec::new() },
             result_bytes: 0,
-            floats: Vec::new(),
+            buffers: Buffers::default(),
             row: Vec::new(),
         }
     }
@@ -307,7 +311,7 @@ impl Scan {
         }
         let shards = if index.tagged_keys > 0 { 1 } else { self.shard_count };
         let worst = query.neighbors.and(self.best.worst());
-        let radius = worst.map_or(query.radius, |it| it.distance() as f32);
+        let radius = worst.map_or(query.radius, Hit::distance) as f32;
         let probe = self.probe.get_or_insert_with(|| {
             Probe::new(vectors, query, (eligible.count(), shards), radius, budget)
         });
@@ -343,12 +347,9 @@ impl Scan {
             self.min_distances.pop();
             let mut distance = 0.0;
             if let Some((query, vectors)) = &reader {
-                vectors.read(id, &query.kind, &mut self.floats);
-                budget.spend(300 + self.floats.len());
-                let Some(found) = query.distance(&self.floats).filter(|it| *it <= query.radius)
-                else {
-                    continue;
-                };
+                let found = vectors.distance(id, query, &mut self.buffers);
+                budget.spend(300 + self.buffers.0.len() + 2 * self.buffers.1.len());
+                let Some(found) = found else { continue };
                 let mut ranges = view.request.query.ranges.iter().inspect(|_| budget.spend(1000));
                 if !ranges.all(|it| view.distance(it, id).is_some()) {
                     continue;
@@ -369,19 +370,14 @@ impl Scan {
 
 impl View<'_> {
     /// The distance for a position in [`crate::query::Query::further_ranges`].
-    fn range_distance(self, at: usize, id: DocId) -> Option<f32> {
+    fn range_distance(self, at: usize, id: DocId) -> Option<f64> {
         self.distance(self.request.query.further_ranges().nth(at)?, id)
     }
 
     /// `None` if the document has no vector within the query's radius.
-    pub(crate) fn distance(self, query: &VectorQuery, id: DocId) -> Option<f32> {
-        let mut floats = Vec::new();
-        VectorReader::new(&self.index.schema, query.field, &self.index.segments, self.source).read(
-            id,
-            &query.kind,
-            &mut floats,
-        );
-        query.distance(&floats).filter(|it| *it <= query.radius)
+    pub(crate) fn distance(self, query: &VectorQuery, id: DocId) -> Option<f64> {
+        VectorReader::new(&self.index.schema, query.field, &self.index.segments, self.source)
+            .distance(id, query, &mut Buffers::default())
     }
 }
 
@@ -389,7 +385,7 @@ pub fn too_large() -> String {
     format!("The result exceeds {RESULT_BYTES_MAX} bytes: use a smaller LIMIT, or fewer fields")
 }
 
-/// The counts of [`IndexStat`], and a row with the last error and its key.
+/// The counts of [`IndexStat`], and a row with the last error, its key and its time.
 fn index_stats(index: &Index) -> Partial {
     let backlog = index.vectors.iter().map(|(_, it)| it.backlog()).sum();
     let terms = index.segments.iter().map(|it| it.terms.len()).sum();
@@ -403,9 +399,10 @@ fn index_stats(index: &Index) -> Partial {
         index.total_length as usize,
     ];
     let mut partial = Partial { counts: counts.map(|it| it as f64).into(), chunks: Vec::new() };
-    if let Some((reason, key)) = &index.last_failure {
+    if let Some((reason, key, time_us)) = &index.last_failure {
         let mut row = Vec::new();
         [reason.as_bytes(), key].into_iter().for_each(|text| Cell::Text(text).put(&mut row));
+        Cell::Number(time_us.unwrap_or(0) as f64).put(&mut row);
         partial.push(&row);
     }
     partial

@@ -11,7 +11,7 @@ use crate::index::matching::Match;
 use crate::index::segment::{DocId, Segment};
 use crate::request::{Origin, Request};
 use crate::schema::{FieldKind, Flag};
-use crate::tokens::lowercase;
+use crate::tokens::fold_case;
 use crate::words::parse_number;
 
 /// Texts are ordered by their first bytes.
@@ -31,8 +31,8 @@ pub struct Hit {
     ordinal: u64,
     pub key: SmallVec<[u8; 32]>,
     pub id: DocId,
-    /// The bits of the score and the distance.
-    floats: [u32; 2],
+    score_bits: u32,
+    distance_bits: u64,
 }
 
 pub struct TopHits {
@@ -80,21 +80,21 @@ impl Rank {
 }
 
 impl Hit {
-    pub fn new(id: DocId, score: f32, distance: f32) -> Hit {
-        Hit { id, floats: [score, distance].map(f32::to_bits), ..Hit::default() }
+    pub fn new(id: DocId, score: f32, distance: f64) -> Hit {
+        Hit { id, score_bits: score.to_bits(), distance_bits: distance.to_bits(), ..Hit::default() }
     }
 
     pub fn score(&self) -> f64 {
-        f32::from_bits(self.floats[0]).into()
+        f32::from_bits(self.score_bits).into()
     }
 
     /// The shortest decimal of the score: 0.2, not 0.20000000298.
     pub fn shown_score(&self) -> f64 {
-        f32::from_bits(self.floats[0]).to_string().parse().unwrap_or(self.score())
+        f32::from_bits(self.score_bits).to_string().parse().unwrap_or(self.score())
     }
 
     pub fn distance(&self) -> f64 {
-        f32::from_bits(self.floats[1]).into()
+        f64::from_bits(self.distance_bits)
     }
 
     /// The rank under SORTBY, or else by distance or score.
@@ -111,7 +111,7 @@ impl Hit {
             (Origin::Distance, _) => rank = Rank::of(directed(self.distance(), descends)),
             (Origin::Range(at), _) => {
                 let distance = view.range_distance(*at, self.id);
-                rank = distance.map_or(Rank::LAST, |it| Rank::of(directed(it.into(), descends)));
+                rank = distance.map_or(Rank::LAST, |it| Rank::of(directed(it, descends)));
             }
             (Origin::Score, sort_field) | (_, sort_field @ Some(_)) => {
                 rank = Rank::of(quick_rank(&index.segments[self.id.slot()], sort_field, &matched))
@@ -127,7 +127,7 @@ impl Hit {
                             parse_number(text)
                                 .map_or(Rank::LAST, |it| Rank::of(directed(it, descends)))
                         }
-                        Some(text) if is_folded => text_rank(&lowercase(text), descends),
+                        Some(text) if is_folded => text_rank(&fold_case(text), descends),
                         Some(text) => text_rank(text, descends),
                     }
                 });

@@ -1,5 +1,8 @@
 //! GEOSHAPE fields.
 
+use geo::{Contains, Geometry, Intersects, Point, Polygon, Relate, RemoveRepeatedPoints};
+use wkt::TryFromWkt;
+
 use super::*;
 use crate::shape::{RELATIONS, Shape, ShapeQuery};
 
@@ -103,4 +106,78 @@ fn shape_clauses_combine_with_others_and_skip_invalid_documents() {
         let (_, partial) = shard.run(Command::Search, &arguments, |_| ()).unwrap();
         assert_eq!(partial.count(0) as usize, count, "{query}");
     }
+}
+
+/// Compares every edge with every other, and every hole with every ring.
+fn is_simple_by_definition(polygon: &Polygon) -> bool {
+    let rings = Vec::from_iter([polygon.exterior()].into_iter().chain(polygon.interiors()));
+    let edges = Vec::from_iter(rings.iter().flat_map(|ring| ring.lines()));
+    let is_alone = |edge: &geo::Line| {
+        edges.iter().filter(|it| it.intersects(edge)).count() == 3
+            && edges.iter().filter(|it| it.intersects(&edge.start)).count() == 2
+    };
+    let lies_in = |hole: usize, ring: usize| {
+        Polygon::new(rings[ring].clone(), vec![]).contains(&rings[hole][0])
+    };
+    rings.iter().all(|ring| ring.0.len() > 3)
+        && edges.iter().all(is_alone)
+        && (1..rings.len()).all(|hole| (0..rings.len()).all(|it| lies_in(hole, it) == (it == 0)))
+}
+
+fn random_polygon(rng: &mut Rng) -> String {
+    let rings = (0..=rng.below(3)).map(|_| {
+        let size = 1 + rng.below(12);
+        let [x, y] = [(); 2].map(|()| rng.below(13 - size));
+        let mut points = vec![(x, y), (x + size, y), (x + size, y + size), (x, y + size)];
+        if rng.below(2) == 0 {
+            let count = 3 + rng.below(5);
+            points =
+                (0..count).map(|_| (x + rng.below(size + 1), y + rng.below(size + 1))).collect();
+        }
+        points.push(points[0]);
+        format!("({})", Vec::from_iter(points.iter().map(|(x, y)| format!("{x} {y}"))).join(","))
+    });
+    format!("POLYGON({})", Vec::from_iter(rings).join(","))
+}
+
+#[test]
+fn validity_and_relations_equal_their_definitions_on_a_small_grid() {
+    let (mut rng, mut valid) = (Rng(2), Vec::new());
+    for _ in 0..10_000 {
+        let text = random_polygon(&mut rng);
+        let polygon = Polygon::try_from_wkt_str(&text).unwrap().remove_repeated_points();
+        let is_valid = is_simple_by_definition(&polygon);
+        assert_eq!(Shape::parse(text.as_bytes(), true).is_ok(), is_valid, "{text}");
+        let copies = usize::from(is_valid) * (1 + 10 * polygon.interiors().len());
+        valid.extend(std::iter::repeat_n((text, Geometry::from(polygon)), copies));
+    }
+    let mut counts = BTreeMap::<_, usize>::new();
+    for (given, area) in &valid {
+        let [x, y] = [(); 2].map(|()| rng.below(13) as f64);
+        let point = (format!("POINT({x} {y})"), Point::new(x, y).into());
+        for (stored, figure) in [&point, &valid[rng.below(valid.len())]] {
+            let it = figure.relate(area);
+            let holds = [it.is_within(), it.is_contains(), it.is_intersects(), it.is_disjoint()];
+            let names = RELATIONS.iter().zip(holds).filter(|it| it.1).map(|it| it.0.0);
+            let wanted = Vec::from_iter(names).join(" ");
+            assert_eq!(relations(stored, given, true).unwrap(), wanted, "{stored} {given}");
+            *counts.entry(wanted).or_default() += 1;
+        }
+    }
+    assert!(counts.values().filter(|it| **it > 100).count() >= 4, "{counts:?}");
+}
+
+#[test]
+fn the_work_for_a_document_hardly_depends_on_the_points_of_the_query() {
+    let [few, many] = [50, 5000].map(|count| {
+        let angles = (0..count).map(|at| std::f64::consts::TAU * f64::from(at) / f64::from(count));
+        let points = Vec::from_iter(angles.map(|it| format!("{} {}", it.cos(), it.sin())));
+        let parse =
+            |ring: &str| Shape::parse(format!("POLYGON(({ring}))").as_bytes(), false).unwrap();
+        let (query, mut ns) = (ShapeQuery::new(RELATIONS[0].1, parse(&points.join(","))), 0);
+        assert!(query.matches(&parse("0 0,0.1 0,0 0.1"), &mut ns));
+        assert!(!query.matches(&parse("0.9 0.1,1.1 0.1,0.9 0.2"), &mut ns));
+        ns
+    });
+    assert!(many < 2 * few, "{many} {few}");
 }

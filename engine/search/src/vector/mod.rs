@@ -18,6 +18,7 @@ use kernels::{dot, squared_distance};
 
 use crate::Result;
 use crate::limits::{DIMENSIONS_MAX, RESULTS_MAX};
+use crate::source::Document;
 use crate::words::{Words, unsupported};
 
 #[derive(Clone, Copy, Debug)]
@@ -62,17 +63,22 @@ const ELEMENTS: &[(&str, Element)] = &[
 const METRICS: &[(&str, Metric)] =
     &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
+/// Room for a document's vectors, in either precision.
+pub(crate) type Buffers = (Vec<f32>, Vec<f64>);
+
 /// A KNN or VECTOR_RANGE clause.
 #[derive(Debug)]
 pub(crate) struct VectorQuery {
     pub field: usize,
     pub kind: VectorField,
     values: Vec<f32>,
+    /// Empty unless the field is FLOAT64. `values` then serves only for estimates.
+    doubles: Vec<f64>,
     squared_norm: f64,
     /// It serves all shards whose index has no offset.
     target: OnceLock<Arc<codes::Target>>,
     pub neighbors: Option<usize>,
-    pub radius: f32,
+    pub radius: f64,
     pub alias: Option<String>,
     pub effort: usize,
     pub is_exact: bool,
@@ -110,6 +116,34 @@ impl VectorField {
             Element::U8 => out.extend(blob.iter().map(|it| f32::from(*it))),
         }
         true
+    }
+
+    /// As [`VectorField::decode`] in double precision. False unless the field is FLOAT64.
+    pub fn decode_doubles(&self, blob: &[u8], out: &mut Vec<f64>) -> bool {
+        let is_valid = self.element == Element::F64 && blob.len() == self.blob_bytes();
+        if is_valid {
+            out.extend(blob.as_chunks().0.iter().map(|it| f64::from_le_bytes(*it)));
+        }
+        is_valid
+    }
+
+    /// Appends a document's vectors. False if one is invalid. A valid FLOAT64 value may become
+    /// infinite here, which keeps its vector out of the lists.
+    pub(crate) fn extract(
+        &self,
+        document: &dyn Document,
+        identifier: &str,
+        out: &mut Vec<f32>,
+    ) -> bool {
+        let start = out.len();
+        let has_finite_doubles = || {
+            let mut doubles = Vec::new();
+            self.element == Element::F64
+                && document.doubles(identifier, self, &mut doubles)
+                && double_product(&doubles, &doubles).is_finite()
+        };
+        document.vectors(identifier, self, out)
+            && (product(&out[start..], &out[start..]).is_finite() || has_finite_doubles())
     }
 
     /// Gives numbers from JSON the precision that they would have in a blob.
@@ -185,36 +219,74 @@ impl VectorQuery {
                 "{START} blob size ({given}) does not match index's expected size ({wanted})."
             ));
         }
-        if !is_finite(&values) {
+        let mut doubles = Vec::new();
+        let squared_norm = match kind.decode_doubles(blob, &mut doubles) {
+            true => double_product(&doubles, &doubles),
+            false => product(&values, &values),
+        };
+        if !squared_norm.is_finite() {
             return Err(format!("{START} has NaN or infinite values."));
         }
         Ok(VectorQuery {
             field,
             kind: *kind,
-            squared_norm: product(&values, &values),
+            squared_norm,
+            doubles,
             is_exact: !kind.is_approximate || !is_moderate(&values),
             values,
             target: OnceLock::new(),
             neighbors: None,
-            radius: f32::INFINITY,
+            radius: f64::INFINITY,
             alias: None,
             effort: kind.effort,
         })
     }
 
-    /// The distance to the nearest of a document's vectors. L2 is squared, as in Redis.
-    pub fn distance(&self, vectors: &[f32]) -> Option<f32> {
-        let distances =
-            vectors.chunks_exact(self.values.len()).map(|other| match self.kind.metric {
-                Metric::L2 => squared_distance(&self.values, other),
-                Metric::InnerProduct => (1.0 - product(&self.values, other)) as f32,
-                Metric::Cosine => {
-                    let norms = (self.squared_norm * product(other, other)).sqrt();
-                    (1.0 - product(&self.values, other) / norms.max(f64::MIN_POSITIVE))
-                        .clamp(0.0, 2.0) as f32
-                }
+    /// The distance to the nearest of a document's vectors, if that is within the radius.
+    pub fn distance(
+        &self,
+        (document, identifier): (&dyn Document, &str),
+        (floats, doubles): &mut Buffers,
+    ) -> Option<f64> {
+        if self.kind.element == Element::F64 {
+            doubles.clear();
+            document.doubles(identifier, &self.kind, doubles).then_some(())?;
+            let distances = doubles.chunks_exact(self.doubles.len()).map(|other| {
+                let square =
+                    || self.doubles.iter().zip(other).map(|(a, b)| (a - b) * (a - b)).sum();
+                self.measure([&self.doubles, other], square, double_product)
             });
-        distances.reduce(f32::min)
+            return distances.reduce(f64::min).filter(|it| *it <= self.radius);
+        }
+        floats.clear();
+        document.vectors(identifier, &self.kind, floats).then_some(())?;
+        let distances = floats.chunks_exact(self.values.len()).map(|other| {
+            let square = || squared_distance(&self.values, other).into();
+            self.measure([&self.values, other], square, product) as f32
+        });
+        distances.reduce(f32::min).filter(|it| *it <= self.radius as f32).map(f64::from)
+    }
+
+    /// L2 is squared, as in Redis.
+    fn measure<T>(
+        &self,
+        [own, other]: [&[T]; 2],
+        square: impl Fn() -> f64,
+        product: impl Fn(&[T], &[T]) -> f64,
+    ) -> f64 {
+        match self.kind.metric {
+            Metric::L2 => square(),
+            Metric::InnerProduct => 1.0 - product(own, other),
+            Metric::Cosine => {
+                let other_square = product(other, other);
+                // One root gives equal vectors the distance 0 exactly.
+                let norms = match self.squared_norm * other_square {
+                    both if both.is_normal() => both.sqrt(),
+                    _ => self.squared_norm.sqrt() * other_square.sqrt(),
+                };
+                (1.0 - product(own, other) / norms.max(f64::MIN_POSITIVE)).clamp(0.0, 2.0)
+            }
+        }
     }
 }
 
@@ -226,8 +298,8 @@ fn product(a: &[f32], b: &[f32]) -> f64 {
     }
 }
 
-pub(crate) fn is_finite(values: &[f32]) -> bool {
-    product(values, values).is_finite()
+fn double_product(a: &[f64], b: &[f64]) -> f64 {
+    a.iter().zip(b).map(|(a, b)| a * b).sum()
 }
 
 /// Whether estimates for these values cannot overflow.

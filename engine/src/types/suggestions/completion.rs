@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use search::lowercase;
+use search::fold_characters;
 
 use super::tree::{Suggestion, Tree, character_count};
 
@@ -34,7 +34,7 @@ pub fn complete<'a>(
     (count, is_fuzzy): (usize, bool),
     work_max: usize,
 ) -> Option<Vec<(&'a Suggestion, f32)>> {
-    let (folded, best) = (lowercase(prefix), BTreeMap::new());
+    let (folded, best) = (fold_characters(prefix), BTreeMap::new());
     let typed_bytes = prefix.len();
     let mut search = Search {
         folded: folded.to_vec(),

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use search::lowercase;
+use search::fold_characters;
 
 use crate::defrag::{Defrag, Relocate};
 use crate::table::alloc_size;
@@ -20,7 +20,7 @@ const HEADER_BYTES: usize = 8;
 /// As in Redis.
 const TEXT_CHARACTERS_MAX: usize = 255;
 
-/// The header, the text in lower case, the text and the payload.
+/// The header, the folded text, the text and the payload.
 #[derive(Clone)]
 pub struct Suggestion(Arc<[u8]>);
 
@@ -52,7 +52,8 @@ impl Suggestion {
     pub fn new(text: &[u8], score: f32, payload: &[u8]) -> Option<Suggestion> {
         let is_short =
             text.len() <= 4 * TEXT_CHARACTERS_MAX && character_count(text) <= TEXT_CHARACTERS_MAX;
-        let folded = (is_short && !text.is_empty() && !score.is_nan()).then(|| lowercase(text))?;
+        let folded =
+            (is_short && !text.is_empty() && !score.is_nan()).then(|| fold_characters(text))?;
         let [folded_len, text_len] = [folded.len(), text.len()].map(|it| (it as u16).to_le_bytes());
         let parts = [&score.to_le_bytes()[..], &folded_len, &text_len, &folded, text, payload];
         Some(Suggestion(parts.concat().into()))
@@ -98,7 +99,7 @@ impl Tree {
     }
 
     pub fn get(&self, text: &[u8]) -> Option<&Suggestion> {
-        first_from(&self.roots, (&lowercase(text), text)).filter(|it| it.text() == text)
+        first_from(&self.roots, (&fold_characters(text), text)).filter(|it| it.text() == text)
     }
 
     /// The first suggestion whose folded text is not less than `folded`.
@@ -108,7 +109,7 @@ impl Tree {
 
     /// Adds, replaces or removes the suggestion with this text.
     pub fn set(&mut self, text: &[u8], new: Option<Suggestion>) {
-        let mut roots = self.edited(&self.roots.clone(), (&lowercase(text), text), new);
+        let mut roots = self.edited(&self.roots.clone(), (&fold_characters(text), text), new);
         if roots.len() > FANOUT {
             roots = self.branches(&roots);
         }

@@ -27,6 +27,7 @@ use engine::tier::Mode;
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_injected};
 use search::Budget;
+use search::request::Command;
 
 pub(crate) use origin::{needs_all_shards, on_merged, start};
 
@@ -62,6 +63,7 @@ impl Core {
                 shard_data.drop_index_changes();
             }
             shard_data.set_index_time(context.now.unix_ms);
+            shard_data.set_index_failure_time(context.now.unix_us);
             searches.is_indexing_behind |= shard_data.index_changes(catalog, &mut indexing_budget);
             shard_data.maintain_indexes(catalog, &mut upkeep_budget, &mut available_bytes);
             searches.backfill_needs_memory |= available_bytes == 0 && shard_data.is_backfilling();
@@ -91,6 +93,14 @@ impl Core {
         self.searches.is_active = true;
         match message {
             SearchMessage::Run { origin, id, query } => {
+                if query.request.command == Command::Info {
+                    let result = Ok(self.searches.cursors.counts(&self.context, &query.request));
+                    self.searches.send(
+                        &mut self.context,
+                        origin,
+                        SearchMessage::Result { id, result },
+                    );
+                }
                 let cutoff = Rc::default();
                 let task = |shard| {
                     Task::new(Requester::Core(origin), id, shard, query.clone(), Rc::clone(&cutoff))

@@ -19,7 +19,7 @@ use search::meter::CANCELLED;
 use search::request::Command;
 use search::rows::Partial;
 
-use super::messages::{CursorRequest, Failure, Query, SearchMessage};
+use super::messages::{CursorRequest, Failure, Query, SearchMessage, UNSCORED_TAGS};
 use super::state::{PendingQuery, QUERIES_MAX, SLICE_NS, cursors, too_many_queries_error};
 use crate::admin::permissions::log_denial;
 use crate::connection::Connection;
@@ -37,6 +37,9 @@ const CANCELS_PER_TICK_MAX: usize = 16;
 
 /// A client that has closed its side may still read, so its query may run for this long.
 const HALF_CLOSED_NS: u64 = 1_000_000_000;
+
+/// After this time, queries try again whether all leaders of shards score tags.
+const UNSCORED_TAGS_NS: u64 = 10_000_000_000;
 
 /// Whether a label query takes a trip instead, since LATEST may read a source in another shard.
 #[inline(never)]
@@ -67,17 +70,20 @@ pub(crate) fn start(
         true => core.context.settings.search_request(command, connection.db, args),
         false => Err(CommandError::from_text(too_many_queries_error())),
     };
-    let request = match request {
-        Ok(request) => Arc::new(request.with_memory_check(core.context.settings.can_spare)),
+    let mut request = match request {
+        Ok(request) => request.with_memory_check(core.context.settings.can_spare),
         Err(error) => {
             return core.execute_server_command(connection, (spec, args), false, |_, client| {
                 client.reply(|it| it.error(error.0))
             });
         }
     };
+    if core.context.now.mono_ns < core.searches.unscored_tags_until_ns {
+        request.ignore_tag_scores();
+    }
     let query = Query {
         deadline_ns: core.context.now.mono_ns + request.timeout_ms * 1_000_000,
-        request,
+        request: Arc::new(request),
         command: Arc::new(OwnedArgs::copy_of(args)),
         statistics: Vec::new(),
         epoch: core.replication.leadership.epoch(),
@@ -146,7 +152,13 @@ fn fan_out_query(core: &mut Core, id: u64, query: Query) {
     let Some(pending) = core.searches.pending.get_mut(&id) else { return };
     let (origin, query) = (core.context.id, pending.query.insert(Arc::new(query)).clone());
     pending.pending_shards = core.context.shard_count();
-    for to in core.context.cores_with_shards() {
+    let mut cores = core.context.cores_with_shards();
+    if query.request.command == Command::Info {
+        // Any core may have cursors.
+        cores = (0..core.context.config.cores as u16).collect();
+        pending.pending_shards += cores.len();
+    }
+    for to in cores {
         core.searches.send(
             &mut core.context,
             to,
@@ -189,6 +201,10 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
                 }
             }
             partial.merge(found)
+        }
+        Err(Failure::Error(text)) if text == UNSCORED_TAGS => {
+            core.searches.unscored_tags_until_ns = core.context.now.mono_ns + UNSCORED_TAGS_NS;
+            return finish(core, id, Err(Failure::Retry));
         }
         Err(_) if is_injected(Fault::SearchPartial) => {}
         Err(failure) => return finish(core, id, Err(failure)),

@@ -21,7 +21,7 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use search::rows::{Cell, Cells, Partial};
 
-use super::messages::{Failure, Query, RETRY_ERROR, error_message};
+use super::messages::{Failure, Query, RETRY_ERROR, UNSCORED_TAGS, error_message};
 use super::state::{Call, QUERIES_MAX, Requester, TICK_NS, Task, too_many_queries_error};
 use crate::context::Context;
 use crate::core::Core;
@@ -32,10 +32,18 @@ use crate::replica::Replication;
 /// The minimum and maximum of the backoff between polls.
 const RETRY_NS: (u64, u64) = (50_000_000, 1_600_000_000);
 
+/// Binaries for this cluster version score tags.
+const SCORED_TAGS_VERSION: u16 = 10;
+
 /// Fails if `node` could not parse the query. It would ask for it again, until the timeout.
 pub fn check_version(replication: &Replication, node: NodeId, task: &Task) -> Result<(), Failure> {
     let version = task.query.request.cluster_version();
-    match replication.links.applied_by(node).is_none_or(|it| it.most.0 >= version) {
+    let supports =
+        |version| replication.links.applied_by(node).is_none_or(|it| it.most.0 >= version);
+    if task.query.request.scores_tags() && !supports(SCORED_TAGS_VERSION) {
+        return Err(UNSCORED_TAGS.into());
+    }
+    match supports(version) {
         true => Ok(()),
         false => Err(format!(
             "ERR This query needs a binary for cluster version {version} at node {}: upgrade it",
@@ -167,7 +175,10 @@ fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
     // A label query has its database in place of an index id.
     let db = if kind == search::request::Command::Labels { u16::from(*index.first()?) } else { 0 };
     let db = Some(db).filter(|db| usize::from(*db) < engine::limits::DATABASE_COUNT)?;
-    let request = context.settings.search_request(kind, db, args).ok()?;
+    let mut request = context.settings.search_request(kind, db, args).ok()?;
+    if request.parser_id().to_le_bytes() != index {
+        request.ignore_tag_scores();
+    }
     (request.parser_id().to_le_bytes() == index).then(|| Query {
         request: Arc::new(request.with_memory_check(context.settings.can_spare)),
         command: Arc::new(command),

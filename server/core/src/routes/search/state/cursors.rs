@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::reply::Reply;
-use engine::search::Cursor;
+use engine::search::{Cursor, cursor_counts};
 use search::limits::RESULT_BYTES_MAX;
 use search::request::{CursorOptions, Request};
+use search::rows::Partial;
 use search::schema::Schema;
 
 use crate::context::Context;
@@ -40,12 +41,8 @@ impl Cursors {
         request: &Request,
         records: Cursor,
     ) -> Result<Vec<u8>, Failure> {
-        // An index that was dropped and created again has an equal definition, but another `Arc`.
-        let catalog = &context.settings.catalog;
-        self.0.retain(|_, it| {
-            catalog.find(&it.schema.name).is_some_and(|now| Arc::ptr_eq(now, &it.schema))
-        });
-        let open_count = self.0.values().filter(|it| it.schema.id == request.schema.id).count();
+        self.close_orphans(context);
+        let open_count = self.count_of(&request.schema);
         let options = request.cursor.filter(|_| open_count < CURSORS_MAX);
         let options =
             options.ok_or("Too many cursors allocated: read them to the end, or delete them")?;
@@ -105,11 +102,29 @@ impl Cursors {
         Ok(bytes)
     }
 
+    /// This core's part of the result of FT.INFO.
+    pub fn counts(&mut self, context: &Context, request: &Request) -> Partial {
+        self.close_orphans(context);
+        cursor_counts(self.0.len(), CURSORS_MAX, self.count_of(&request.schema))
+    }
+
     pub fn next_expiry_ns(&self) -> Option<u64> {
         self.0.values().map(|it| it.expires_ns + super::TICK_NS).min()
     }
 
     pub fn expire(&mut self, now_ns: u64) {
         self.0.retain(|_, it| now_ns < it.expires_ns);
+    }
+
+    /// An index that was dropped and created again has an equal definition, but another `Arc`.
+    fn close_orphans(&mut self, context: &Context) {
+        let catalog = &context.settings.catalog;
+        self.0.retain(|_, it| {
+            catalog.find(&it.schema.name).is_some_and(|now| Arc::ptr_eq(now, &it.schema))
+        });
+    }
+
+    fn count_of(&self, schema: &Schema) -> usize {
+        self.0.values().filter(|it| it.schema.id == schema.id).count()
     }
 }
