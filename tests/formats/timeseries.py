@@ -110,6 +110,9 @@ class Series:
             case 3:
                 low, high = data.take("vv")
                 self.samples = {at: it for at, it in self.samples.items() if not low <= at <= high}
+            case 7:
+                before = data.one("v")
+                self.samples = {at: it for at, it in self.samples.items() if at >= before}
             case 4:
                 last, count = data.take("qQ"), data.one("H")
                 self.samples.update([*gorilla(Bits(data.read()), count), last])

@@ -48,6 +48,9 @@ pub fn relay(
 pub fn required_version(payload: &[u8]) -> u16 {
     let required = |effect: Effect<'_>| match effect.change {
         Change::Extension { id, edit } if id == series::TYPE.id => series::required_version(edit),
+        Change::Put { image: [image::EXTENSION, id, edits @ ..], .. } if *id == series::TYPE.id => {
+            series::image_version(edits)
+        }
         Change::Extension { id, .. } | Change::Put { image: &[image::EXTENSION, id, ..], .. } => {
             ValueType::by_id(id).map_or(u16::MAX, |kind| kind.cluster_version)
         }

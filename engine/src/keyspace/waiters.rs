@@ -38,9 +38,9 @@ impl Awaited {
                 stream.group(name).is_none_or(|group| stream.has_news(group, *claim_ms, now_ms))
             }
             (Some(Reading::Group(..)), _) => true,
-            (Some(Reading::Samples { from, count }), Some(value)) => {
-                Series::in_value(value).is_none_or(|series| series.has_samples(*from, *count))
-            }
+            (Some(Reading::Samples { from, count }), Some(value)) => Series::in_value(value)
+                .is_none_or(|series| *count == 0 || series.has_samples(*from, *count)),
+            (Some(Reading::Samples { count, .. }), None) => *count > 0,
             _ => false,
         }
     }
@@ -52,7 +52,7 @@ pub enum Reading {
     After(Id),
     /// Entries that the group has not read and, with CLAIM, entries idle for this many ms.
     Group(Arc<[u8]>, Option<i64>),
-    /// At least `count` samples of a time series.
+    /// At least `count` samples of a time series, or its deletion. With 0: its creation.
     Samples {
         from: i64,
         count: u64,

@@ -38,6 +38,21 @@ impl<'a> Reader<'a> {
         value
     }
 
+    /// Visits `count` values of `width` bits each. Narrow ones need only one short load.
+    #[inline(always)]
+    pub fn take_each(&mut self, count: usize, width: u32, mut visit: impl FnMut(u64)) {
+        let mask = ((1u128 << width) - 1) as u64;
+        for _ in 0..count {
+            let start = self.position / 8;
+            let word = match self.bytes.get(start..start + 8).and_then(<[u8]>::first_chunk) {
+                Some(bytes) if width <= 56 => u64::from_le_bytes(*bytes) >> (self.position % 8),
+                _ => self.peek(),
+            };
+            self.position += width as usize;
+            visit(word & mask);
+        }
+    }
+
     /// Counts ones, up to a zero or to `max` of them.
     #[inline]
     pub fn ones(&mut self, max: u32) -> u32 {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::decimal;
 use super::gorilla::{self, Encoder};
-use super::stats::{Sample, Stats, is_ascending};
+use super::stats::{Buckets, Sample, Stats, is_ascending};
 use crate::defrag::relocate_fields;
 use crate::table::alloc_size;
 use crate::value::stream::sorted::Item;
@@ -24,6 +24,9 @@ pub const BODY_BYTES_MAX: usize = ALLOCATION_BYTES - ARC_BYTES - HEADER_BYTES;
 pub const SEALED_LEN_MAX: usize = 1024;
 /// Gorilla needs at least two bits for a sample.
 pub const LEN_MAX: usize = 4 * BODY_BYTES_MAX;
+
+/// With fewer samples in a bucket, summaries by bucket save little.
+const BUCKET_LEN_MIN: u32 = if cfg!(test) { 2 } else { 32 };
 
 #[derive(Clone)]
 pub struct Chunk {
@@ -76,6 +79,15 @@ impl Chunk {
             last: at(self.last_time),
             ..Stats::with_sum(self.sum)
         })
+    }
+
+    /// As [`Chunk::summary`] for each bucket, in ascending order. `None` unless that is cheap.
+    pub fn summaries(&self, buckets: Buckets) -> Option<Vec<Stats>> {
+        let bucket_count = (self.last_time - self.first_time) / buckets.duration;
+        let is_cheap = self.bytes[0] == DECIMAL
+            && self.nan_count == 0
+            && bucket_count < (self.len / BUCKET_LEN_MIN).into();
+        is_cheap.then(|| decimal::summarize(&self.bytes[HEADER_BYTES..], self.len(), buckets))?
     }
 
     pub fn may_have_value_in(&self, (min, max): (f64, f64)) -> bool {

@@ -13,7 +13,7 @@ use super::stats::{Aggregation, Buckets, Sample};
 use super::{TYPE, edits, error};
 use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult, WRONG_TYPE};
-use crate::keyspace::{Missing, Space};
+use crate::keyspace::{Missing, Shards, Space};
 use crate::types::{Editor, Extension};
 
 /// The work of decoding or rewriting a chunk, in elements of a collection.
@@ -121,6 +121,23 @@ pub fn details_in_force(space: &mut Space<'_>, key: &[u8]) -> Result<Details, Co
     details.rules.retain(|rule| !has_ended(&rule.destination, &|it| has_source(it, key)));
     details.source.take_if(|source| has_ended(source, &|it| rule_to(it, key).is_some()));
     Ok(details)
+}
+
+/// The destinations of a key's rules, except those that are known to have ended.
+pub fn destinations<'s>(
+    shards: &'s Shards,
+    db: u16,
+    key: &'s [u8],
+) -> impl Iterator<Item = &'s [u8]> {
+    let find = move |key: &[u8]| {
+        let shard = shards.get(shards.shard_of(key))?;
+        Some(shard.live_value(db, shards.hash(key), key, i64::MIN).and_then(Series::in_value))
+    };
+    let rules = find(key).flatten().into_iter().flat_map(|series| &series.details().rules);
+    let is_in_force = move |other: &&[u8]| {
+        find(other).is_none_or(|series| series.is_some_and(|it| has_source(it, key)))
+    };
+    rules.map(|rule| &*rule.destination).filter(is_in_force)
 }
 
 /// The series at the other end of a rule of `key`.
@@ -231,7 +248,7 @@ pub fn deliver(space: &mut Space<'_>, source: &[u8], outputs: Outputs) {
 
 fn delete_results(editor: &mut Editor<'_, '_>, times: (i64, i64)) {
     if Series::of(editor).count_between(times) > 0 {
-        edits::delete_expired(editor);
+        edits::delete_expired(editor, false);
         edits::delete(editor, times);
     }
 }

@@ -63,6 +63,9 @@ pub struct Details {
     pub labels: Vec<u8>,
     pub source: Option<Box<[u8]>>,
     pub rules: Vec<Rule>,
+    /// The rules have counted samples before this time that have expired since. It outlasts a
+    /// change of the retention, and of the other details as long as a rule remains.
+    pub expired_before: i64,
 }
 
 #[derive(Clone, Default)]
@@ -135,13 +138,20 @@ impl Series {
     }
 
     pub(super) fn details(&self) -> &Details {
-        static DEFAULT: Details =
-            Details { ignored: (0, 0.0), labels: Vec::new(), source: None, rules: Vec::new() };
+        static DEFAULT: Details = Details {
+            ignored: (0, 0.0),
+            labels: Vec::new(),
+            source: None,
+            rules: Vec::new(),
+            expired_before: 0,
+        };
         self.details.as_deref().unwrap_or(&DEFAULT)
     }
 
     pub(super) fn set_details(&mut self, details: &Details) {
-        self.details = Some(Box::new(details.clone()));
+        let expired_before =
+            if details.rules.is_empty() { 0 } else { self.details().expired_before };
+        self.details = Some(Box::new(Details { expired_before, ..details.clone() }));
         if details.ignored == (0, 0.0) && !self.has_labels_or_rules() {
             self.details = None;
         }
@@ -155,6 +165,17 @@ impl Series {
     pub(super) fn horizon(&self) -> i64 {
         let retention_ms = self.options.retention_ms;
         if retention_ms == 0 { 0 } else { (self.last.time - retention_ms).max(0) }
+    }
+
+    /// The time from which no sample has expired, also under an earlier retention.
+    pub(super) fn complete_from(&self) -> i64 {
+        self.horizon().max(self.details().expired_before)
+    }
+
+    /// Deletes the samples before `time`, which remain part of the rules' buckets.
+    pub(super) fn expire_before(&mut self, time: i64) {
+        self.delete(0, time - 1);
+        self.details.iter_mut().for_each(|it| it.expired_before = it.expired_before.max(time));
     }
 
     /// The number of samples, including those that retention hides.
@@ -272,11 +293,17 @@ impl Series {
         self.insert_chunk(Chunk::new(&samples, self.options.is_compressed.then_some(&tail)));
     }
 
+    /// With rules, the latest expired sample stays, since it tells which buckets are incomplete.
     fn free_expired(&mut self) {
         while self.options.retention_ms > 0
             && let Some(first) = self.sealed.as_ref().and_then(|sealed| sealed.chunks.first())
             && first.last_time < self.horizon()
         {
+            let next = self.chunks_from(first.last_time + 1).next();
+            let next_time = next.map_or(self.open_time(), |it| it.first_time);
+            if next_time >= self.horizon() && !self.details().rules.is_empty() {
+                return;
+            }
             self.remove_chunk(first.last_time);
         }
     }

@@ -3,7 +3,7 @@
 //! Invariant: decoding gives the same bits. A value that does not scale exactly is kept whole.
 
 use super::bits::{self, Reader};
-use super::stats::Sample;
+use super::stats::{Buckets, Sample, Stats};
 
 const SCALES: [f64; 10] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 /// Deltas that share one width.
@@ -54,6 +54,73 @@ pub fn decode(bytes: &[u8], count: usize, out: &mut Vec<Sample>) -> Option<()> {
         sample.value = f64::from_bits(reader.take(64));
     }
     (!reader.has_overrun()).then_some(())
+}
+
+/// The summaries of a valid chunk's parts in each bucket, from its integers. That is faster than
+/// decoding it. `None` if it has exceptions.
+pub fn summarize(bytes: &[u8], count: usize, buckets: Buckets) -> Option<Vec<Stats>> {
+    let reader = &mut Reader::new(bytes);
+    let scale = *SCALES.get(number(reader)? as usize)?;
+    let runs = runs_by_bucket(reader, count, buckets)?;
+    let (first, usual) = (unzigzag(number(reader)?), unzigzag(number(reader)?));
+    // The first integer counts as a block of its own, with the usual delta.
+    let (mut integer, mut block_width, mut block_left) = (first.wrapping_sub(usual), 0, 1);
+    let mut parts = Vec::with_capacity(runs.len());
+    for (time, len) in runs {
+        let (mut sum, mut min, mut max, mut left) = (0_i64, i64::MAX, i64::MIN, len);
+        while left > 0 {
+            if block_left == 0 {
+                (block_width, block_left) = (width(reader)?, BLOCK_LEN);
+            }
+            let taken = left.min(block_left);
+            reader.take_each(taken, block_width, |deviation| {
+                integer = integer.wrapping_add(usual.wrapping_add(unzigzag(deviation)));
+                (sum, min, max) = (sum.wrapping_add(integer), min.min(integer), max.max(integer));
+            });
+            (left, block_left) = (left - taken, block_left - taken);
+        }
+        // Otherwise the sum may have wrapped.
+        min.checked_mul(len as i64).and(max.checked_mul(len as i64))?;
+        let [sum, min, max] = [sum, min, max].map(|it| it as f64 / scale);
+        let first = Sample { time, value: f64::NAN };
+        parts.push(Stats {
+            count: len as u64,
+            min,
+            max,
+            first,
+            last: first,
+            ..Stats::with_sum(sum)
+        });
+    }
+    (number(reader)? == 0).then_some(parts)
+}
+
+/// Reads the column of times. Returns the first time and the number of samples in each bucket.
+fn runs_by_bucket(
+    reader: &mut Reader<'_>,
+    count: usize,
+    buckets: Buckets,
+) -> Option<Vec<(i64, usize)>> {
+    let (mut time, usual) = (unzigzag(number(reader)?), unzigzag(number(reader)?));
+    let (mut runs, mut run, mut end) = (Vec::new(), (time, 1), buckets.around(time).1);
+    for start in (1..count).step_by(BLOCK_LEN) {
+        let (width, len) = (width(reader)?, BLOCK_LEN.min(count - start));
+        let regular_end = time.wrapping_add(usual.wrapping_mul(len as i64));
+        if width == 0 && regular_end <= end {
+            (time, run.1) = (regular_end, run.1 + len);
+            continue;
+        }
+        reader.take_each(len, width, |deviation| {
+            time = time.wrapping_add(usual).wrapping_add(unzigzag(deviation));
+            if time > end {
+                runs.push(std::mem::replace(&mut run, (time, 0)));
+                end = buckets.around(time).1;
+            }
+            run.1 += 1;
+        });
+    }
+    runs.push(run);
+    Some(runs)
 }
 
 fn scaled(value: f64, digits: usize) -> Option<i64> {

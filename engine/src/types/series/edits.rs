@@ -15,8 +15,9 @@ const DELETE: u8 = 3;
 const TAIL: u8 = 4;
 const CHUNK: u8 = 5;
 const MERGE: u8 = 6;
+const EXPIRE: u8 = 7;
 
-/// The cluster version from which all nodes can apply `MERGE`.
+/// The cluster version from which all nodes can apply `MERGE` and `EXPIRE`.
 pub const MERGE_VERSION: u16 = 10;
 
 /// The states of a rule. The last has the sums of differences in fields that a variance ignores,
@@ -53,6 +54,7 @@ pub fn describe(mut edit: &[u8]) -> Option<Change> {
         }
         MERGE => Some(Change::Merge(Sample::all_in(bytes).map(|it| (it.time, it.value)).collect())),
         DELETE => Some(Change::Delete { from: time(bytes)?, to: time(bytes)? }),
+        EXPIRE => Some(Change::Delete { from: 0, to: time(bytes)? - 1 }),
         CONFIGURE => parse_configuration(bytes).map(|(options, details)| Change::Configure {
             retention_ms: options.retention_ms,
             labels: super::data::labels_in(&details.labels)
@@ -65,7 +67,29 @@ pub fn describe(mut edit: &[u8]) -> Option<Change> {
 
 /// The least cluster version whose nodes can all apply an edit.
 pub fn required_version(edit: &[u8]) -> u16 {
-    if edit.first() == Some(&MERGE) { MERGE_VERSION } else { TYPE.cluster_version }
+    if matches!(edit, [MERGE | EXPIRE, ..]) { MERGE_VERSION } else { TYPE.cluster_version }
+}
+
+/// As [`required_version`] for the edits of an image, each after its length.
+pub fn image_version(mut edits: &[u8]) -> u16 {
+    let versions = std::iter::from_fn(|| <&[u8]>::take(&mut edits)).map(required_version);
+    versions.fold(TYPE.cluster_version, u16::max)
+}
+
+/// At most so many chunks are rewritten by an edit of a series with `chunk_count` sealed ones.
+/// Advances `last_time`, the time of its last sample.
+pub fn rewritten_chunks(edit: &[u8], chunk_count: usize, last_time: &mut i64) -> usize {
+    match edit {
+        [PUT | MERGE, samples @ ..] => {
+            let is_late = |sample: &Sample| {
+                *last_time = sample.time.max(*last_time);
+                sample.time < *last_time
+            };
+            Sample::all_in(samples).filter(is_late).count().min(chunk_count + 1)
+        }
+        [DELETE | EXPIRE, ..] => 1 + chunk_count.min(1),
+        _ => 0,
+    }
 }
 
 pub fn changes_labels_or_rules(edit: &[u8]) -> bool {
@@ -97,10 +121,24 @@ pub fn delete(editor: &mut Editor<'_, '_>, (from, to): (i64, i64)) {
 }
 
 /// Deletes what retention hides. Call before a change that would reveal it.
-pub fn delete_expired(editor: &mut Editor<'_, '_>) {
-    if let horizon @ 1.. = Series::of(editor).horizon() {
+/// With `may_record`, a series with rules remembers up to when its samples have expired.
+pub fn delete_expired(editor: &mut Editor<'_, '_>, may_record: bool) {
+    let series = Series::of(editor);
+    let horizon = series.horizon();
+    if may_record
+        && !series.details().rules.is_empty()
+        && let Some(last) = series.last_expired()
+    {
+        editor.edit(&expiry(last.time + 1));
+    } else if horizon > 0 {
         delete(editor, (0, horizon - 1));
     }
+}
+
+fn expiry(before: i64) -> Vec<u8> {
+    let mut edit = vec![EXPIRE];
+    (before as u64).put(&mut edit);
+    edit
 }
 
 pub fn configuration(options: Options, details: &Details) -> Vec<u8> {
@@ -145,7 +183,8 @@ pub fn image(value: &Extension) -> Edits {
         let count = series.tail.count.to_le_bytes();
         [&[TAIL][..], &last.to_bytes(), &count, &series.tail.bytes].concat()
     });
-    Box::new([head].into_iter().chain(tail).chain(std::iter::from_fn(move || {
+    let expired = Some(series.details().expired_before).filter(|it| *it > 0).map(expiry);
+    Box::new([head].into_iter().chain(expired).chain(tail).chain(std::iter::from_fn(move || {
         let chunk = series.chunks_from(next_time).next()?;
         next_time = chunk.last_time + 1;
         Some([&[CHUNK], &*chunk.bytes].concat())
@@ -177,6 +216,7 @@ fn change_samples(series: &mut Series, kind: u8, mut bytes: &[u8]) -> Option<()>
             is_ascending(&samples).then(|| series.merge(&samples))?
         }
         DELETE => series.delete(time(&mut bytes)?, time(&mut bytes)?),
+        EXPIRE => series.expire_before(time(&mut bytes)?),
         TAIL if series.last().is_none() => {
             let (last, mut samples) = (bytes.split_off(..Sample::BYTES)?, Vec::new());
             let (count, bits) = bytes.split_first_chunk()?;
@@ -204,7 +244,7 @@ fn parse_configuration(bytes: &mut &[u8]) -> Option<(Options, Details)> {
     let ignored = (time(bytes)?, f64::from_bits(u64::take(bytes)?));
     let source = if u64::take(bytes)? != 0 { Some(<&[u8]>::take(bytes)?.into()) } else { None };
     let labels = <&[u8]>::take(bytes)?.into();
-    let mut details = Details { ignored, source, labels, rules: Vec::new() };
+    let mut details = Details { ignored, source, labels, ..Details::default() };
     while !bytes.is_empty() && details.rules.len() <= super::data::RULES_MAX {
         let destination = <&[u8]>::take(bytes)?.into();
         let aggregation = Aggregation::by_number(u64::take(bytes)?)?;

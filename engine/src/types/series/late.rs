@@ -72,11 +72,11 @@ impl Adjustment {
 /// Whether samples that count for the bucket around `time` may have expired.
 fn is_partial(series: &Series, rule: &Rule, time: i64) -> bool {
     let (start, end) = rule.buckets.around(time);
-    let horizon = series.horizon();
+    let horizon = series.complete_from();
     // `twa` needs the preceding number. Its line begins here if a whole bucket before has none.
     let lacks_predecessor = || {
         (1..=start).contains(&horizon)
-            && start - horizon < rule.buckets.duration
+            && (start - horizon < rule.buckets.duration || series.details().expired_before > 0)
             && series.neighbor(start, true).is_none()
     };
     let is_retained =
@@ -129,6 +129,10 @@ pub fn plan_folds(
 }
 
 fn plan_fold(series: &Series, rule: &Rule, old: Option<f64>, new: Sample) -> Option<Fold> {
+    // It may repeat or precede an expired sample.
+    if new.time < series.complete_from() {
+        return None;
+    }
     let ((start, end), last) = (rule.buckets.around(new.time), series.last()?);
     let stats = |times| series.stats(times, rule.aggregation);
     let before = stats((start.max(series.horizon()), new.time - 1));

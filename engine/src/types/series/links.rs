@@ -32,6 +32,7 @@ pub(crate) struct ShardLinks {
     table: Option<Arc<LinkTable>>,
     /// The links that were found before the shard reached a core.
     unpublished: BTreeMap<u16, u64>,
+    pub(super) has_seen_series: bool,
 }
 
 impl LinkTable {
@@ -96,6 +97,7 @@ impl ShardLinks {
     }
 
     pub fn add(&mut self, key: &[u8], series: &Series) {
+        self.has_seen_series = true;
         for other in series.details().linked_keys().map(slot_of).filter(|it| *it != slot_of(key)) {
             // The other series may be restored later, in a transaction that also writes to it.
             for (from, to) in [(slot_of(key), other), (other, slot_of(key))] {
@@ -106,7 +108,7 @@ impl ShardLinks {
     }
 
     pub fn for_child(&self) -> ShardLinks {
-        ShardLinks { table: self.table.clone(), unpublished: self.unpublished.clone() }
+        ShardLinks { table: self.table.clone(), unpublished: self.unpublished.clone(), ..*self }
     }
 
     fn publish(&mut self) {

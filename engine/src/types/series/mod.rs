@@ -5,7 +5,7 @@
 //! - `scan`, `stats`: ranges and aggregations. `rule`, `compaction`: compaction rules.
 //!   `late`: their buckets after late samples. `batch`: many late samples at once.
 //! - `index`: series by label. `links`: the shards that rules connect.
-//! - `edits`, `rdb`: the log and dumps.
+//! - `edits`, `rdb`: the log and dumps. `replay`: the cost of an entry.
 
 mod batch;
 mod bits;
@@ -23,6 +23,7 @@ mod options;
 pub mod query;
 mod rdb;
 mod read;
+mod replay;
 mod rows;
 mod rule;
 mod scan;
@@ -31,11 +32,13 @@ mod stats;
 mod tests;
 mod write;
 
+pub use compaction::destinations;
 pub(crate) use compaction::rename;
 pub(crate) use data::Series;
 pub use edits::{Change, describe};
-pub(crate) use edits::{changes_labels_or_rules, required_version};
+pub(crate) use edits::{changes_labels_or_rules, image_version, required_version};
 pub use read::without_block;
+pub use replay::rewrite_elements;
 
 use super::ValueType;
 use crate::classes::Classes;

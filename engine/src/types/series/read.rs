@@ -176,12 +176,12 @@ pub fn read(call: &mut Call<'_, '_>) -> CommandResult {
     };
     match timeout_ms.filter(|_| !series.is_some_and(|series| series.has_samples(from, min))) {
         Some(timeout_ms) => {
-            let time = from.to_string();
+            let (time, count) = (from.to_string(), series.map_or(0, |_| min));
             let head = [args.at(0), args.at(1), time.as_bytes()];
             call.block = Some(Box::new(Block {
                 resolved: Some(OwnedArgs::from_words(head.into_iter().chain(args.iter_from(3)))),
                 in_transaction: NothingReply::NotAllowed,
-                ..Block::for_streams(1..2, vec![Reading::Samples { from, count: min }], timeout_ms)
+                ..Block::for_streams(1..2, vec![Reading::Samples { from, count }], timeout_ms)
             }));
         }
         None if series.is_none() => call.reply.array(0),
@@ -194,7 +194,7 @@ pub fn timeout_position(args: Args<'_>) -> Option<usize> {
     Words::new(args, 3).find("block").map(|at| at + 1).filter(|at| *at < args.len())
 }
 
-/// For a blocked TS.READ: the command that gives its reply after the timeout.
+/// For a blocked TS.READ: the command that gives its reply after the timeout or a deletion.
 pub fn without_block(args: Args<'_>) -> Option<OwnedArgs> {
     let at = args.is(0, "ts.read").then(|| timeout_position(args))??;
     Some(OwnedArgs::from_words(args.iter_from(0).take(at - 1).chain(args.iter_from(at + 2))))

@@ -42,6 +42,8 @@ pub struct Scan {
     /// The bucket being collected, and the next part of one, each with its first and last time.
     current: Option<((i64, i64), Stats)>,
     next: Option<((i64, i64), Stats)>,
+    /// The summaries of a chunk that come after `next`, the nearest last.
+    parts: Vec<Stats>,
     /// A time in the bucket that follows the last reported one.
     following: Option<i64>,
     /// The nearest number that the scan has passed, and the last result of a search ahead.
@@ -149,7 +151,7 @@ impl Search {
             if budget.is_spent() {
                 return None;
             }
-            cursor.load(series, range, |_| false);
+            cursor.load(series, range, |_| None);
             budget.spend(ROW_NS + cursor.decoded_count * SAMPLE_NS);
         }
         Some(cursor.peek())
@@ -161,7 +163,7 @@ impl Series {
     pub(super) fn for_each_run(&self, times: (i64, i64), mut visit: impl FnMut(&[Sample])) {
         let (mut cursor, range) = (Cursor::new(times, false), Range::new(times.0, times.1));
         while cursor.unread.is_some() {
-            cursor.load(self, &range, |_| false);
+            cursor.load(self, &range, |_| None);
             visit(&cursor.samples[cursor.pending.clone()]);
         }
     }
@@ -171,7 +173,8 @@ impl Series {
         let (mut cursor, range) = (Cursor::new(times, false), Range::new(times.0, times.1));
         let mut stats = Stats::EMPTY;
         while cursor.unread.is_some() {
-            let summary = cursor.load(self, &range, |_| !aggregation.needs_samples());
+            let summary = cursor
+                .load(self, &range, |it| it.summary().filter(|_| !aggregation.needs_samples()));
             let decoded = || Stats::of(&cursor.samples[cursor.pending.clone()]);
             stats = stats.followed_by(summary.unwrap_or_else(decoded));
         }
@@ -196,7 +199,7 @@ impl Series {
         let value_at = |time| {
             if cursor.unread.is_some_and(|(from, _)| from <= time) {
                 cursor.unread = Some((time, i64::MAX));
-                cursor.load(self, &all, |_| false);
+                cursor.load(self, &all, |_| None);
             }
             let position = cursor.samples.binary_search_by_key(&time, |sample| sample.time);
             position.ok().map(|at| cursor.samples[at].value)
@@ -210,7 +213,14 @@ impl Series {
 
     pub(super) fn first(&self) -> Option<Sample> {
         let mut cursor = Cursor::new((self.horizon(), i64::MAX), false);
-        cursor.load(self, &Range::new(0, i64::MAX), |_| false);
+        cursor.load(self, &Range::new(0, i64::MAX), |_| None);
+        cursor.peek()
+    }
+
+    /// The latest stored sample that retention hides.
+    pub(super) fn last_expired(&self) -> Option<Sample> {
+        let mut cursor = Cursor::new((0, self.horizon() - 1), true);
+        cursor.load(self, &Range::new(0, i64::MAX), |_| None);
         cursor.peek()
     }
 
@@ -230,6 +240,7 @@ impl Scan {
             rows_left: range.rows_max,
             current: None,
             next: None,
+            parts: Vec::new(),
             following: None,
             behind: None,
             ahead: None,
@@ -249,12 +260,6 @@ impl Scan {
         budget: &mut Budget,
         emit: &mut dyn FnMut(i64, &[f64]),
     ) -> bool {
-        let uses_summaries = !range.has_filter()
-            && !range.aggregations.is_empty()
-            && !range.aggregations.iter().any(|it| it.needs_samples());
-        let is_in_one_bucket = |chunk: &Chunk| {
-            uses_summaries && range.buckets.around(chunk.first_time).1 >= chunk.last_time
-        };
         if let Some(search) = &mut self.search_behind {
             let Some(behind) = search.run(series, range, budget) else { return false };
             let start = if range.is_reversed { range.to } else { range.from };
@@ -275,10 +280,9 @@ impl Scan {
                     let bucket = range.buckets.around(sample.time);
                     self.next = Some((bucket, Stats::of(self.cursor.consume_bucket(bucket))));
                 }
-                (false, None) if self.cursor.unread.is_some() => {
-                    let summary = self.cursor.load(series, range, is_in_one_bucket);
+                (false, None) if self.cursor.unread.is_some() || !self.parts.is_empty() => {
+                    let summary = self.parts.pop().or_else(|| self.load(series, range, budget));
                     self.next = summary.map(|it| (range.buckets.around(it.first.time), it));
-                    budget.spend(self.cursor.decoded_count * SAMPLE_NS);
                 }
                 _ if !self.look_ahead(series, range, budget) => return false,
                 _ if self.advance(range, emit) => {}
@@ -287,6 +291,28 @@ impl Scan {
             budget.spend(ROW_NS);
         }
         true
+    }
+
+    /// Moves on to the next chunk. Returns its first summary, unless its samples are needed.
+    fn load(&mut self, series: &Series, range: &Range, budget: &mut Budget) -> Option<Stats> {
+        let needs_samples = range.has_filter()
+            || range.aggregations.is_empty()
+            || range.aggregations.iter().any(|it| it.needs_samples());
+        let summary = self.cursor.load(series, range, |chunk| {
+            if needs_samples {
+                return None;
+            } else if range.buckets.around(chunk.first_time).1 >= chunk.last_time {
+                return chunk.summary();
+            }
+            self.parts = chunk.summaries(range.buckets)?;
+            budget.spend(chunk.len() * SAMPLE_NS / 2);
+            if !range.is_reversed {
+                self.parts.reverse();
+            }
+            self.parts.pop()
+        });
+        budget.spend(self.cursor.decoded_count * SAMPLE_NS);
+        summary
     }
 
     /// Takes the next part into the current bucket, or reports a bucket. False at the end.
@@ -394,13 +420,13 @@ impl Cursor {
         }
     }
 
-    /// Replaces the pending samples with those of the next chunk. Returns its summary instead, if
-    /// all of it is wanted and `accepts_summary`.
+    /// Replaces the pending samples with those of the next chunk. If all of it is wanted, any
+    /// result of `summarize` is returned instead.
     fn load(
         &mut self,
         series: &Series,
         range: &Range,
-        accepts_summary: impl Fn(&Chunk) -> bool,
+        summarize: impl FnOnce(&Chunk) -> Option<Stats>,
     ) -> Option<Stats> {
         self.samples.clear();
         (self.pending, self.decoded_count) = (0..0, 0);
@@ -416,8 +442,8 @@ impl Cursor {
             true => (from < first).then(|| (from, first - 1)),
             false => (last < to).then(|| (last + 1, to)),
         };
-        let whole = chunk.filter(|chunk| from <= first && last <= to && accepts_summary(chunk));
-        match (chunk, whole.and_then(Chunk::summary)) {
+        let whole = chunk.filter(|_| from <= first && last <= to);
+        match (chunk, whole.and_then(summarize)) {
             (_, Some(summary)) => return Some(summary),
             _ if first > to || last < from => {}
             (Some(chunk), _) if self.skips_nan && !chunk.may_have_value_in(ANY_NUMBER) => {}

@@ -1,5 +1,7 @@
 //! Compares series with a sorted map, and checks the replies that Redis documents.
 
+mod log;
+
 use std::collections::BTreeMap;
 
 use search::Budget;
@@ -164,6 +166,32 @@ fn sliced_scans_equal_the_definitions_after_any_edits() {
 }
 
 #[test]
+fn summaries_by_bucket_equal_integer_arithmetic() {
+    let rng = &mut Rng::new(1);
+    for _ in 0..300 {
+        let (jitter, spread) = (1 + 9 * rng.below(2), 1 << rng.below(40));
+        let cents = Vec::from_iter(
+            (0..=rng.below(300))
+                .map(|at| ((10 * at + rng.below(jitter)) as i64, rng.below(spread) as i64 - 7)),
+        );
+        let samples = Vec::from_iter(
+            cents.iter().map(|it| Sample { time: it.0, value: it.1 as f64 / 100.0 }),
+        );
+        let buckets = Buckets { duration: 1 + rng.below(1000) as i64, alignment: 7 };
+        let bytes = super::decimal::encode(&samples).unwrap();
+        let found = super::decimal::summarize(&bytes, samples.len(), buckets).unwrap();
+        let found =
+            found.iter().map(|it| (it.first.time, it.count as usize, [it.sum, it.min, it.max]));
+        let wanted = cents.chunk_by(|a, b| b.0 <= buckets.around(a.0).1).map(|run| {
+            let values = || run.iter().map(|it| it.1);
+            let results = [values().sum(), values().min().unwrap(), values().max().unwrap()];
+            (run[0].0, run.len(), results.map(|it| it as f64 / 100.0))
+        });
+        assert_eq!(Vec::from_iter(found), Vec::from_iter(wanted));
+    }
+}
+
+#[test]
 fn compactions_equal_queries_through_late_samples_deletions_and_dumps() {
     for (name, function) in Aggregation::ALL {
         let (mut fixture, mut rng) = (Fixture::new(4), Rng::new(function as u64));
@@ -220,11 +248,12 @@ fn rows_of(fixture: &mut Fixture, line: &str) -> Vec<(i64, f64)> {
     words.chunks(2).map(|it| (it[0].parse().unwrap(), it[1].parse().unwrap())).collect()
 }
 
-/// A sample is either refused or counted, however little of its bucket the source has kept.
+/// A sample is either refused or counted, however little of its bucket the source has kept. The later
+/// seeds also raise and lower the retention.
 #[test]
 fn compactions_equal_exact_arithmetic_under_short_retention() {
     let mut late_counts = [0, 0];
-    for seed in 0..240 {
+    for seed in 0..420 {
         let (name, function) = Aggregation::ALL[seed as usize % 15];
         let (mut fixture, mut rng) = (Fixture::new(2), Rng::new(seed));
         let retention = [0, 12, 25, 70][rng.below(4) as usize];
@@ -233,6 +262,12 @@ fn compactions_equal_exact_arithmetic_under_short_retention() {
         run_all(&mut fixture, &format!("TS.CREATE a DUPLICATE_POLICY last RETENTION {retention}"));
         run_all(&mut fixture, &format!("TS.CREATE b;TS.CREATERULE a b AGGREGATION {name} 40 3"));
         for now in (100..300).step_by(3) {
+            if seed >= 240 && rng.below(8) == 0 {
+                run_all(
+                    &mut fixture,
+                    &format!("TS.ALTER a RETENTION {}", retention << (4 * rng.below(2))),
+                );
+            }
             let count = 1 + rng.below(4);
             let samples = Vec::from_iter((0..count).map(|_| {
                 let is_nan = rng.below(9) == 0 && (name != "twa" || retention == 0);
@@ -245,7 +280,9 @@ fn compactions_equal_exact_arithmetic_under_short_retention() {
                 let is_accepted = line.starts_with(':');
                 assert!(is_accepted || retention > 0 && line.contains("retention"), "{line}");
                 let is_counter = name.starts_with("count") || name == "sum" || name == "last";
-                assert!(!(is_counter && line.contains("partly")), "{seed}: {line}");
+                let was_kept = model.last_key_value().is_some_and(|it| time >= it.0 - retention);
+                let may_refuse = !is_counter || seed >= 240 && !was_kept;
+                assert!(may_refuse || !line.contains("partly"), "{seed}: {line}");
                 late_counts[usize::from(is_accepted)] += usize::from(time < now as i64);
                 if is_accepted && !(value.is_nan() && model.contains_key(&time)) {
                     model.insert(time, value);

@@ -31,12 +31,13 @@ pub fn alter(call: &mut Call<'_, '_>) -> CommandResult {
     let (options, details) = parse_settings(&words, (series.options, series.details().clone()))?;
     let options = Options { is_compressed: series.options.is_compressed, ..options };
     call.bound.admit(series.chunk_count())?;
+    let may_record = call.space.require_version(key, edits::MERGE_VERSION).is_ok();
     call.space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
         let edit = edits::configuration(options, &details);
         editor.check_room(edit.len())?;
-        edits::delete_expired(editor);
+        edits::delete_expired(editor, may_record);
         editor.edit(&edit);
-        edits::delete_expired(editor);
+        edits::delete_expired(editor, may_record);
         Ok(())
     })?;
     call.reply.ok();
@@ -130,9 +131,10 @@ pub fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, range) = (args.at(1), parse_range(&Words::new(*args, 2), 1)?);
     let rules = compaction::details_in_force(space, key)?.rules;
     let series = existing(space.peek_extension(key, &TYPE))?;
-    let horizon = series.horizon();
+    let (horizon, complete_from) = (series.horizon(), series.complete_from());
     let is_kept = |rule: &Rule| {
-        rule.buckets.around(range.from).0 >= horizon && late::are_whole(series, rule, range.from)
+        rule.buckets.around(range.from).0 >= complete_from
+            && late::are_whole(series, rule, range.from)
     };
     require(
         rules.iter().all(is_kept),
@@ -143,13 +145,14 @@ pub fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     )?;
     let times = (range.from.max(horizon), range.to);
     bound.admit(compaction::prepare(space, key, times, true)?)?;
+    let may_record = space.require_version(key, edits::MERGE_VERSION).is_ok();
     let mut outputs = Outputs::new();
     let count = space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
         let count = Series::of(editor).count_between(times);
         if count > 0 {
-            edits::delete_expired(editor);
+            edits::delete_expired(editor, may_record);
             edits::delete(editor, times);
-            outputs = late::update_rules(editor, &[times], &[], Some(horizon));
+            outputs = late::update_rules(editor, &[times], &[], Some(complete_from));
         }
         Ok(count)
     })?;

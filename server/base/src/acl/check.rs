@@ -76,8 +76,17 @@ impl<'a> Request<'a> {
 
     /// Whether the command may read a key that it does not name or, with `None`, every key.
     pub fn may_read(self, user: &User, key: Option<&[u8]>) -> bool {
+        self.may_access(user, key, READ)
+    }
+
+    /// As [`Request::may_read`] for writing.
+    pub fn may_write(self, user: &User, key: Option<&[u8]>) -> bool {
+        self.may_access(user, key, WRITE)
+    }
+
+    fn may_access(self, user: &User, key: Option<&[u8]>, access: u8) -> bool {
         user.all_selectors().any(|it| {
-            key.map_or(it.has_all_keys(READ), |key| it.has_key(key, READ))
+            key.map_or(it.has_all_keys(access), |key| it.has_key(key, access))
                 && self.denial_by(it).is_none()
         })
     }

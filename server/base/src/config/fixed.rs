@@ -36,6 +36,7 @@ pub const IMMUTABLE: &[&str] = &[
     "socket-mark-id",
     "supervised",
     "syslog-enabled",
+    "ts-num-threads",
     "unixsocket",
     "unixsocketperm",
 ];
@@ -48,7 +49,9 @@ pub fn find(name: &str) -> Option<&'static Fixed> {
 /// Accepts the fixed value, and explains why any other is rejected.
 pub fn take(name: &str, value: &str) -> Result<(), String> {
     let fixed = find(name).ok_or("unknown option")?;
-    let is_fixed_value = fixed.value.eq_ignore_ascii_case(value);
+    let is_fixed_value = fixed.value.eq_ignore_ascii_case(value)
+        || fixed.value.contains('.')
+            && value.parse::<f64>().is_ok_and(|it| Ok(it) == fixed.value.parse());
     if is_fixed_value { Ok(()) } else { Err(fixed.error_message()) }
 }
 
@@ -67,7 +70,15 @@ pub static FIXED: &[Fixed] = fixed! {
     "aof-timestamp-enabled" = "no": "the log takes the place of the AOF";
     "aof-use-rdb-preamble" = "no": "the log takes the place of the AOF";
     "auto-aof-rewrite-percentage" = "100": "the log is compacted automatically";
+    "bf-error-rate" = "0.01": "BF.RESERVE and BF.INSERT set it for each filter";
+    "bf-expansion-factor" = "2": "BF.RESERVE and BF.INSERT set it for each filter";
+    "bf-initial-size" = "100": "BF.RESERVE and BF.INSERT set it for each filter";
     "bind-source-addr" = "": "the system chooses it";
+    "cf-bucket-size" = "2": "CF.RESERVE sets it for each filter";
+    "cf-expansion-factor" = "1": "CF.RESERVE sets it for each filter";
+    "cf-initial-size" = "1024": "CF.RESERVE sets it for each filter";
+    "cf-max-expansions" = "32": "give CF.RESERVE a larger capacity";
+    "cf-max-iterations" = "20": "CF.RESERVE sets it for each filter";
     "cluster-allow-reads-when-down" = "no": "clients that send READONLY ask for it";
     "cluster-replica-no-failover" = "no": "quoring-ctl drain keeps a node from leading";
     "cluster-require-full-coverage" = "yes": "each slot is served while its shard has a leader";
@@ -122,6 +133,14 @@ pub static FIXED: &[Fixed] = fixed! {
     "tls-client-key-file-pass" = "": "nodes use tls-key-file with each other";
     "tls-dh-params-file" = "": "keys are exchanged on elliptic curves";
     "tls-session-cache-size" = "20480": "clients keep their sessions, as tickets";
+    "ts-chunk-size-bytes" = "4096": "TS.CREATE and TS.ADD set it for each series";
+    "ts-compaction-policy" = "": "TS.CREATERULE creates rules";
+    "ts-duplicate-policy" = "block": "TS.CREATE and TS.ADD set it for each series";
+    "ts-encoding" = "compressed": "TS.CREATE and TS.ADD set it for each series";
+    "ts-ignore-max-time-diff" = "0": "TS.CREATE and TS.ADD set it for each series";
+    "ts-ignore-max-val-diff" = "0.000000": "TS.CREATE and TS.ADD set it for each series";
+    "ts-num-threads" = "3": "--cores says how many threads there are";
+    "ts-retention-policy" = "0": "TS.CREATE and TS.ADD set it for each series";
     "unixsocket" = "": "clients connect over TCP";
     "unixsocketperm" = "0";
 };
@@ -142,5 +161,14 @@ mod tests {
         assert_eq!(refused, expected);
         let refused = config.set("masteruser", "x").unwrap_err();
         assert_eq!(refused, "this server has '' only");
+    }
+
+    #[test]
+    fn a_file_cannot_change_the_defaults_of_series_and_filters() {
+        let take = |name, value| crate::config::redis_conf::take(name, value, &|_| false);
+        assert!(
+            take("ts-duplicate-policy", "BLOCK").and(take("ts-ignore-max-val-diff", "0")).is_ok()
+        );
+        assert!(take("ts-retention-policy", "9").or(take("bf-error-rate", "0.1")).is_err());
     }
 }

@@ -205,6 +205,10 @@ pub fn take(
         _ => {}
     }
     if let Some(fixed) = fixed::find(name) {
+        // Stored values would depend on these, so they are not ignored.
+        if ["ts-", "bf-", "cf-"].iter().any(|prefix| name.starts_with(prefix)) {
+            return fixed::take(name, value).map(|()| Some(""));
+        }
         return Ok(Some(fixed.instead));
     }
     if is_setting(name) {

@@ -10,8 +10,10 @@ use base::limits::ACL_LOGGED_BYTES_MAX;
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{INDEX, NO_MULTI, UNQUEUED};
+use engine::command::spec::flag::{INDEX, LINKED_KEYS, NO_MULTI, UNQUEUED};
 use engine::error::{CommandError, CommandResult};
+use engine::keyspace::Shards;
+use engine::types::series;
 
 use super::client::client_line;
 use crate::connection::Connection;
@@ -163,7 +165,36 @@ pub(crate) fn is_granted(
     db: u16,
 ) -> bool {
     let request = Request { spec, args, db };
-    request.check(user).is_ok() && check_indirect_keys(context, &request, user).is_ok()
+    request.check(user).is_ok()
+        && check_indirect_keys(context, &request, user).is_ok()
+        && (!deletes_in_destinations(spec) || request.may_write(user, None))
+}
+
+/// Whether a command needs [`check_destinations`]. It must then run at its client's core.
+#[inline(always)]
+pub(crate) fn needs_destination_check(connection: &Connection, spec: &CommandSpec) -> bool {
+    deletes_in_destinations(spec) && connection.login.is_limited()
+}
+
+#[inline(always)]
+fn deletes_in_destinations(spec: &CommandSpec) -> bool {
+    spec.has(LINKED_KEYS) && spec.name == "ts.del"
+}
+
+/// Checks the destinations of a series whose shard is held here, and logs a refusal.
+#[cold]
+pub(crate) fn check_destinations(
+    (context, shards): (&mut Context, &Shards),
+    connection: &Connection,
+    request: Request<'_>,
+    acl_context: &'static str,
+) -> CommandResult {
+    let mut keys = series::destinations(shards, request.db, request.args.at(1));
+    let Some(key) = keys.find(|key| !request.may_write(connection.login.user(), Some(key))) else {
+        return Ok(());
+    };
+    log_denial(context, connection, request.spec, (Reason::Key, acl_context), key);
+    Err(CommandError::new("NOPERM TSDB: no write permission for the destination of a rule"))
 }
 
 /// Checks the keys that a command reaches through an index or a pattern.

@@ -5,7 +5,7 @@ use engine::args::OwnedArgs;
 use engine::command::call::Block;
 use engine::command::spec::category::{SORTEDSET, STREAM};
 use engine::command::table::find_command;
-use engine::keyspace::waiters::{Awaited, Waiter};
+use engine::keyspace::waiters::{Awaited, Reading, Waiter};
 use replication::fault::{Fault, is_injected};
 
 use super::waiting_room::{QueuedWork, WaitingRoom};
@@ -75,6 +75,35 @@ impl WaitingRoom {
             retrying: false,
         });
         self.enter(connection, reason);
+    }
+
+    /// Lets a TS.READ whose series has been created wait for its samples. Other retried commands
+    /// keep their conditions.
+    pub(crate) fn await_samples(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        connection: &mut Connection,
+        block: Block,
+    ) {
+        if let Waiting::Key(blocked) = &mut connection.waiting
+            && let [Reading::Samples { count: 0, .. }] = blocked.readings[..]
+            && let keys = keys_of(&blocked.command, &blocked.keys)
+            && let key = keys.as_args().at(0)
+        {
+            let waiter =
+                Waiter { core: context.id, ticket: blocked.ticket, awaited: blocked.awaited };
+            self.unregister_waiter(store, connection.db, &keys, waiter);
+            blocked.readings = block.readings;
+            if let Some(shard) = store.shards.get_mut(store.shards.shard_of(key)) {
+                shard.waiters.register(
+                    connection.db,
+                    key,
+                    waiter,
+                    blocked.readings.first().cloned(),
+                );
+            }
+        }
     }
 
     /// Removes a blocked client from the wait queues of all its keys.

@@ -173,6 +173,12 @@ impl Context {
             && engine::effect::apply::has_elements(effects, min_elements)
     }
 
+    /// As [`Context::is_large_entry`] for work of a known size.
+    pub(crate) fn is_large_work(&self, elements: usize) -> bool {
+        (1..=elements).contains(&self.config.large.command_elements)
+            && !self.lifecycle.is_draining()
+    }
+
     /// Maximum keys or channels watched, subscribed or dropped per client and turn.
     pub(crate) fn names_per_turn(&self) -> usize {
         match self.config.large.command_elements {

@@ -204,8 +204,15 @@ fn apply_batch(core: &mut Core, batch: Batch) {
         it.may_have_cold_values()
             && it.residency_for(&batch.payload) >= engine::tier::Residency::Cold
     };
+    let rewrites_much = |it: &Shard| {
+        core.context.is_large_work(engine::types::series::rewrite_elements(it, &batch.payload))
+    };
     let is_large = core.context.is_large_entry(&batch.payload)
-        || core.store.shards.get(shard.into()).is_some_and(edits_cold_value);
+        || core
+            .store
+            .shards
+            .get(shard.into())
+            .is_some_and(|it| edits_cold_value(it) || rewrites_much(it));
     if is_large || batch.payload.len() > 2 * BATCH_BYTES {
         core.close_entry(shard);
     }

@@ -4,6 +4,7 @@
 //! [`Core::begin_operation`], [`Core::execute`] for each command, and
 //! [`Core::complete_operation`]. [`Core::run_operation`] does all of them for one command.
 
+use base::acl::check::Request;
 use base::limits::LARGE_WORDS_MIN;
 use base::machine::large::has_many_words;
 use engine::args::{Args, OwnedArgs};
@@ -21,6 +22,7 @@ use engine::system::SYSTEM_SHARD;
 use super::caller::{Caller, Outcome, Recipient};
 use super::completion::HeldReply;
 use crate::admin::audit::record_flush;
+use crate::admin::permissions::{check_destinations, needs_destination_check};
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::context::counting::LoggedClient;
@@ -121,6 +123,12 @@ impl Core {
         args: Args<'_>,
         caller: Caller,
     ) -> (usize, Outcome) {
+        if let Recipient::Client(connection) = recipient
+            && needs_destination_check(connection, spec)
+            && let Some(start) = self.deny_destinations(connection, (spec, args), caller)
+        {
+            return (start, Outcome::Rejected);
+        }
         let started = self.context.start_command(spec, args);
         let (start, outcome, end) = if matches!(spec.frees, Some(Frees::Everything)) {
             let (start, outcome) = self.call_flush(recipient, spec, args, caller);
@@ -189,6 +197,29 @@ impl Core {
         matches!(connection.waiting, Release { .. } | Trip { .. } | Script | Search(_))
             || connection.pieces.is_some()
             || self.clients.migrations.by_client.contains_key(&connection.id)
+    }
+
+    /// Refuses a command that would delete in a forbidden series. Returns where its reply begins.
+    #[cold]
+    #[inline(never)]
+    fn deny_destinations(
+        &mut self,
+        connection: &mut Connection,
+        (spec, args): (&'static CommandSpec, Args<'_>),
+        caller: Caller,
+    ) -> Option<usize> {
+        let site = match connection.last_command {
+            _ if caller.is_alone => "toplevel",
+            Some(outer) if outer.is_script() => "lua",
+            _ => "multi",
+        };
+        let request = Request { spec, args, db: caller.db };
+        let held = (&mut self.context, &self.store.shards);
+        let CommandError(error) = check_destinations(held, connection, request, site).err()?;
+        self.context.count_rejected(spec, &error);
+        let (out, start) = connection.replies.begin();
+        Reply::new(out, caller.protocol).error(&error);
+        Some(start)
     }
 
     /// FLUSHALL and FLUSHDB leave a line in the log, the audit log and the event history.

@@ -7,11 +7,12 @@
 
 use std::sync::Arc;
 
-use base::limits::APPLIED_BYTES_PER_TURN_MAX;
+use base::limits::{APPLIED_BYTES_PER_TURN_MAX, REWRITTEN_ELEMENT_BYTES};
 use bytes::Bytes;
 use engine::effect::apply::apply_batch;
 use engine::keyspace::Shard;
 use engine::tier::Residency;
+use engine::types::series::rewrite_elements;
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_injected};
 use replication::group::payload::{content, decided, to_record};
@@ -155,8 +156,11 @@ impl Replicas {
             && store.shards.holds(position)
             && let Some(next) = replica.pending.front().filter(|entry| entry.index <= released)
         {
-            let is_large =
-                effects_of(next, shard).is_some_and(|effects| context.is_large_entry(effects));
+            let effects = effects_of(next, shard).unwrap_or_default();
+            let is_long = context.is_large_entry(effects);
+            let data = store.shards.get(position).filter(|_| !is_long);
+            let rewritten = data.map_or(0, |data| rewrite_elements(data, effects));
+            let is_large = is_long || context.is_large_work(rewritten);
             let residency = if store.shards.may_have_cold_values && !is_large {
                 load_values(context, store, shard, replica)
             } else {
@@ -170,7 +174,7 @@ impl Replicas {
                 break;
             }
             let Some(entry) = replica.pending.pop_front() else { break };
-            self.applied_bytes += entry_bytes(&entry);
+            self.applied_bytes += entry_bytes(&entry) + rewritten * REWRITTEN_ELEMENT_BYTES;
             replica.applied_ns = context.now.mono_ns;
             replica.pending_bytes -= entry_bytes(&entry);
             if let Err(message) = apply_entry(context, store, shard, &entry) {

@@ -19,7 +19,7 @@ use super::Store;
 use crate::connection::Connection;
 use crate::connection::waiting::{BlockedCommand, Waiting};
 use crate::context::Context;
-use engine::keyspace::waiters::Cause;
+use engine::keyspace::waiters::{Cause, Reading};
 use replication::fault::{Fault, is_injected};
 
 impl Store {
@@ -230,6 +230,11 @@ impl Store {
                 blocked.awaited.is_served(blocked.readings.get(nth), value, context.now.unix_ms)
             })
         };
+        if let [Reading::Samples { count: 1.., .. }] = blocked.readings[..]
+            && let Some((_, None)) = self.peek_value(context, connection.db, keys.clone().next()?)
+        {
+            return engine::types::series::without_block(blocked.command.as_args());
+        }
         keys.enumerate().any(can_serve).then(|| {
             self.narrow_to_held_keys(context, connection.db, blocked)
                 .unwrap_or_else(|| blocked.command.clone())

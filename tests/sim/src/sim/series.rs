@@ -83,3 +83,55 @@ fn a_blocked_read_gets_a_full_batch_or_the_rest_at_its_timeout() {
     driver.now_ns += 1_000_000_000;
     assert_eq!(run(driver, 1, "PING"), "*1 *2 :10 +3 +PONG ");
 }
+
+#[test]
+fn a_deletion_needs_the_rights_to_its_destinations_on_every_route() {
+    for (source, destination) in [("NEAR", "FAR"), ("FAR", "NEAR"), ("FAR", "{FAR}sum")] {
+        for (commands, context) in [
+            ("TS.DEL SOURCE - +", "toplevel"),
+            ("MSET {NEAR}a 1 {FAR}a 1; TS.DEL SOURCE - +; MSET {NEAR}a 1 {FAR}a 1", "toplevel"),
+            ("MULTI; TS.DEL SOURCE - +; EXEC", "multi"),
+            ("EVAL return(redis.call('TS.DEL',KEYS[1],0,99)) 1 SOURCE", "lua"),
+        ] {
+            let driver = &mut start(source, destination);
+            let commands = commands.replace("SOURCE", source);
+            let key = run(driver, 0, &format!("ECHO {destination}"));
+            run(
+                driver,
+                0,
+                &format!("ACL SETUSER u on nopass +@all %R~* ~*}}a ~{source}; AUTH u any"),
+            );
+            assert_eq!(run(driver, 0, &format!("TS.ADD {source} 10 1")), ":10 ");
+            assert!(run(driver, 0, &commands).contains("-NOPERM TSDB"), "{commands}");
+            assert!(run(driver, 0, "ACL LOG 1").contains(&format!("{context} $6 object {key}")));
+            assert_eq!(run(driver, 0, &format!("TS.GET {destination}")), "*2 :0 +2 ");
+            let remedy = if context == "multi" { "DEL " } else { "ACL SETUSER u ~" };
+            run(driver, 1, &format!("{remedy}{destination}"));
+            assert!(run(driver, 0, &commands).contains(":2 "), "{commands}");
+        }
+    }
+}
+
+#[test]
+fn blocked_reads_end_with_the_removal_of_their_key() {
+    for removal in ["DEL FAR", "RENAME FAR NEAR", "MOVE FAR 1", "PEXPIRE FAR 1", "FLUSHALL"] {
+        for created_before in [0, 1, 4] {
+            let driver = &mut ManualDriver::start(config(2), 5);
+            for client in 0..5 {
+                if client == created_before {
+                    run(driver, 4, "SET {FAR}other 1; FLUSHALL; TS.ADD FAR 1 1");
+                }
+                if client < 4 {
+                    assert_eq!(run(driver, client, "TS.READ FAR 0 BLOCK 0 2"), "");
+                }
+            }
+            assert!((0..4).all(|client| driver.text(client).is_empty()));
+            run(driver, 4, removal);
+            driver.now_ns += 1_000_000_000;
+            run(driver, 4, "EXISTS FAR");
+            for client in 0..4 {
+                assert_eq!(driver.text(client), "*0\r\n", "{removal} {created_before} {client}");
+            }
+        }
+    }
+}

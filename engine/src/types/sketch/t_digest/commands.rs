@@ -2,8 +2,8 @@
 
 use super::estimate::Distribution;
 use super::{
-    COMPRESSION, Centroid, KIND, MAX, MIN, NODE_BYTES, NODES, WEIGHT, capacity, empty, extremes,
-    flush, flushed, push, widen,
+    COMPRESSION, Centroid, KIND, MAX, MERGED_NODES, MIN, NODE_BYTES, NODES, WEIGHT, capacity,
+    empty, extremes, flush, flushed, push, widen,
 };
 use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult};
@@ -187,6 +187,8 @@ fn answer_each(
 fn distribution(call: &mut Call<'_, '_>) -> Result<Distribution, CommandError> {
     const NODES_PER_ELEMENT: usize = 8;
     let digest = KIND.existing(&mut call.space, call.args.at(1))?;
-    call.bound.admit(digest.fields[NODES] as usize / NODES_PER_ELEMENT + call.args.len())?;
+    let [nodes, merged] = [NODES, MERGED_NODES].map(|it| digest.fields[it] as usize);
+    // Each query sorts the unmerged nodes.
+    call.bound.admit(merged / NODES_PER_ELEMENT + (nodes - merged) + call.args.len())?;
     Ok(Distribution::of(digest))
 }

@@ -226,7 +226,13 @@ impl Core {
                     }
                 }
                 Outcome::Large => crate::routes::job::large::readmit_woken(self, &mut connection),
-                Outcome::Blocked(_) | Outcome::Shared(_) => {}
+                Outcome::Blocked(block) => self.waiting.await_samples(
+                    &self.context,
+                    &mut self.store,
+                    &mut connection,
+                    *block,
+                ),
+                Outcome::Shared(_) => {}
             }
         } else if let Waiting::Key(blocked) = &connection.waiting
             && !blocked.readings.is_empty()

@@ -1,0 +1,33 @@
+//! Estimates the work of replaying late samples and deletions, which their few bytes do not show.
+
+use std::collections::BTreeMap;
+
+use super::compaction::CHUNK_ELEMENTS;
+use super::data::Series;
+use super::{TYPE, edits};
+use crate::effect::decode::{Change, Decoder};
+use crate::keyspace::Shard;
+
+/// The work of the chunks that a shard's next payload rewrites, in elements of a collection. The
+/// payload is not read if the shard has never had a series.
+pub fn rewrite_elements(shard: &Shard, payload: &[u8]) -> usize {
+    if !shard.links.has_seen_series && !shard.may_have_cold_values() {
+        return 0;
+    }
+    let (mut states, mut count) = (BTreeMap::new(), 0);
+    for effect in Decoder::new(payload).map_while(Result::ok) {
+        if let Change::Extension { id, edit } = effect.change
+            && id == TYPE.id
+            && let Some(database) = shard.databases.get(usize::from(effect.db))
+        {
+            let hash = database.table.hash(effect.key);
+            let (chunk_count, last_time) = states.entry((hash, effect.db)).or_insert_with(|| {
+                let value = shard.live_value(effect.db, hash, effect.key, i64::MIN);
+                let series = value.and_then(Series::in_value);
+                series.map_or((0, 0), |it| (it.chunk_count(), it.last().unwrap_or_default().time))
+            });
+            count += edits::rewritten_chunks(edit, *chunk_count, last_time);
+        }
+    }
+    count * CHUNK_ELEMENTS
+}
