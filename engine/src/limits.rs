@@ -213,6 +213,9 @@ pub const TOP_K_MAX: u64 = 1_000_000;
 /// A query sorts up to six centroids for each unit of compression: about 50 ms for all.
 pub const T_DIGEST_COMPRESSION_MAX: u64 = 100_000;
 
+/// Looking up a member in so many sets counts as one element of a large command.
+pub(crate) const LOOKUPS_PER_ELEMENT: usize = 8;
+
 /// Assumed log bytes per element when estimating counts: a short member and its length.
 pub const ELEMENT_BYTES_USUAL: usize = 16;
 

@@ -50,7 +50,10 @@ impl Comparison {
 }
 
 pub fn digest(call: &mut Call<'_, '_>) -> CommandResult {
-    let digest = call.space.string(call.args.at(1))?.map(digest_of);
+    let value = call.space.string(call.args.at(1))?;
+    let len = value.as_ref().map_or(0, |it| it.bytes().len());
+    call.bound.admit(len / crate::limits::STRING_ELEMENT_BYTES)?;
+    let digest = value.map(digest_of);
     call.reply.bulk_or_null(digest.as_deref());
     Ok(())
 }

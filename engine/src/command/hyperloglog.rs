@@ -230,9 +230,11 @@ fn count_of(text: &[u8]) -> Result<i64, CommandError> {
 
 /// Merges all keys of the command. Returns whether one of them is dense.
 fn merge_keys(call: &mut Call<'_, '_>, registers: &mut Registers) -> Result<bool, CommandError> {
-    let mut any_dense = false;
+    let (mut any_dense, mut bytes) = (false, 0);
     for key in call.args.iter_from(1) {
         if let Some(text) = sketch(&mut call.space, key)? {
+            bytes += text.len();
+            call.bound.admit(bytes / crate::limits::STRING_ELEMENT_BYTES)?;
             any_dense |= text[FORM_AT] == DENSE;
             merge(text, registers)?;
         }

@@ -7,6 +7,7 @@ use super::call::Call;
 use super::parse::integer;
 use crate::error::{CommandError, CommandResult, SYNTAX};
 use crate::keyspace::{Space, Value, ValueRef};
+use crate::limits::LOOKUPS_PER_ELEMENT;
 use crate::value::Set;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,8 +78,9 @@ fn count_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResul
     }
     let keys: Vec<&[u8]> = args.iter_from(2).take(key_count).collect();
     check_sets(&mut call.space, &keys)?;
-    let sets = borrow_sets(&call.space, &keys);
+    let sets = borrow_sets(&call.space, &keys, operation);
     let work = work_of(&sets, operation);
+    call.bound.admit(lookup_work_of(&sets, operation))?;
     let count = match operation {
         Operation::Intersection => {
             let (smallest, others) = split_smallest(&sets);
@@ -129,8 +131,8 @@ fn combine(
     let keys: Vec<&[u8]> = call.args.iter_from(first).collect();
     check_sets(&mut call.space, &keys)?;
     let (limits, hasher) = (&call.space.settings.encoding, call.space.shards.hasher());
-    let sets = borrow_sets(&call.space, &keys);
-    call.bound.admit(work_of(&sets, operation))?;
+    let sets = borrow_sets(&call.space, &keys, operation);
+    call.bound.admit(work_of(&sets, operation).max(lookup_work_of(&sets, operation)))?;
     let mut result = Set::new();
     let mut add = |member: &[u8]| {
         result.add(member, limits, &hasher);
@@ -173,6 +175,12 @@ fn work_of(sets: &[Option<&Set>], operation: Operation) -> usize {
     }
 }
 
+/// The work of seeking each of those members in many sets.
+fn lookup_work_of(sets: &[Option<&Set>], operation: Operation) -> usize {
+    let each = if operation == Operation::Union { 0 } else { sets.len() / LOOKUPS_PER_ELEMENT };
+    each * work_of(sets, operation)
+}
+
 /// Whether to compute a difference by removing the other sets' members from a copy of the first,
 /// rather than by lookups. Uses Redis's cost estimate, since the choice affects the encoding.
 fn removes_others(sets: &[Option<&Set>]) -> bool {
@@ -198,11 +206,19 @@ fn check_sets(space: &mut Space<'_>, keys: &[&[u8]]) -> CommandResult {
     keys.iter().try_for_each(|key| space.set(key).map(drop))
 }
 
-/// Borrows the sets. Call [`check_sets`] first.
-fn borrow_sets<'s>(space: &'s Space<'_>, keys: &[&[u8]]) -> Vec<Option<&'s Set>> {
+/// Borrows the sets, except missing ones that a difference subtracts. Call [`check_sets`] first.
+fn borrow_sets<'s>(
+    space: &'s Space<'_>,
+    keys: &[&[u8]],
+    operation: Operation,
+) -> Vec<Option<&'s Set>> {
     let find = |key: &&[u8]| match space.value_of(key)? {
         ValueRef::Set(set) => Some(set),
         _ => None,
     };
-    keys.iter().map(find).collect()
+    let others = keys[1..]
+        .iter()
+        .map(find)
+        .filter(|set| set.is_some() || operation != Operation::Difference);
+    [find(&keys[0])].into_iter().chain(others).collect()
 }

@@ -9,6 +9,7 @@ use super::zset::write_members;
 use super::zset_range::store;
 use crate::error::{CommandError, CommandResult, SYNTAX, WRONG_TYPE};
 use crate::keyspace::{Entry, Space, ValueRef};
+use crate::limits::LOOKUPS_PER_ELEMENT;
 use crate::number::{parse_f64, parse_i64};
 use crate::value::ZSet;
 use crate::value::set::Member;
@@ -223,6 +224,8 @@ fn combine<'s>(
     if operation != Operation::Difference {
         // Sums of doubles depend on their order. Redis takes the smallest set first.
         inputs.sort_by_key(|input| input.len());
+    } else {
+        inputs.extract_if(1.., |input| input.value.is_none()).for_each(drop);
     }
     let (first, others) = inputs.split_first().expect("the options ask for a key");
     let (mut result, aggregate) = (Scores::new(), options.aggregate);
@@ -240,7 +243,7 @@ fn combine<'s>(
         }
         return Ok(result);
     }
-    bound.admit(first.len())?;
+    bound.admit(first.len() * (inputs.len() / LOOKUPS_PER_ELEMENT).max(1))?;
     first.for_each(|member, score| {
         let mut scores = others.iter().map(|other| other.score(&member));
         let kept = match operation {
@@ -277,6 +280,7 @@ pub fn zintercard(call: &mut Call<'_, '_>) -> CommandResult {
     let input = |key| Input { value: call.space.value_of(key), weight: 1.0, ignores_scores: true };
     let mut inputs: Vec<Input<'_>> = keys.into_iter().map(input).collect();
     inputs.sort_by_key(|input| input.len());
+    call.bound.admit(inputs[0].len() * (inputs.len() / LOOKUPS_PER_ELEMENT))?;
     let is_common = |member: &[u8]| inputs[1..].iter().all(|other| other.score(member).is_some());
     let count = match inputs[0].value {
         Some(ValueRef::ZSet(zset)) => {

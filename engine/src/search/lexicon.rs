@@ -66,7 +66,9 @@ impl<'a> PairSet<'a> {
         let mut parts = vec![Vec::new(); PART_COUNT.into()];
         pairs.for_each(|pair| parts[usize::from(part_of(pair.0))].push(pair));
         let edit = |(part, mut changed): (u8, Vec<Pair<'p>>)| {
-            changed.sort_unstable();
+            // Numbers compare much faster, and leave little to the second sort.
+            changed.sort_by_cached_key(head_of);
+            changed.sort();
             changed.dedup();
             let (name, mut record) = (self.record_name(part), Vec::new());
             let mut old = pairs_in(self.table.get(&name).map_or(&[], |it| it)).peekable();
@@ -190,6 +192,17 @@ pub fn dump_synonyms(call: &mut Call<'_, '_>) -> CommandResult {
         groups.iter().for_each(|(_, group)| call.reply.bulk(group));
     }
     Ok(())
+}
+
+/// The first bytes of a pair, with a zero between its words.
+fn head_of((first, second): &Pair<'_>) -> u128 {
+    let (mut head, mut len) = ([0; 16], 0);
+    for word in [first, &[0][..], second] {
+        let count = word.len().min(head.len() - len);
+        head[len..len + count].copy_from_slice(&word[..count]);
+        len += count;
+    }
+    u128::from_be_bytes(head)
 }
 
 fn part_of(word: &[u8]) -> u8 {

@@ -17,7 +17,7 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
             .unwrap();
     let leader = cluster.leader().unwrap();
     let follower = (leader + 1) % 3;
-    let schema = "t TEXT n NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
+    let schema = "t TEXT n NUMERIC n AS g TAG v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
     cluster
         .await_reply(follower, &format!("FT.CREATE i PREFIX 1 k SCHEMA {schema}"), "OK")
         .unwrap();
@@ -69,6 +69,7 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
         cluster.await_reply(place, "FT.SEARCH i run LIMIT 0 1 NOCONTENT", "20 k0").unwrap();
         for (command, reply) in [
             ("FT.SEARCH i jog RETURN 1 t HIGHLIGHT LIMIT 0 1", "20 k0 t <b>running</b>"),
+            ("FT.SEARCH i run,~@g:{7} LIMIT 0 1 NOCONTENT", "20 k7"),
             ("FT.SPELLCHECK i runningz TERMS INCLUDE d", "TERM runningz 1 running 0 runnings"),
             ("FT.AGGREGATE i * GROUPBY 1 @t REDUCE SUM 1 n AS s", "1 t running s 190"),
             ("FT.PROFILE i SEARCH QUERY run", "Number of reading operations 20"),

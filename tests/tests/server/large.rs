@@ -61,6 +61,32 @@ fn replies_events_and_data_are_those_of_commands_that_run_in_place() -> Result<(
 }
 
 #[test]
+fn many_inputs_and_long_strings_make_a_command_large() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let server = start(&directory, "1", "20")?;
+    let mut client = server.client()?;
+    for command in commands("SADD s 1 2 3; SETRANGE text 9999 x; PFADD p a; PFDEBUG TODENSE p") {
+        client.run(command)?;
+    }
+    let [same, missing] = [" s", " none"].map(|key| key.repeat(59));
+    for (command, reply, large) in [
+        (&*format!("SINTER s{same}"), "1 2 3", 1),
+        (&format!("ZINTER 60 s{same}"), "1 2 3", 1),
+        (&format!("ZINTERCARD 60 s{same}"), "3", 1),
+        (&format!("SDIFFCARD 60 s{same}"), "0", 1),
+        (&format!("SDIFF s{missing}"), "1 2 3", 0),
+        (&format!("ZDIFF 60 s{missing}"), "1 2 3", 0),
+        ("PFCOUNT p p", "1", 1),
+        ("DIGEST text", "", 1),
+    ] {
+        let before = large_count(&mut client)?;
+        assert!(client.run(command)?.flat().starts_with(reply), "{command}");
+        assert_eq!(large_count(&mut client)? - before, large, "{command}");
+    }
+    Ok(())
+}
+
+#[test]
 fn intersection_with_a_limit_is_large_unless_it_stops_early() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let server = start(&directory, "1", "20")?;

@@ -38,19 +38,21 @@ impl<'a> Reader<'a> {
         value
     }
 
-    /// Visits `count` values of `width` bits each. Narrow ones need only one short load.
+    /// Visits `count` values of `width` bits each. Four narrow ones share a load.
     #[inline(always)]
-    pub fn take_each(&mut self, count: usize, width: u32, mut visit: impl FnMut(u64)) {
-        let mask = ((1u128 << width) - 1) as u64;
-        for _ in 0..count {
-            let start = self.position / 8;
-            let word = match self.bytes.get(start..start + 8).and_then(<[u8]>::first_chunk) {
-                Some(bytes) if width <= 56 => u64::from_le_bytes(*bytes) >> (self.position % 8),
-                _ => self.peek(),
-            };
-            self.position += width as usize;
-            visit(word & mask);
+    pub fn take_each(&mut self, mut count: usize, width: u32, mut visit: impl FnMut(u64)) {
+        while width <= 14
+            && count >= 4
+            && let Some(bytes) = self.bytes.get(self.position / 8..).and_then(<[u8]>::first_chunk)
+        {
+            let mut word = u64::from_le_bytes(*bytes) >> (self.position % 8);
+            for _ in 0..4 {
+                visit(word & ((1 << width) - 1));
+                word >>= width;
+            }
+            (self.position, count) = (self.position + 4 * width as usize, count - 4);
         }
+        (0..count).for_each(|_| visit(self.take(width)));
     }
 
     /// Counts ones, up to a zero or to `max` of them.

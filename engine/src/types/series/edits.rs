@@ -70,14 +70,18 @@ pub fn required_version(edit: &[u8]) -> u16 {
     if matches!(edit, [MERGE | EXPIRE, ..]) { MERGE_VERSION } else { TYPE.cluster_version }
 }
 
-/// As [`required_version`] for the edits of an image, each after its length.
-pub fn image_version(mut edits: &[u8]) -> u16 {
-    let versions = std::iter::from_fn(|| <&[u8]>::take(&mut edits)).map(required_version);
-    versions.fold(TYPE.cluster_version, u16::max)
+/// The edits of an image, after the type's id.
+pub fn edits_in(mut image: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || <&[u8]>::take(&mut image))
 }
 
-/// At most so many chunks are rewritten by an edit of a series with `chunk_count` sealed ones.
-/// Advances `last_time`, the time of its last sample.
+/// As [`required_version`] for all of those.
+pub fn image_version(image: &[u8]) -> u16 {
+    edits_in(image).map(required_version).fold(TYPE.cluster_version, u16::max)
+}
+
+/// At most so many chunks are decoded or rewritten by an edit of a series with `chunk_count` sealed
+/// ones. Advances `last_time`, the time of its last sample.
 pub fn rewritten_chunks(edit: &[u8], chunk_count: usize, last_time: &mut i64) -> usize {
     match edit {
         [PUT | MERGE, samples @ ..] => {
@@ -88,6 +92,7 @@ pub fn rewritten_chunks(edit: &[u8], chunk_count: usize, last_time: &mut i64) ->
             Sample::all_in(samples).filter(is_late).count().min(chunk_count + 1)
         }
         [DELETE | EXPIRE, ..] => 1 + chunk_count.min(1),
+        [TAIL | CHUNK, ..] => 1,
         _ => 0,
     }
 }

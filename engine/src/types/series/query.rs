@@ -15,13 +15,14 @@ use search::aggregate::OVER_BUDGET;
 use search::request::Request;
 use search::rows::Partial;
 
+use super::chunk::SEALED_LEN_MAX;
 use super::compaction::{open_result, with_latest};
 use super::data::{Series, labels_in};
 use super::error;
 use super::filter::Filter;
 use super::options::{Words, parse_range, require};
 use super::read::{self, Meter, SLICE_NS, begin_entries, begin_entry, write_labels, write_row};
-use super::scan::{ROW_NS, Range, Scan};
+use super::scan::{ROW_NS, Range, SAMPLE_NS, Scan};
 use super::stats::{Aggregation, Sample, Stats};
 use crate::args::Args;
 use crate::command::call::Call;
@@ -83,6 +84,8 @@ pub(crate) struct Progress {
     suspended: Option<Box<(Series, Scan)>>,
     /// Its part of the query's `value_count`.
     counted: usize,
+    /// With EMPTY, a first pass over the series counts their buckets, to refuse before the work.
+    is_estimated: bool,
     item: Vec<u8>,
     result: Partial,
 }
@@ -374,6 +377,11 @@ impl Progress {
         let Some(index) = &database.labels else { return Ok(self.suspended.is_none()) };
         while !budget.is_spent() {
             let terms = self.terms.get_or_insert_with(|| query.filter.terms(index));
+            let estimates = query.range.has_empty_buckets && !self.is_estimated;
+            if terms.is_empty() && estimates {
+                (self.terms, self.is_estimated) = (None, true);
+                continue;
+            }
             let Some(&term) = terms.last() else { return Ok(true) };
             budget.spend(SERIES_NS);
             let Some(key) = index.keys(term, self.previous.take()).next() else {
@@ -387,7 +395,14 @@ impl Progress {
             if !query.filter.matches(&details.labels) {
                 continue;
             }
-            self.count_values(query, query.range.values_min(series))?;
+            if estimates {
+                budget.spend(series.stored_count().min(SEALED_LEN_MAX) * SAMPLE_NS);
+                self.count_values(
+                    query,
+                    self.counted.saturating_add(query.range.values_min(series)),
+                )?;
+                continue;
+            }
             let mut latest = None;
             if let Some(source) = details.source.as_ref().filter(|_| query.range.wants_latest) {
                 let shard = find_shard(source).ok_or(OTHER_SHARD)?;

@@ -1,4 +1,4 @@
-//! Estimates the work of replaying late samples and deletions, which their few bytes do not show.
+//! Estimates the work of replaying late samples, deletions and images. Their bytes do not show it.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,7 @@ use super::compaction::CHUNK_ELEMENTS;
 use super::data::Series;
 use super::{TYPE, edits};
 use crate::effect::decode::{Change, Decoder};
+use crate::image::EXTENSION;
 use crate::keyspace::Shard;
 
 /// The work of the chunks that a shard's next payload rewrites, in elements of a collection. The
@@ -16,7 +17,13 @@ pub fn rewrite_elements(shard: &Shard, payload: &[u8]) -> usize {
     }
     let (mut states, mut count) = (BTreeMap::new(), 0);
     for effect in Decoder::new(payload).map_while(Result::ok) {
-        if let Change::Extension { id, edit } = effect.change
+        if let Change::Put { image: [EXTENSION, id, image @ ..], .. } = effect.change
+            && *id == TYPE.id
+        {
+            count += edits::edits_in(image)
+                .map(|it| edits::rewritten_chunks(it, 0, &mut 0))
+                .sum::<usize>();
+        } else if let Change::Extension { id, edit } = effect.change
             && id == TYPE.id
             && let Some(database) = shard.databases.get(usize::from(effect.db))
         {

@@ -379,7 +379,10 @@ fn reported_cases_have_their_arithmetic_results() {
 #[test]
 fn a_label_query_has_one_limit_for_all_shards() {
     let (mut fixture, args) = (Fixture::new(4), "TS.MRANGE - + AGGREGATION avg 1 EMPTY FILTER e=2");
-    for key in 0..40 {
+    for shard in 0..4 {
+        let key = (0..)
+            .find(|it| fixture.shards().shard_of(format!("k{it}").as_bytes()) == shard)
+            .unwrap();
         run_all(&mut fixture, &format!("TS.ADD k{key} 0 1 LABELS e 2;TS.ADD k{key} 6000000 1"));
     }
     let args = crate::args::OwnedArgs::from_words(args.split(' ').map(str::as_bytes));
@@ -389,6 +392,14 @@ fn a_label_query_has_one_limit_for_all_shards() {
         .held_mut()
         .map(|shard| Progress::default().run(&query, (shard, 4), 0, &mut Budget(100_000)).is_ok());
     assert_eq!(Vec::from_iter(slices), [true, true, false, false]);
+
+    run_all(&mut fixture, "COPY k0 {k0}a;COPY k0 {k0}b");
+    let (query, mut progress) = (Query::parse(0, args.as_args()).unwrap(), Progress::default());
+    let shard = fixture.shards_mut().of_key(b"k0").0;
+    assert!(progress.run(&query, (shard, 4), 0, &mut Budget(100_000)).is_err());
+    assert_eq!(progress.bytes(), 0);
+    let small = "TS.MRANGE 0 1 AGGREGATION count 1 EMPTY FILTER e=2 GROUPBY e REDUCE sum";
+    assert_eq!(fixture.run_flat(small), "e=2 :0 +6 :1 +0");
 }
 
 #[test]

@@ -184,3 +184,42 @@ impl World {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::bounds::MS;
+    use super::super::scripted::quiet_plan;
+    use super::*;
+    use crate::sim::client::Reply;
+
+    #[test]
+    fn tags_score_once_all_spread_leaders_are_upgraded() -> Result<(), String> {
+        let plan =
+            Plan { shards: 3, upgrades: true, spreads: true, redirects: true, ..quiet_plan(1) };
+        let mut world = World::new(Plan { retimed: false, ..plan })?;
+        world.calm = true;
+        world.keep_spread();
+        for (version, best) in [(9, "a"), (10, "b")] {
+            world.machines.iter_mut().for_each(|it| it.config.applied = versions_up_to(version));
+            world.start_all_again()?;
+            world.pass_time(10_000 * MS)?;
+            if version == 9 {
+                world.raise_version(version);
+                world.pass_time(5_000 * MS)?;
+                let client = world.open_client(world.newest_leader().expect("it has had time"));
+                world.run_ok(client, "FT.CREATE i SCHEMA k TAG")?;
+                world.run_command(client, "HSET a k plain")?;
+                world.run_command(client, "HSET b k sale")?;
+                world.run_ok(client, "NODES SPREAD")?;
+            }
+            world.run_until(60_000 * MS, "shards in their places", World::is_placed)?;
+            for machine in 0..3 {
+                let client = world.open_client(machine);
+                let reply =
+                    world.run_command(client, "FT.SEARCH i ~@k:{sale} NOCONTENT LIMIT 0 1")?;
+                assert_eq!(reply, Reply::Many(vec![Reply::Integer(2), Reply::Bulk(best.into())]));
+            }
+        }
+        Ok(())
+    }
+}

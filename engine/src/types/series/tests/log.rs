@@ -54,6 +54,7 @@ fn a_follower_foresees_the_chunks_that_an_entry_rewrites() {
         ("TS.MADD a 1 1 a 2 1 a 3 1", 1),
         ("TS.MADD a 30 1 a 20 1", 1),
         ("TS.DEL a 1 2", 1),
+        ("COPY a c", 1),
     ] {
         let payload = &leader.entries_of(line)[0].1;
         let elements = rewrite_elements(follower.shards().get(0).unwrap(), payload);
