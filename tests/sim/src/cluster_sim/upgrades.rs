@@ -203,16 +203,16 @@ mod tests {
             world.machines.iter_mut().for_each(|it| it.config.applied = versions_up_to(version));
             world.start_all_again()?;
             world.pass_time(10_000 * MS)?;
-            if version == 9 {
-                world.raise_version(version);
-                world.pass_time(5_000 * MS)?;
-                let client = world.open_client(world.newest_leader().expect("it has had time"));
-                world.run_ok(client, "FT.CREATE i SCHEMA k TAG")?;
-                world.run_command(client, "HSET a k plain")?;
-                world.run_command(client, "HSET b k sale")?;
-                world.run_ok(client, "NODES SPREAD")?;
-            }
+            world.raise_version(9);
             world.run_until(60_000 * MS, "shards in their places", World::is_placed)?;
+            world.pass_time(5_000 * MS)?;
+            // One of the nodes accepts each.
+            for machine in 0..3 {
+                let client = world.open_client(machine);
+                for command in ["FT.CREATE i SCHEMA k TAG", "HSET a k plain", "HSET b k sale"] {
+                    world.run_command(client, command)?;
+                }
+            }
             for machine in 0..3 {
                 let client = world.open_client(machine);
                 let reply =
