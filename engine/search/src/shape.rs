@@ -7,6 +7,7 @@ mod edges;
 
 pub(crate) use edges::Relation;
 use edges::{EdgeTree, is_simple, rings};
+use geo::coordinate_position::CoordPos;
 use geo::{
     BoundingRect, Contains, Coord, CoordsIter, Intersects, LineString, MapCoords, Point, Polygon,
     Rect, Relate, RemoveRepeatedPoints,
@@ -139,17 +140,14 @@ impl ShapeQuery {
     }
 
     fn matches_planar(&self, stored: &Figure, ns: &mut usize) -> bool {
-        let found = self.edges.as_ref().and_then(|edges| match stored {
-            Figure::Point(point) => Some(edges.relate_point(point.0, ns)),
-            Figure::Polygon(polygon) => edges.relate_polygon(polygon, ns),
-        });
-        match (found, self.relation) {
-            (None, Relation::Intersects | Relation::Disjoint) if self.edges.is_some() => {
-                self.relation == Relation::Intersects
+        let Some(edges) = &self.edges else { return self.compare(stored, &self.planar, ns) };
+        match (stored, self.relation) {
+            (Figure::Polygon(polygon), relation) => edges.relate(polygon, relation, ns),
+            (Figure::Point(it), Relation::Within) => edges.locate(it.0, ns) == CoordPos::Inside,
+            (Figure::Point(_), Relation::Contains) => false,
+            (Figure::Point(it), relation) => {
+                (edges.locate(it.0, ns) == CoordPos::Outside) == (relation == Relation::Disjoint)
             }
-            (None, _) => self.compare(stored, &self.planar, ns),
-            (Some(found), Relation::Intersects) => found != Relation::Disjoint,
-            (Some(found), wanted) => found == wanted,
         }
     }
 

@@ -1,8 +1,10 @@
 //! Tests on the edges of planar polygons, where those of the crate `geo` are slow for many points.
 //! All rest on its exact orientation predicate.
 
+use geo::coordinate_position::{CoordPos, CoordinatePosition};
 use geo::kernels::{Kernel, Orientation, RobustKernel};
-use geo::{Contains, Coord, Intersects, Line, LineString, Polygon};
+use geo::{Coord, Intersects, Line, LineString, Polygon, Winding};
+use rstar::primitives::GeomWithData;
 use rstar::{AABB, RTree, RTreeObject};
 
 /// Estimated times of a search in the tree, and of each edge that it finds.
@@ -17,65 +19,68 @@ pub(crate) enum Relation {
     Disjoint,
 }
 
-/// A simple polygon that is prepared for many comparisons. Each gives the narrowest relation that
-/// the other figure has to it, and adds its estimated time to `ns`.
+/// An edge with the interior on its left, and the corner before its start.
+type Edge = GeomWithData<Line, Coord>;
+
+/// A simple polygon that is prepared for many comparisons. Each adds its estimated time to `ns`.
 #[derive(Debug)]
 pub(super) struct EdgeTree {
-    edges: RTree<Line>,
-    /// A point of each ring, the exterior first.
+    edges: RTree<Edge>,
+    /// A point of each ring.
     ring_points: Vec<Coord>,
 }
 
 impl EdgeTree {
     pub fn new(polygon: &Polygon) -> EdgeTree {
         EdgeTree {
-            edges: RTree::bulk_load(rings(polygon).flat_map(LineString::lines).collect()),
+            edges: RTree::bulk_load(edges_of(polygon).collect()),
             ring_points: rings(polygon).map(|ring| ring[0]).collect(),
         }
     }
 
     /// Counts the edges that a ray to the right crosses.
-    pub fn relate_point(&self, point: Coord, ns: &mut usize) -> Relation {
+    pub fn locate(&self, point: Coord, ns: &mut usize) -> CoordPos {
         let ray = AABB::from_corners(point.into(), (f64::MAX, point.y).into());
         let mut is_inside = false;
         *ns += SEARCH_NS;
-        for edge in self.edges.locate_in_envelope_intersecting(&ray) {
+        for edge in self.edges.locate_in_envelope_intersecting(&ray).map(Edge::geom) {
             *ns += EDGE_NS;
             if edge.intersects(&point) {
-                return Relation::Intersects;
+                return CoordPos::OnBoundary;
             }
             let ends_above = edge.end.y > point.y;
             is_inside ^= (edge.start.y > point.y) != ends_above
                 && (side(*edge, point) == Orientation::CounterClockwise) == ends_above;
         }
-        if is_inside { Relation::Within } else { Relation::Disjoint }
+        if is_inside { CoordPos::Inside } else { CoordPos::Outside }
     }
 
-    /// `None` if the boundaries touch, and no two edges cross.
-    pub fn relate_polygon(&self, other: &Polygon, ns: &mut usize) -> Option<Relation> {
-        let mut touches = false;
-        for line in rings(other).flat_map(LineString::lines) {
+    /// Whether another simple polygon has a relation to this one.
+    pub fn relate(&self, other: &Polygon, relation: Relation, ns: &mut usize) -> bool {
+        for theirs in edges_of(other) {
             *ns += SEARCH_NS + self.ring_points.len();
-            for edge in self.edges.locate_in_envelope_intersecting(&line.envelope()) {
+            for ours in self.edges.locate_in_envelope_intersecting(&theirs.envelope()) {
                 *ns += EDGE_NS;
-                if cross(*edge, line) {
-                    return Some(Relation::Intersects);
+                let decides = match relation {
+                    Relation::Within => leaves(&theirs, ours),
+                    Relation::Contains => leaves(ours, &theirs),
+                    _ => ours.geom().intersects(theirs.geom()),
+                };
+                if decides {
+                    return relation == Relation::Intersects;
                 }
-                touches = touches || edge.intersects(&line);
             }
         }
-        if touches {
-            return None;
+        // No ring is both inside and outside the other polygon, so one of its points decides.
+        let mut has_theirs = |place| rings(other).any(|it| self.locate(it[0], ns) == place);
+        let has_ours =
+            |place| self.ring_points.iter().any(|it| other.coordinate_position(it) == place);
+        match relation {
+            Relation::Within => !has_theirs(CoordPos::Outside) && !has_ours(CoordPos::Inside),
+            Relation::Contains => !has_ours(CoordPos::Outside) && !has_theirs(CoordPos::Inside),
+            Relation::Intersects => has_theirs(CoordPos::Inside) || has_ours(CoordPos::Inside),
+            Relation::Disjoint => !has_theirs(CoordPos::Inside) && !has_ours(CoordPos::Inside),
         }
-        // Each ring lies wholly inside or outside the other polygon, so one of its points decides.
-        let theirs = rings(other).position(|it| self.relate_point(it[0], ns) == Relation::Within);
-        let ours = self.ring_points.iter().position(|point| other.contains(point));
-        Some(match (theirs, ours) {
-            (None, None) => Relation::Disjoint,
-            (Some(0), None) => Relation::Within,
-            (None, Some(0)) => Relation::Contains,
-            _ => Relation::Intersects,
-        })
     }
 }
 
@@ -131,6 +136,44 @@ pub(super) fn is_simple(polygon: &Polygon) -> bool {
     true
 }
 
+fn edges_of(polygon: &Polygon) -> impl Iterator<Item = Edge> {
+    rings(polygon).enumerate().flat_map(|(number, ring)| {
+        let (len, is_reversed) = (ring.0.len() - 1, ring.is_cw() == (number == 0));
+        let corner = move |at: usize| ring[if is_reversed { len - at % len } else { at % len }];
+        (0..len).map(move |at| Edge::new(Line::new(corner(at + 1), corner(at + 2)), corner(at)))
+    })
+}
+
+/// Whether the polygon of `inner` reaches out of that of `outer` where the edges meet. The end of
+/// an edge is left to the next one.
+fn leaves(inner: &Edge, outer: &Edge) -> bool {
+    let lines = [*inner.geom(), *outer.geom()];
+    let is_shared = |point: &Coord| {
+        lines.iter().all(|it| it.end != *point && (it.start == *point || it.intersects(point)))
+    };
+    let leaves_at = |point: Coord| {
+        // Around the point, an interior runs counterclockwise from the way ahead to the way back.
+        let [inner_back, outer_back] = [inner, outer]
+            .map(|it| if it.geom().start == point { it.data } else { it.geom().start });
+        let base = Line::new(point, lines[1].end);
+        !turns_less(base, lines[0].end, inner_back) || turns_less(base, outer_back, inner_back)
+    };
+    cross(lines[0], lines[1]) || lines.iter().map(|it| it.start).filter(is_shared).any(leaves_at)
+}
+
+/// Whether a ray that turns counterclockwise from `base` reaches `a` before `b`.
+fn turns_less(base: Line, a: Coord, b: Coord) -> bool {
+    let is_after = |point: Coord| point.x_y() > base.start.x_y();
+    let is_in_second_half = |point| match side(base, point) {
+        Orientation::Collinear => is_after(point) != is_after(base.end),
+        side => side == Orientation::Clockwise,
+    };
+    match [a, b].map(is_in_second_half) {
+        [first, second] if first != second => second,
+        _ => side(Line::new(base.start, a), b) == Orientation::CounterClockwise,
+    }
+}
+
 /// Whether two edges meet in one point that is inside both.
 fn cross(a: Line, b: Line) -> bool {
     let separates = |line: Line, other: Line| {
@@ -141,5 +184,9 @@ fn cross(a: Line, b: Line) -> bool {
 }
 
 fn side(line: Line, point: Coord) -> Orientation {
+    // The predicate is slowest where its result is 0.
+    if point == line.start || point == line.end {
+        return Orientation::Collinear;
+    }
     RobustKernel::orient2d(line.start, line.end, point)
 }

@@ -152,10 +152,10 @@ fn validity_and_relations_equal_their_definitions_on_a_small_grid() {
         valid.extend(std::iter::repeat_n((text, Geometry::from(polygon)), copies));
     }
     let mut counts = BTreeMap::<_, usize>::new();
-    for (given, area) in &valid {
+    for same @ (given, area) in &valid {
         let [x, y] = [(); 2].map(|()| rng.below(13) as f64);
         let point = (format!("POINT({x} {y})"), Point::new(x, y).into());
-        for (stored, figure) in [&point, &valid[rng.below(valid.len())]] {
+        for (stored, figure) in [&point, same, &valid[rng.below(valid.len())]] {
             let it = figure.relate(area);
             let holds = [it.is_within(), it.is_contains(), it.is_intersects(), it.is_disjoint()];
             let names = RELATIONS.iter().zip(holds).filter(|it| it.1).map(|it| it.0.0);
