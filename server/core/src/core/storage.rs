@@ -336,31 +336,32 @@ impl Core {
             has_backlog |= self.context.budget.more_expired;
         }
         if is_due {
-            self.context.housekeeping.schedule_next(self.context.now.mono_ns);
-            self.memory.update_all_usage(
-                &self.context,
-                &self.store,
-                self.clients.connections.bytes(),
-            );
-            self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
-            if buggify::takes_rare_path(Point::CheckpointSoon) {
-                self.context.local_shards().for_each(|it| self.checkpoints.request_advance(it));
-            }
-            self.record_shard_roles();
-            self.record_totals();
-            self.store.end_stalled_exports(&self.context);
-            self.clients.migrations.close_idle(self.context.now.mono_ns);
-            self.close_idle_clients();
-            self.detect_follower_timeouts();
-            self.enforce_soft_output_limits();
-            self.close_stuck_at_shutdown();
-            self.check_log_health();
+            self.run_periodic_checks();
         }
         if self.memory.defrag.is_due(self.context.now.mono_ns) {
             let used_bytes = self.memory.account.used_bytes();
             self.memory.defrag.drive(&mut self.context, &mut self.store, used_bytes);
         }
         self.context.housekeeping.set_backlog(has_backlog);
+    }
+
+    #[inline(never)]
+    fn run_periodic_checks(&mut self) {
+        self.context.housekeeping.schedule_next(self.context.now.mono_ns);
+        self.memory.update_all_usage(&self.context, &self.store, self.clients.connections.bytes());
+        self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
+        if buggify::takes_rare_path(Point::CheckpointSoon) {
+            self.context.local_shards().for_each(|it| self.checkpoints.request_advance(it));
+        }
+        self.record_shard_roles();
+        self.record_totals();
+        self.store.end_stalled_exports(&self.context);
+        self.clients.migrations.close_idle(self.context.now.mono_ns);
+        self.close_idle_clients();
+        self.detect_follower_timeouts();
+        self.enforce_soft_output_limits();
+        self.close_stuck_at_shutdown();
+        self.check_log_health();
     }
 
     /// Records which shards this node leads, since keys' idle times count from when that began.

@@ -20,10 +20,12 @@ impl LogPin {
         LogPin { node, checkpoint, target: None }
     }
 
-    pub fn on_transferred(&mut self, last: Index, now_ns: u64) {
+    /// The file has arrived, and the log ends with `last`.
+    pub fn until(mut self, last: Index, now_ns: u64) -> LogPin {
         if !ExtraFault::PinEndsWithTransfer.is_injected() {
             self.target = Some((last, now_ns + TRANSFER_YIELD_NS));
         }
+        self
     }
 
     /// The index after which the follower needs the entries that were logged during the transfer.

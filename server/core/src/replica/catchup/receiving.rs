@@ -57,10 +57,8 @@ impl Replication {
             // The directory is busy, or the backoff is running. The sender will retry.
             None if checkpoints.uses_directory() || self.catch_up.backoff.waits(now_ns) => {}
             None if offset == 0 => {
-                if self.catch_up.check_disk_space(context, shard, size) {
-                    let first_chunk = Piece { size, stamp, bytes: chunk };
-                    self.catch_up.begin_receiving(context, from, shard, index, first_chunk);
-                }
+                let first_chunk = Piece { size, stamp, bytes: chunk };
+                self.catch_up.begin_receiving(context, from, shard, index, first_chunk);
             }
             None if is_injected(Fault::RestartUnsaid) => {}
             // The earlier chunks were lost in a restart.
@@ -275,6 +273,9 @@ impl CatchUp {
         first_chunk: Piece,
     ) {
         let Piece { size, stamp, bytes: chunk } = first_chunk;
+        if !self.check_disk_space(context, shard, size) {
+            return;
+        }
         self.receiving = Some(IncomingTransfer {
             shard,
             from,

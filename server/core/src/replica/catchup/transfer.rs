@@ -39,6 +39,11 @@ impl Replica {
     pub(crate) fn pins_log(&self) -> bool {
         !self.log_pins.is_empty()
     }
+
+    fn pin_log(&mut self, pin: LogPin) {
+        self.log_pins.retain(|other| other.node != pin.node);
+        self.log_pins.push(pin);
+    }
 }
 
 impl Replication {
@@ -144,9 +149,8 @@ impl Replication {
         if offset == TRANSFER_DONE {
             let mut transfer = replica.transfers.swap_remove(position);
             replica.group.on_checkpoint_sent(from, true);
-            if let Some(pin) = replica.log_pins.iter_mut().find(|pin| pin.node == from) {
-                pin.on_transferred(replica.group.last(), now_ns);
-            }
+            // A transfer outlasts a broken link, and its first pin does not.
+            replica.pin_log(LogPin::new(from, index).until(replica.group.last(), now_ns));
             transfer.snapshot_message.push(OF_GROUP);
             self.links.send(from, shard, &transfer.snapshot_message);
             return self.membership.request_upload(context);
@@ -234,8 +238,7 @@ impl CatchUp {
         self.queues.entry(to).or_default().push(&transfer.stream);
         self.start_if_next(context, shard, &mut transfer);
         replica.transfers.push(transfer);
-        replica.log_pins.retain(|pin| pin.node != to);
-        replica.log_pins.push(LogPin::new(to, index));
+        replica.pin_log(LogPin::new(to, index));
         self.record_checkpoint_sent(to);
         tracing::info!(
             core = context.id,
