@@ -47,6 +47,14 @@ fn open_loop_keeps_its_rate_and_pays_the_network_twice() {
     assert!(is_near(row.per_second, 100.0) && is_near(row.p50_us, 200_000.0), "{}", row.per_second);
 }
 
+/// Each of three nodes writes once a millisecond, which is once for four SETs.
+#[test]
+fn distant_nodes_space_their_writes() {
+    let flags = "--cores 4 --loads set --mode cluster --no-archive --total-clients 200";
+    let row = run(&format!("{flags} --network-us 5000 --rate 4k")).unwrap();
+    assert!(row.log_writes < 1.0, "{}", row.log_writes);
+}
+
 #[test]
 fn error_reply_fails_the_run() {
     let options = Options::parse_from(["model"]);

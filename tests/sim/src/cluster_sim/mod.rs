@@ -22,7 +22,7 @@
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
 //! - The tests `transfers`, `takeovers`, `full_disks`, `stops`, `handovers`, `joins`, `pauses` and
 //!   `damaged_values` script scenarios that random seeds rarely reach, some with the clients of
-//!   `scripted`. `bounds` tests limits, and `spacing` the number of log writes.
+//!   `scripted`. `bounds` tests limits.
 
 pub mod archive_slips;
 pub mod archives;
@@ -89,8 +89,6 @@ mod joins;
 mod pauses;
 #[cfg(test)]
 mod scripted;
-#[cfg(test)]
-mod spacing;
 #[cfg(test)]
 mod stops;
 #[cfg(test)]
