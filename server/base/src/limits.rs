@@ -449,9 +449,6 @@ pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 /// Entry bytes that a follower core applies per turn. Each shard advances by at least one entry.
 pub const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
 
-/// The part of those bytes for an element of rewritten chunks. A turn then rewrites about 100.
-pub const REWRITTEN_ELEMENT_BYTES: usize = 100;
-
 /// Default of `catch-up-memory-bytes`: a Raft group's entries cached for lagging followers, a few
 /// seconds of writes. Older ones are read from the log. A follower may hold as much again committed
 /// but unapplied before it stalls its leader. The minimum holds sixteen messages. Tested in

@@ -248,8 +248,8 @@ fn rows_of(fixture: &mut Fixture, line: &str) -> Vec<(i64, f64)> {
     words.chunks(2).map(|it| (it[0].parse().unwrap(), it[1].parse().unwrap())).collect()
 }
 
-/// A sample is either refused or counted, however little of its bucket the source has kept. The later
-/// seeds also raise and lower the retention.
+/// A sample is either refused or counted, however little of its bucket the source has kept. The
+/// later seeds also raise and lower the retention.
 #[test]
 fn compactions_equal_exact_arithmetic_under_short_retention() {
     let mut late_counts = [0, 0];

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use base::limits::{APPLIED_BYTES_PER_TURN_MAX, REWRITTEN_ELEMENT_BYTES};
+use base::limits::APPLIED_BYTES_PER_TURN_MAX;
 use bytes::Bytes;
 use engine::effect::apply::apply_batch;
 use engine::keyspace::Shard;
@@ -31,6 +31,9 @@ use crate::links::Links;
 use crate::mesh::kinds::OF_GROUP;
 use crate::replica::members::versions::accept_versions;
 use crate::store::Store;
+
+/// An element of a rewritten chunk counts as so many applied bytes: about 100 chunks a turn.
+const REWRITTEN_ELEMENT_BYTES: usize = 100;
 
 impl Replication {
     pub(crate) fn process_raft_work(

@@ -202,10 +202,7 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
             }
             partial.merge(found)
         }
-        Err(Failure::Error(text)) if text == UNSCORED_TAGS => {
-            core.searches.unscored_tags_until_ns = core.context.now.mono_ns + UNSCORED_TAGS_NS;
-            return finish(core, id, Err(Failure::Retry));
-        }
+        Err(Failure::Error(text)) if text == UNSCORED_TAGS => return retry_unscored(core, id),
         Err(_) if is_injected(Fault::SearchPartial) => {}
         Err(failure) => return finish(core, id, Err(failure)),
     }
@@ -238,6 +235,11 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
         return on_merged(core, merge);
     }
     core.context.run_on_worker(LargeWork::Merge(Box::new(merge)));
+}
+
+fn retry_unscored(core: &mut Core, id: u64) {
+    core.searches.unscored_tags_until_ns = core.context.now.mono_ns + UNSCORED_TAGS_NS;
+    finish(core, id, Err(Failure::Retry));
 }
 
 pub(crate) fn on_merged(
