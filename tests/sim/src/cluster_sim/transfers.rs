@@ -215,12 +215,15 @@ fn transfer_during_rebuild(world: &mut World) -> Result<bool, String> {
 /// More is written during the transfer than the leader otherwise keeps.
 fn writes_outrun_the_transfer(seed: u64) -> Result<(), String> {
     let mut world = start_cluster(seed)?;
-    let (sender, follower) = (leader(&world), start_transfer(&mut world)?);
     world.left = 0;
-    world.machines[follower].paused_until_ns = world.now_ns + 200 * MS;
-    let writer = world.open_client(sender);
+    let writer = world.open_client(leader(&world));
     let command = format!("SET filler {}", "x".repeat(2_000));
-    (0..4).try_for_each(|_| world.run_ok(writer, &command))?;
+    let write = |world: &mut World| (0..4).try_for_each(|_| world.run_ok(writer, &command));
+    world.stop(others(leader(&world))[0], false, DOWNTIME_NS);
+    write(&mut world)?;
+    let follower = start_transfer(&mut world)?;
+    world.machines[follower].paused_until_ns = world.now_ns + 200 * MS;
+    write(&mut world)?;
     await_caught_up(&mut world, follower)?;
     match world.machines[follower].node().map(|it| it.core(0).see().checkpoints_received()) {
         Some(1) => Ok(()),

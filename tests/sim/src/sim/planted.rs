@@ -58,7 +58,7 @@ planted! {
     PartsUnfenced 7 WRONG_DATA
     ReservedEntryClosed 20 "entry is not in its transaction"
     StrayKept 25 WRONG_DATA
-    PooledUnfenced 164 WRONG_DATA
+    PooledUnfenced 209 WRONG_DATA
     ReferenceKept 0 WRONG_DATA
     JournalIgnored 1 LOST_PIECES
     JournalUnchecked 29 LOST_PIECES
