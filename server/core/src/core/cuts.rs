@@ -239,7 +239,7 @@ fn finish(core: &mut Core) {
     let mut notes: Vec<ShardCutPoint> =
         notes.into_iter().flatten().map(|(note, ..)| note).collect();
     // Distant nodes keep their longer hold. Otherwise most of their cuts would be late.
-    let took_ms = (context.now.mono_ns + CUT_NS_MAX - until_ns) / 1_000_000;
+    let took_ms = (context.now.mono_ns + CUT_NS_MAX).saturating_sub(until_ns) / 1_000_000;
     let doublings = archiving.cutting.late_count.min(CUT_DOUBLINGS_MAX);
     let enough = (0..doublings).find(|it| u64::from(hold_ms(*it)) > took_ms);
     (archiving.cutting.late_count, archiving.due_ns) = (enough.unwrap_or(doublings), 0);
