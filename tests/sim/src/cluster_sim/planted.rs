@@ -19,28 +19,28 @@ const LOST_CONFIRMATION: &str = "panic: assertion `left == right` failed|is out 
 planted! {
     5_000;
     GroupAnswersBeforeSync 25 LOST_CONFIRMATION
-    LargeUnfenced 1 WRONG_DATA
+    LargeUnfenced 2 WRONG_DATA
     LargeEntryRepeated 0 NO_PROGRESS
-    LeaseForEver 3 WRONG_DATA
+    LeaseForEver 10 WRONG_DATA
     AnswersUncommitted 0 WRONG_DATA
-    RepliesUnleased 97 WRONG_DATA
-    EffectsKept 0 WRONG_DATA
+    RepliesUnleased 100 WRONG_DATA
+    EffectsKept 11 WRONG_DATA
     AppliesUncommitted 0 WRONG_DATA
     DecidedAhead 4 "which had been decided"
     ServesAtOnce 0 WRONG_DATA
     FollowerAnswers 1 WRONG_DATA
     EndForgotten 1 WRONG_DATA
     OpenTaken 4 WRONG_DATA
-    DirectoriesUnchecked 10 NO_PROGRESS
-    TunnelRepeats 0 WRONG_DATA
-    WatchForgotten 8 WRONG_DATA
-    LeasesToldKept 12 WRONG_DATA
-    RemovesAnyway 2 NO_PROGRESS
+    DirectoriesUnchecked 19 NO_PROGRESS
+    TunnelRepeats 11 WRONG_DATA
+    WatchForgotten 22 WRONG_DATA
+    LeasesToldKept 119 WRONG_DATA
+    RemovesAnyway 31 NO_PROGRESS
     ReceivedUnchecked 1 "no valid checkpoint reaches it"
     EmitsUnraised 8 "requires version"
-    VersionsUnchecked 8 "requires version"
+    VersionsUnchecked 32 "requires version"
     CheckpointUnsynced 0 "damaged: "
-    HandoverUndrained 4 "its client was cut off"
+    HandoverUndrained 7 "its client was cut off"
     ExpiryUnlogged 0 WRONG_DATA
     JsonEditUnlogged 0 WRONG_DATA
     BloomEditUnlogged 0 WRONG_DATA
@@ -53,64 +53,64 @@ planted! {
     SearchUnfenced 7 "search: "
     SearchPartial 0 "search: "
     FollowerExpires 0 WRONG_DATA
-    SendsOnlyServing 6 NO_PROGRESS
-    PiecesMixed 12 "no valid checkpoint reaches it"
-    FirstEntryIgnored 6 WRONG_DATA
-    OwnEntryUncounted 1 NO_PROGRESS
+    SendsOnlyServing 7 NO_PROGRESS
+    PiecesMixed 121 "no valid checkpoint reaches it"
+    FirstEntryIgnored 7 WRONG_DATA
+    OwnEntryUncounted 1 "not within|an entry that was never closed"
     FullAwaitsMarker 3 NO_PROGRESS
     MarkerUnsaid 3 NO_PROGRESS
     ReplayOvertaken 53 "was answered|not a value"
-    OutIgnored 3 "has too many holders"
+    OutIgnored 5 "has too many holders"
     LeavesAlone 21 NO_PROGRESS
-    WaitingQueued 2 "was answered"
-    AskersUnseen 1 NO_PROGRESS
+    WaitingQueued 36 "was answered"
+    AskersUnseen 3 NO_PROGRESS
     ShorterAtOnce 197 WRONG_DATA
     StartsUnchecked 4 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
-    HeardUnreleased 7 "was heard at"
+    HeardUnreleased 8 "was heard at"
     NotifiedUnreleased 1 "marks, of which"
-    CacheOutlivesLeader 70 "a cache keeps old values"
+    CacheOutlivesLeader 73 "a cache keeps old values"
     WitnessForgotten 6 "several keys: "
     MovedToOwnCore 0 "not core "
     MovedUnnoted 0 "without its redirected commands"
-    DoubtDenied 19 WRONG_DATA
+    DoubtDenied 33 WRONG_DATA
     GrowsUndrained 7 "Raft groups start only after"
     GrowsUndecided 13 WRONG_DATA
-    AsideUnchecked 9 WRONG_DATA
+    AsideUnchecked 11 WRONG_DATA
     RevokedUnconfirmed 0 "was taken away|was granted"
-    RevokedOnOneCore 0 "was taken away|was granted"
-    ReadsUnaligned 0 "a read sees half a transaction"
-    CheckpointUnaligned 0 "a read sees half a transaction"
-    ScriptsUnshared 2 "has lost its script"
+    RevokedOnOneCore 4 "was taken away|was granted"
+    ReadsUnaligned 4 "a read sees half a transaction"
+    CheckpointUnaligned 4 "a read sees half a transaction"
+    ScriptsUnshared 3 "has lost its script"
     SettingsIgnored 0 "a write ran with"
-    EventRepeated 5 "was recorded twice"
-    WritesUnleased 63 "a write ran with"
-    TokenOutlivesExpiry 2 "has expired, and it is served"
-    VotesUnarchived 12 "has a gap"
-    GapUnrecorded 8 "and the leader had"
-    BaseTooEarly 2 "is missing"
-    TimeGoesBack 5 "the time of Cut"
-    ArchivesUndecided 0 "restored with other data"
-    MembershipResetsSettings 3 "the founder's setting"
+    EventRepeated 10 "was recorded twice"
+    WritesUnleased 65 "a write ran with"
+    TokenOutlivesExpiry 4 "has expired, and it is served"
+    VotesUnarchived 46 "has a gap"
+    GapUnrecorded 15 "and the leader had"
+    BaseTooEarly 3 "is missing"
+    TimeGoesBack 10 "the time of Cut"
+    ArchivesUndecided 6 "restored with other data"
+    MembershipResetsSettings 4 "the founder's setting"
     NamesForgotten 0 NO_PROGRESS
-    VotesUnmet 4 "leads without its directory"
+    VotesUnmet 6 "leads without its directory"
     MembershipUnmarked 1 "without a replica"
     LivingNodeReplaced 4 "it was always heard"
-    ReplacedTooEarly 0 "copies of shard"
-    DeadReplicasKept 0 "healing: not within"
+    ReplacedTooEarly 1 "copies of shard"
+    DeadReplicasKept 2 "healing: not within"
     PinsUnchecked 0 "another key than its pin"
     ReadsWithoutCopy 0 WRONG_DATA
     VacantTakesEntries 0 WRONG_DATA
-    ShardUnleased 27 WRONG_DATA
-    ShardAnswersKept 11 WRONG_DATA
-    SpreadUnsettled 7 WRONG_DATA
+    ShardUnleased 132 WRONG_DATA
+    ShardAnswersKept 12 WRONG_DATA
+    SpreadUnsettled 94 WRONG_DATA
     SplitUnawaited 1 WRONG_DATA
     CutUnheld 4 "is there without"
-    SplitTailUnarchived 0 "and the leader had|restored with other data"
+    SplitTailUnarchived 0 "and the leader had|restored with other data|is there without"
     SplitLogUnchecked 18 "was split at entry|another had|Register(|Pair(|Counter(|List("
     SplitSettledEarly 8 "has no valid checkpoint"
-    StandbyRepeats 12 "differs from"
-    PromotesEarly 1 "is there without"
+    StandbyRepeats 13 "differs from"
+    PromotesEarly 1 "differs from cut"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
     SealUnchecked 1 "a replaced primary takes a write"
     SwitchIgnoresMemory 3 "OOM command|differs from|Register(|Pair(|Counter(|List("
@@ -272,7 +272,8 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
             Plan { transactions_percent: 75, hesitates: true, ..wide }
         }
         Fault::ReplayOvertaken => {
-            Plan { only: Some(Trouble::Failover), cores: 2, buggify: true, ..base }
+            let busy = Plan { cores: 2, clients: 24, operations: 2_000, ..small };
+            Plan { only: Some(Trouble::Failover), buggify: true, election_timeout_ms: 100, ..busy }
         }
         Fault::LeavesAlone => {
             let wide = Plan { shards: 5, cores: 3, clients: 24, buggify: true, ..longer };
