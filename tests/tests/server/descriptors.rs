@@ -9,9 +9,9 @@ use tests::harness::cases::check;
 use tests::harness::server::binary;
 use tests::harness::{Server, Value};
 
-/// The open-file limit. The server reserves 32, plus 20 per core.
+/// The open-file limit. The server reserves 32, plus 21 per core.
 const LIMIT: usize = 120;
-const RESERVED: [usize; 2] = [52, 72];
+const RESERVED: [usize; 2] = [53, 74];
 
 fn limited() -> Command {
     let mut command = Command::new("sh");
