@@ -146,8 +146,12 @@ impl Tunnels {
             return true;
         }
         let Some(tunnel) = &mut connection.tunnel else { return false };
-        let deadline_ns =
-            *tunnel.stale_leader_since_ns.get_or_insert(now_ns) + TUNNEL_FAREWELL_NS_MAX;
+        // The new leader waits an election timeout for a subscriber, whose backlog comes first.
+        let wait_ns = match connection.subscribed_upstream && !tunnel.observer.any() {
+            true => TUNNEL_FAREWELL_NS_MAX.max(context.config.election_timeout_ns()),
+            false => TUNNEL_FAREWELL_NS_MAX,
+        };
+        let deadline_ns = *tunnel.stale_leader_since_ns.get_or_insert(now_ns) + wait_ns;
         if now_ns < deadline_ns {
             self.wake_by(deadline_ns);
             return true;

@@ -133,6 +133,30 @@ fn exec_at_a_follower_names_the_error_that_the_client_has_not_seen() {
     on_seeds(SEEDS, leader_refuses_a_queued_command).unwrap();
 }
 
+/// The old leader's last bytes take half an election timeout to reach the subscriber's node.
+fn subscriber_is_slow_to_move(seed: u64) -> Result<(), String> {
+    let plan = Plan { shards: 1, cores: 1, election_timeout_ms: 4_000, ..quiet_plan(seed) };
+    let mut world = World::with_leader(plan)?;
+    let first = leader(&world);
+    let publisher = world.open_client(first);
+    world.run_ok(publisher, "SET a 1")?;
+    let subscriber = world.open_client(others(first)[seed as usize % 2]);
+    world.run_command(subscriber, "SUBSCRIBE a")?;
+    let tunnel = *world.wires.ids().last().expect("it has just been opened");
+    world.wires.get_mut(tunnel).expect("it was listed").stalled = true;
+    hand_over(&mut world)?;
+    world.pass_time(1_000 * MS)?;
+    world.unstall(tunnel)?;
+    world.send_commands(publisher, "PUBLISH a x")?;
+    expect(&mut world, publisher, &["Integer(1)"])?;
+    expect(&mut world, subscriber, &["Many"])
+}
+
+#[test]
+fn follower_keeps_a_subscriber_while_the_new_leader_waits_for_it() {
+    on_seeds(SEEDS, subscriber_is_slow_to_move).unwrap();
+}
+
 /// Its cache would get no invalidations until the leader has run the command.
 fn tracking_is_about_to_end(seed: u64) -> Result<(), String> {
     let mut world = cluster(seed)?;
