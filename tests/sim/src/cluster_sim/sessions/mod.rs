@@ -32,11 +32,11 @@ const PIPELINES_MAX: u64 = 8;
 const THINK_NS_MAX: u64 = 100_000_000;
 /// Each connection adds two users to the cluster.
 const CONNECTIONS_MAX: u64 = 25;
-/// These errors say that a node could not run a command, or its transaction.
+/// These errors say that a node could not run a command. EXECABORT may name one as its cause.
 const REFUSALS: [&str; 11] = [
-    "-CLUSTERDOWN ",
-    "-LOADING ",
-    "-MASTERDOWN ",
+    "CLUSTERDOWN ",
+    "LOADING ",
+    "MASTERDOWN ",
     "-MOVED ",
     "-TRYAGAIN ",
     "-UNBLOCKED ",
