@@ -326,11 +326,15 @@ def measure_cluster(binary: Path) -> dict[str, Profile]:
                 node.await_rest()
             clock.advance(ns)
 
-        for _ in range(ELECTION_STEPS):
-            time.sleep(0.02)
-            pass_time(100 * STEP_NS)
-        *followers, leader = sorted(nodes, key=Server.leads)
-        if not leader.leads():
+        # A split vote takes another round.
+        for _ in range(10):
+            for _ in range(ELECTION_STEPS):
+                time.sleep(0.02)
+                pass_time(100 * STEP_NS)
+            *followers, leader = sorted(nodes, key=Server.leads)
+            if leader.leads():
+                break
+        else:
             sys.exit("the nodes have elected no leader")
         clock.allow_timeouts(False)
 
