@@ -1,7 +1,7 @@
 //! Buffers a shard's log entries until they are decided (final).
 //!
-//! Invariant: if records may be missing, all undecided entries are dropped. That can cause a gap,
-//! but never a wrong entry.
+//! Invariant: undecided entries are dropped if missing records may have replaced them. That can
+//! cause a gap, but never a wrong entry.
 //!
 //! A committed entry can still be cancelled by a later void record, if its cross-shard transaction
 //! aborts. A decided entry cannot.
@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 
 use replication::fault::{Fault, is_injected};
+use replication::ids::Term;
 use replication::log::record::{RecordHeader, RecordKind};
 use replication::release::resolve::Content;
 
@@ -21,6 +22,11 @@ pub struct Entries {
     undecided: VecDeque<UndecidedEntry>,
     fragments: Option<Vec<u8>>,
     incarnation: u64,
+    /// Records may be missing after the last one that was added.
+    follows_hole: bool,
+    /// The term of the last vote, and whether the last entry is of that term.
+    term: Option<Term>,
+    has_entry_of_term: bool,
 }
 
 struct UndecidedEntry {
@@ -30,9 +36,9 @@ struct UndecidedEntry {
 }
 
 impl Entries {
-    /// Drops the undecided entries, and any partly read one.
-    pub fn drop_undecided(&mut self) {
-        self.undecided.clear();
+    /// Notes that the shard's next records may be missing.
+    pub fn on_hole(&mut self) {
+        self.follows_hole = true;
         self.fragments = None;
     }
 
@@ -50,7 +56,15 @@ impl Entries {
         let before = std::mem::replace(&mut self.incarnation, header.incarnation.0);
         if kind == RecordKind::Base || self.incarnation > before + 1 && before < incomplete_through
         {
-            self.drop_undecided();
+            self.on_hole();
+        }
+        if kind == RecordKind::Vote {
+            self.has_entry_of_term &= self.term.replace(header.term) == Some(header.term);
+        }
+        // Only the leader of a later term replaces entries, and a vote shows the node's term.
+        let is_unchanged = kind == RecordKind::Vote && self.has_entry_of_term;
+        if std::mem::take(&mut self.follows_hole) && !is_unchanged {
+            self.undecided.clear();
         }
         if !kind.is_entry() {
             return Ok(());
@@ -70,18 +84,19 @@ impl Entries {
         while self.undecided.back().is_some_and(|last| last.index + 1 != index.0) {
             self.undecided.pop_back();
         }
+        self.has_entry_of_term = self.term == Some(header.term);
         self.undecided.push_back(UndecidedEntry { index: index.0, effects, voids_from });
         self.decide(if is_injected(Fault::ArchivesUndecided) { index.0 } else { header.decided.0 });
         Ok(())
     }
 
     pub fn is_undecided(&self, index: u64) -> bool {
-        self.undecided.iter().any(|entry| entry.index == index)
+        !self.follows_hole && self.undecided.iter().any(|entry| entry.index == index)
     }
 
     /// A void record cancels earlier entries only once it is decided itself.
     pub fn decide(&mut self, through: u64) {
-        if self.undecided.back().is_none_or(|last| last.index < through) {
+        if self.follows_hole || self.undecided.back().is_none_or(|last| last.index < through) {
             return;
         }
         let count = self.undecided.partition_point(|entry| entry.index <= through);
@@ -94,5 +109,52 @@ impl Entries {
         }
         self.decided
             .extend(self.undecided.drain(..count).map(|entry| (entry.index, entry.effects)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::ids::{Incarnation, Index, Lsn, ShardId};
+    use replication::log::record::Fragment;
+
+    use super::RecordKind::{Entry, Vote};
+    use super::*;
+
+    /// Whether entry 1 of `term` is still decided after a start whose records are missing.
+    fn survives_missing_start(vote_before: Option<u64>, term: u64, vote_after: u64) -> bool {
+        let records = [
+            vote_before.map(|vote| (Vote, 1, vote)),
+            Some((Entry, 1, term)),
+            Some((Vote, 3, vote_after)),
+        ];
+        let mut entries = Entries::default();
+        for (kind, incarnation, term) in records.into_iter().flatten() {
+            let header = RecordHeader {
+                kind,
+                fragment: Fragment { first: true, last: true },
+                lsn: Lsn(1),
+                incarnation: Incarnation(incarnation),
+                durable: Lsn(0),
+                term: Term(term),
+                index: Index(1),
+                shard: ShardId(0),
+                participants: 0,
+                decided: Index(0),
+                is_encrypted: false,
+                payload_len: 0,
+                previous_crc: 0,
+            };
+            entries.add_record(&header, b"", u64::MAX).unwrap();
+        }
+        entries.decide(1);
+        !entries.decided.is_empty()
+    }
+
+    #[test]
+    fn an_undecided_entry_survives_missing_records_only_within_its_term() {
+        assert!(survives_missing_start(Some(2), 2, 2));
+        assert!(!survives_missing_start(Some(2), 2, 3));
+        assert!(!survives_missing_start(Some(3), 2, 3));
+        assert!(!survives_missing_start(None, 2, 2));
     }
 }

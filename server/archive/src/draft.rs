@@ -246,7 +246,7 @@ impl Draft {
             return Ok(false);
         };
         if record.follows_hole {
-            led_shards.clone().for_each(|(shard, _)| self.entries[shard].drop_undecided());
+            led_shards.clone().for_each(|(shard, _)| self.entries[shard].on_hole());
         }
         if let Some(shard) = record.shard().filter(|_| input.covers(&record.header))
             && led_shards.into_iter().any(|(led, _)| led == shard)

@@ -99,10 +99,10 @@ impl EarlierStarts {
             Some((view, tail)) => (&*view, tail),
             None => (&input.cores[number], &mut tails[number]),
         };
-        let mut drop_undecided = || {
+        let mut on_hole = || {
             let sources = self.sources.iter().zip(&mut *entries);
             let of_this_log = sources.filter(|(source, _)| source.is_some_and(|it| it.1 == number));
-            of_this_log.for_each(|(_, entries)| entries.drop_undecided());
+            of_this_log.for_each(|(_, entries)| entries.on_hole());
         };
         let record = match tail.next_through(files, view, self.incarnation) {
             Ok(Ok(record)) => record,
@@ -112,7 +112,7 @@ impl EarlierStarts {
             }
             // Nothing else needs an unused log, so its damage costs a gap and not the archive.
             Err(_) if is_unused => {
-                drop_undecided();
+                on_hole();
                 *next_incarnation = u64::MAX;
                 tail.hole_incarnation = u64::MAX;
                 return Ok(None);
@@ -121,7 +121,7 @@ impl EarlierStarts {
         };
         let Found { header, payload, follows_hole } = &record;
         if *follows_hole {
-            drop_undecided();
+            on_hole();
             *hole_incarnation = self.incarnation;
         }
         let Some(shard) = record.shard().filter(|_| input.covers(header)) else { return Ok(None) };
@@ -132,7 +132,7 @@ impl EarlierStarts {
         // The missing records may include this shard's.
         if before.is_some_and(|(incarnation, log)| log != number && incarnation < *hole_incarnation)
         {
-            entries[shard].drop_undecided();
+            entries[shard].on_hole();
         }
         entries[shard].add_record(header, payload, incomplete_through)?;
         Ok(Some(shard))
