@@ -108,10 +108,15 @@ impl Archiver {
         self.donor.is_due |=
             input.cores.is_empty() || input.share.is_some() && self.inspection.is_due;
         let current = self.stored.as_ref().filter(|_| self.is_current);
-        let (need, mut has_more) = match current.and_then(|it| input.before_split(it)) {
+        let result = match current.and_then(|it| input.before_split(it)) {
             Some(old) => self.step_to_split(store, files, &old),
             None => self.step_current_shards(store, files, input),
-        }?;
+        };
+        if result.is_err() && self.stored.is_none() && input.is_confirmed {
+            // The step's own error is the one to report, and the next step tries again.
+            let _ = Donor::decline_before_split(store, input, self.peers.local_node);
+        }
+        let (need, mut has_more) = result?;
         // A cluster with another history must not supply entries.
         if let Some(stored) = self.stored.as_ref().filter(|_| input.is_confirmed) {
             let peers = &mut self.peers;

@@ -7,7 +7,7 @@ use crate::Result;
 use crate::catalogue::Catalogue;
 use crate::decided::Entries;
 use crate::earlier::EarlierStarts;
-use crate::node::{NodeFiles, StepInput};
+use crate::node::{NodeFiles, Owner, StepInput};
 use crate::object::{self, Kind, Record};
 use crate::store::ObjectStore;
 use crate::tail::Tail;
@@ -68,6 +68,25 @@ impl Donor {
             self.scan = None;
         }
         Ok(self.is_due)
+    }
+
+    /// A node that joined after a split has no entries of the old shards. While the archive still
+    /// has those shards, this tells the leaders not to wait for it.
+    pub fn decline_before_split(
+        store: &dyn ObjectStore,
+        input: &StepInput,
+        node: u64,
+    ) -> Result<()> {
+        let Some(stored) = Catalogue::fetch(store)? else { return Ok(()) };
+        let shard_count = stored.shards.len();
+        stored.check_owner(&Owner { shard_count, ..input.owner() })?;
+        if shard_count < input.shard_count && stored.continued_by(input).is_err() {
+            let names = store.list(PREFIX, "", usize::MAX)?;
+            for folder in names.iter().filter_map(|name| name.strip_suffix(REQUEST)) {
+                store.create(&marker_name(folder, node), b"")?;
+            }
+        }
+        Ok(())
     }
 }
 
