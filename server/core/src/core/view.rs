@@ -239,6 +239,17 @@ impl<'a> Inspection<'a> {
         history::is_enabled(context).then(|| history::describe(&context.system.released))
     }
 
+    /// The revision of this core's users, and whether it lacks a lease on them.
+    pub fn users_revision(self) -> (u64, bool) {
+        let context = &self.0.context;
+        (context.system.released.revision(), self.0.replication.lacks_system_lease(context))
+    }
+
+    /// The newest revision of the users whose change this core may acknowledge.
+    pub fn confirmed_revision(self) -> u64 {
+        self.0.context.system.currency.confirmed
+    }
+
     pub fn may_edit_system(self) -> bool {
         self.0.replication.may_edit_system(&self.0.context, &self.0.store)
     }

@@ -70,6 +70,8 @@ pub(super) struct Session {
     may_listen: bool,
     has_listened: bool,
     has_sent_readonly: bool,
+    /// [`World::has_stale_users`] was true at some reply.
+    saw_stale_users: bool,
     /// Whether the reference has watched keys, after all commands that were sent.
     is_watching: bool,
     /// [`World::leader_changes`] when the connection was made.
@@ -182,6 +184,15 @@ impl World {
         (0..node.cores()).map(|core| node.core(core).see().read_order().1).sum()
     }
 
+    /// Whether a node has lost its lease and missed a change of the users. It then uses the last
+    /// ones that it knows, which is a documented exception to the guarantees.
+    fn has_stale_users(&self, machine: usize) -> bool {
+        let Some(node) = self.machines[machine].node() else { return false };
+        let (revision, lacks_lease) = node.core(0).see().users_revision();
+        let mut nodes = self.machines.iter().filter_map(|it| it.node());
+        lacks_lease && nodes.any(|it| it.core(0).see().confirmed_revision() > revision)
+    }
+
     fn session_of(&mut self, client: usize) -> Option<&mut Session> {
         match &mut self.clients[client].role {
             Some(Role::Session { current, .. }) => current.as_deref_mut(),
@@ -250,6 +261,7 @@ impl World {
             may_listen: self.rng.below(3) == 0,
             has_listened: false,
             has_sent_readonly: false,
+            saw_stale_users: false,
             is_watching: false,
             expected: VecDeque::new(),
             received: Vec::new(),
@@ -263,7 +275,9 @@ impl World {
         let leader_changes = self.leader_changes(self.clients[client].machine);
         let has_all_faults = self.plan.only.is_none();
         let are_leases_in_doubt = self.now_ns < self.history.leases_hold_ns();
+        let has_stale_users = self.has_stale_users(self.clients[client].machine);
         let Some(session) = self.session_of(client) else { return Ok(()) };
+        session.saw_stale_users |= has_stale_users;
         session.received.extend_from_slice(bytes);
         for frame in take_frames(&mut session.received)? {
             let expected = session.expected.pop_front();
@@ -271,11 +285,13 @@ impl World {
             if expected.frame.matches(&frame) {
                 continue;
             }
+            let is_denial = |it: &Frame| it.contains("WRONGPASS ") || it.contains("NOPERM ");
             let is_explained = REFUSALS.iter().chain(&LIMITATIONS).any(|it| frame.contains(it))
                 || expected.line == "EXEC" && expected.was_watching && frame.reply == Reply::Null
                 || has_all_faults
                     && session.has_sent_readonly
                     && session.leader_changes != leader_changes
+                || session.saw_stale_users && (is_denial(&frame) || is_denial(&expected.frame))
                 || are_leases_in_doubt;
             if !is_explained {
                 let [got, right] = [&frame, &expected.frame].map(|it| it.bytes.escape_ascii());
