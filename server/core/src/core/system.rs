@@ -8,6 +8,7 @@ use base::config::cluster::NODES_MAX;
 use engine::error::{CommandError, CommandResult};
 use engine::system::{Edit, SYSTEM_SHARD, Section};
 use replication::fault::{Fault, is_injected};
+use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::version::Version;
 
@@ -122,7 +123,10 @@ fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool 
         replication.links.send(to, ShardId(SYSTEM_SHARD), &body);
     }
     scripts.sharing.retain_peers(|node| replication.links.address_of(node).is_some());
-    scripts.has_unsent_to_leader(leader)
+    // Such a leader may have restarted since its last receipt.
+    let is_unlinked =
+        |node: NodeId| node.0 != context.node.node && !replication.links.is_linked(node);
+    scripts.has_unsent_to_leader(leader) || leader.is_some_and(is_unlinked) && scripts.has_cached()
 }
 
 fn publish_records(core: &mut Core, has_unsent_scripts: bool) {

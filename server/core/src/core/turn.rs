@@ -139,6 +139,8 @@ impl Machine for Core {
                 if self.replication.links.has(conn) =>
             {
                 self.replication.links.on_ended(conn);
+                // The peer may come back without its scripts.
+                self.replication.system.wake_by(0);
             }
             Input::Received { conn, bytes } => self.on_received(conn, bytes),
             Input::Filled { conn, buffer, count } => self.on_buffer_filled(conn, buffer, count),

@@ -141,8 +141,8 @@ impl Links {
         conns.into_iter().for_each(|conn| self.close_connection(conn));
     }
 
-    /// Checks that a proxied client comes from the peer's current or most recent process.
-    pub(super) fn check_client_start(&self, peer_hello: &Hello) -> Result<(), LinkError> {
+    /// Checks that a tunnel's other end is the peer's current or most recent process.
+    pub(crate) fn check_client_start(&self, peer_hello: &Hello) -> Result<(), LinkError> {
         let Hello { node, start, directory, .. } = *peer_hello;
         let recorded = self.known_peers.known_start(node);
         let is_same_directory = self.known_peers.known(node) == Some(directory);

@@ -164,6 +164,10 @@ impl Scripts {
         peer.is_some_and(|peer| peer.acked < position.max(peer.send_all_until))
     }
 
+    pub(crate) fn has_cached(&self) -> bool {
+        self.cache.position() > 0
+    }
+
     pub(crate) fn note_leader(&mut self, leader: Option<NodeId>) {
         let Sharing { peers, leader_target } = &mut self.sharing;
         if let Some((old, _)) = leader_target.take_if(|(node, _)| Some(*node) != leader)

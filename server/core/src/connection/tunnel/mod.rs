@@ -129,24 +129,25 @@ pub enum TunnelWait {
 }
 
 impl Tunnel {
-    /// Reads the leader's handshake. Returns whether it is complete.
-    pub(crate) fn read_handshake(&mut self, bytes: &[u8]) -> Result<bool, LinkError> {
+    /// Returns the leader's hello once the handshake is complete.
+    pub(crate) fn read_handshake(&mut self, bytes: &[u8]) -> Result<Option<Hello>, LinkError> {
         let Upstream::Handshaking { local_hello, authenticator, .. } = &mut self.upstream else {
-            return Ok(true);
+            return Ok(None);
         };
         self.handshake_input.extend_from_slice(bytes);
         if let Some(auth) = authenticator {
             match auth.read(&mut self.handshake_input)? {
-                Step::Wait => return Ok(false),
+                Step::Wait => return Ok(None),
                 Step::Say(output) => {
                     self.preface.extend_from_slice(&output);
-                    return Ok(false);
+                    return Ok(None);
                 }
                 Step::Trusted(_) => *authenticator = None,
             }
         }
-        let Some(hello) = self.handshake_input.first_chunk() else { return Ok(false) };
-        local_hello.agree(&Hello::decode(hello)?).map(|_| true)
+        let Some(hello) = self.handshake_input.first_chunk() else { return Ok(None) };
+        let hello = Hello::decode(hello)?;
+        local_hello.agree(&hello).map(|_| Some(hello))
     }
 
     pub(crate) fn reset_upstream(&mut self) {

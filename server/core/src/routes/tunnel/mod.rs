@@ -418,7 +418,8 @@ impl Core {
     pub(crate) fn on_upstream_received(&mut self, conn: ConnId, bytes: &[u8]) {
         let Some(client) = self.tunnels.client_by_upstream.get(&conn).copied() else { return };
         let Some(mut connection) = self.clients.connections.take(client) else { return };
-        self.tunnels.read_upstream(&mut self.context, &mut self.waiting, &mut connection, bytes);
+        let Core { context, replication, waiting, tunnels, .. } = self;
+        tunnels.read_upstream(context, replication, waiting, &mut connection, bytes);
         if let Some(tunnel) = connection.tunnel.as_mut().filter(|it| !it.session_changes.is_empty())
         {
             let commands = std::mem::take(&mut tunnel.session_changes);

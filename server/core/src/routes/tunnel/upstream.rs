@@ -231,6 +231,7 @@ impl Tunnels {
     pub(crate) fn read_upstream(
         &mut self,
         context: &mut Context,
+        replication: &Replication,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
         bytes: &[u8],
@@ -241,8 +242,15 @@ impl Tunnels {
             && let Upstream::Handshaking { conn, node, .. } = tunnel.upstream
         {
             match tunnel.read_handshake(bytes) {
-                Ok(true) => {}
-                Ok(false) => return,
+                // A restarted leader has no scripts until its link to this node is up.
+                Ok(Some(hello))
+                    if replication.links.check_client_start(&hello).is_err()
+                        || context.system.currency.has_unsent_scripts =>
+                {
+                    return self.disconnect_upstream(context, waiting, connection, true);
+                }
+                Ok(Some(_)) => {}
+                Ok(None) => return,
                 Err(error) => {
                     tracing::warn!(
                         node = node.0,

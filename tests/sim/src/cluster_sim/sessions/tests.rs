@@ -256,3 +256,42 @@ fn leader_answers_for_a_lagging_follower(seed: u64) -> Result<(), String> {
 fn readonly_connection_never_goes_back_behind_a_read_at_the_leader() {
     on_seeds(SEEDS, leader_answers_for_a_lagging_follower).unwrap();
 }
+
+/// A sole voter leads again within its learner's lease, before their link is up.
+fn leader_restarts_unnoticed(seed: u64) -> Result<(), String> {
+    let mut world = World::new(Plan { nodes: 2, grows: true, ..quiet_plan(seed) })?;
+    world.calm = true;
+    world.pass_time(10_000 * MS)?;
+    let client = world.open_client(1);
+    let Reply::Bulk(sha) = world.run_command(client, "SCRIPT LOAD return(7)")? else {
+        return Err("the script was not loaded".into());
+    };
+    world.pass_time(500 * MS)?;
+    // This client has no tunnel yet.
+    let client = world.open_client(1);
+    world.stop(0, seed.is_multiple_of(2), MS);
+    world.send_commands(client, &format!("EVALSHA {} 0", sha.escape_ascii()))?;
+    // The leader dials the link, and the learner the tunnel, whose handshake arrives first.
+    for (time_ms, dialers) in [(200, 0..2), (200, 0..1), (1, 0..0)] {
+        for _ in 0..100 * time_ms {
+            for id in world.wires.ids() {
+                let Some(wire) = world.wires.get_mut(id) else { continue };
+                match wire.machine(0).is_some_and(|it| dialers.contains(&it)) {
+                    true => wire.stalled = true,
+                    false => world.unstall(id)?,
+                }
+            }
+            world.pass_time(MS / 100)?;
+        }
+    }
+    match world.next_reply(client)? {
+        Reply::Integer(7) => Ok(()),
+        Reply::Error(text) if text.starts_with("CLUSTERDOWN ") => Ok(()),
+        other => Err(format!("EVALSHA gets {other:?}")),
+    }
+}
+
+#[test]
+fn a_script_outlives_a_quick_restart_of_the_leader() {
+    on_seeds(SEEDS, leader_restarts_unnoticed).unwrap();
+}
