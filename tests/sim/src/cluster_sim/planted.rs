@@ -59,12 +59,12 @@ planted! {
     OwnEntryUncounted 1 "not within|an entry that was never closed"
     FullAwaitsMarker 3 NO_PROGRESS
     MarkerUnsaid 3 NO_PROGRESS
-    ReplayOvertaken 53 "was answered|not a value"
+    ReplayOvertaken 101 "was answered|not a value"
     OutIgnored 5 "has too many holders"
     LeavesAlone 21 NO_PROGRESS
     WaitingQueued 36 "was answered"
     AskersUnseen 3 NO_PROGRESS
-    ShorterAtOnce 197 WRONG_DATA
+    ShorterAtOnce 722 WRONG_DATA
     StartsUnchecked 4 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
     HeardUnreleased 8 "was heard at"
@@ -104,11 +104,11 @@ planted! {
     ShardUnleased 132 WRONG_DATA
     ShardAnswersKept 12 WRONG_DATA
     SpreadUnsettled 94 WRONG_DATA
-    SplitUnawaited 1 WRONG_DATA
-    CutUnheld 4 "is there without"
+    SplitUnawaited 97 WRONG_DATA
+    CutUnheld 14 "is there without"
     SplitTailUnarchived 0 "and the leader had|restored with other data|is there without"
-    SplitLogUnchecked 18 "was split at entry|another had|Register(|Pair(|Counter(|List("
-    SplitSettledEarly 8 "has no valid checkpoint"
+    SplitLogUnchecked 21 "was split at entry|another had|Register(|Pair(|Counter(|List("
+    SplitSettledEarly 44 "has no valid checkpoint"
     StandbyRepeats 13 "differs from"
     PromotesEarly 1 "differs from cut"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
