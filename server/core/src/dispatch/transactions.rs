@@ -32,6 +32,8 @@ impl Core {
         if transaction.failed {
             self.unwatch_all(connection);
             return connection.reply(|reply| match &transaction.unseen_error {
+                // As in Redis Cluster, EXEC gets the redirect itself, so that clients follow it.
+                Some(error) if error.starts_with(b"MOVED ") => reply.error(error),
                 Some(error) => reply.error([DISCARDED_BECAUSE.as_bytes(), error].concat()),
                 None => reply.error("EXECABORT Transaction discarded because of previous errors."),
             });
