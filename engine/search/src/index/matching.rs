@@ -226,6 +226,25 @@ impl<'a> Matcher<'a> {
     pub(super) fn union_of(
         &mut self,
         count: usize,
+        list: impl FnMut(&mut Self, usize) -> Option<Vec<Match>>,
+    ) -> Option<Vec<Match>> {
+        self.merge_lists(count, union, list)
+    }
+
+    /// The union of a query's alternatives. DISMAX scores only the best of them.
+    fn any_of(
+        &mut self,
+        count: usize,
+        list: impl FnMut(&mut Self, usize) -> Option<Vec<Match>>,
+    ) -> Option<Vec<Match>> {
+        let is_dismax = self.scoring.scorer == Scorer::Frequency;
+        self.merge_lists(count, if is_dismax { |all| merge(all, f32::max) } else { union }, list)
+    }
+
+    fn merge_lists(
+        &mut self,
+        count: usize,
+        union: fn(Vec<Match>) -> Vec<Match>,
         mut list: impl FnMut(&mut Self, usize) -> Option<Vec<Match>>,
     ) -> Option<Vec<Match>> {
         let step = |this: &mut Self, at, all: &mut Vec<Match>| {
@@ -250,7 +269,7 @@ impl<'a> Matcher<'a> {
             Node::Counted(clause, node) => return self.evaluate_counted(*clause, node, candidates),
             Node::And(all) => self.intersection(all, candidates)?,
             Node::Or(any) => {
-                self.union_of(any.len(), |this, at| this.evaluate(&any[at], candidates))?
+                self.any_of(any.len(), |this, at| this.evaluate(&any[at], candidates))?
             }
             Node::Not(node) => {
                 let other = self.evaluate(node, candidates)?;
@@ -270,7 +289,7 @@ impl<'a> Matcher<'a> {
             Node::Phrase { slots, slop, in_order } => self.phrase(slots, *slop, *in_order)?,
             Node::Tags(tags) if tags.len() == 1 => self.match_tag(tags.start, candidates)?,
             Node::Tags(tags) => {
-                self.union_of(tags.len(), |this, at| this.match_tag(tags.start + at, candidates))?
+                self.any_of(tags.len(), |this, at| this.match_tag(tags.start + at, candidates))?
             }
             Node::Numbers { field, min, max } => self.match_numbers(*field, *min, *max, candidates),
             Node::Circle { field, center, meters } => {
@@ -485,14 +504,18 @@ pub(super) fn unscored(docs: impl Iterator<Item = u16>) -> Vec<Match> {
 }
 
 /// Sorts concatenated lists, and adds up the scores of each document.
-pub(super) fn union(mut matches: Vec<Match>) -> Vec<Match> {
+pub(super) fn union(matches: Vec<Match>) -> Vec<Match> {
+    merge(matches, |a, b| a + b)
+}
+
+fn merge(mut matches: Vec<Match>, score: impl Fn(f32, f32) -> f32) -> Vec<Match> {
     if matches.is_sorted_by(|a, b| a.doc < b.doc) {
         return matches;
     }
     matches.sort_by_key(|it| it.doc);
     matches.dedup_by(|next, kept| {
         if next.doc == kept.doc {
-            kept.score += next.score;
+            kept.score = score(kept.score, next.score);
         }
         next.doc == kept.doc
     });
