@@ -157,7 +157,7 @@ impl Fixture {
         }
         let handler = match spec.run {
             Run::Engine(handler) => handler,
-            Run::Server(call::ServerCommand::Search) if spec.has(WRITE) => define_index,
+            Run::Server(call::ServerCommand::Search) if spec.has(WRITE) => crate::search::define,
             _ => return None,
         };
         if let Some(catalog) = self.settings.catalog.updated(self.shards.get(0)?.system.records()) {
@@ -292,15 +292,6 @@ fn describe(value: ValueRef<'_>) -> String {
             format!("image {}", text(&image))
         }
     }
-}
-
-/// Stands in for the server, which also waits until all nodes have a definition.
-fn define_index(call: &mut Call<'_, '_>) -> crate::error::CommandResult {
-    let (name, db) = (String::from_utf8_lossy(call.args.at(0)).to_lowercase(), call.space.db());
-    let first = call.space.shards.get_mut(0).expect("a fixture has all shards");
-    let edits = crate::search::definition_edits(first, db, &name, call.args)?;
-    crate::search::write_edit_reply(&mut call.reply, first, &name, &edits);
-    first.edit_system(call.space.settings, crate::system::Section::Indexes, edits)
 }
 
 /// Settings that refuse all they can. Replay must succeed under any limits, since they may be

@@ -137,9 +137,7 @@ impl Catalog {
         let schema = self.find(args.at(1)).ok_or_else(|| match command {
             Command::Info | Command::TagValues => CommandError::new(UNKNOWN),
             Command::SpellCheck => CommandError::new(UNKNOWN_TO_DROP),
-            _ => CommandError::from_text(
-                [&args.at(1)[..args.at(1).len().min(256)], b": no such index"].concat(),
-            ),
+            _ => no_such_index(args.at(1)),
         })?;
         Request::parse_in(
             default_dialect,
@@ -194,8 +192,7 @@ pub fn definition_edits(
         true => Err(version_not_raised(version)),
         false => Ok(()),
     };
-    let is_lexicon = is_dictionary_edit(command) || command == "ft.synupdate";
-    require(if is_lexicon { LEXICON_VERSION } else { CLUSTER_VERSION })?;
+    require(if is_lexicon_edit(command) { LEXICON_VERSION } else { CLUSTER_VERSION })?;
     let (table, words) =
         (first.system.records().table(Section::Indexes), args.iter_from(2).collect::<Vec<_>>());
     let edits = match db {
@@ -231,6 +228,18 @@ pub fn write_edit_reply(reply: &mut Reply<'_>, first: &Shard, command: &str, edi
         true => reply.count(lexicon::changed_count(table, edits)),
         false => reply.ok(),
     }
+}
+
+/// Redis's error begins with the name. A client must not take that for a code, such as MOVED.
+fn no_such_index(name: &[u8]) -> CommandError {
+    let name = String::from_utf8_lossy(&name[..name.len().min(256)]).replace(char::is_control, " ");
+    let is_code = name.trim_start_matches(|it: char| it.is_ascii_uppercase()).starts_with(' ');
+    CommandError::from_text(format!("{}{name}: no such index", if is_code { "ERR " } else { "" }))
+}
+
+/// Whether a command edits synonyms or a dictionary, with work for each of its words.
+pub fn is_lexicon_edit(command: &str) -> bool {
+    is_dictionary_edit(command) || command == "ft.synupdate"
 }
 
 fn is_dictionary_edit(command: &str) -> bool {

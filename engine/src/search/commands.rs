@@ -12,7 +12,7 @@ use search::scan::Cutoff;
 use search::schema::KeyType;
 
 use super::catalog::{UNKNOWN_TO_DROP, removal};
-use super::{BACKFILL_OOM, ShardQuery, write_result};
+use super::{BACKFILL_OOM, ShardQuery, definition_edits, write_edit_reply, write_result};
 use crate::args::Args;
 use crate::command::call::Call;
 use crate::command::spec::CommandSpec;
@@ -77,6 +77,15 @@ pub fn query(call: &mut Call<'_, '_>, command: Command) -> CommandResult {
         let partial = scan_all(&mut call.space, &request, &statistics, budget)?;
         write_result(&mut call.reply, &request, &partial, 0, budget).map(drop)
     })
+}
+
+/// Runs a command that edits definitions. The server must hold the reply until all nodes have them.
+pub fn define(call: &mut Call<'_, '_>) -> CommandResult {
+    let (name, db) = (String::from_utf8_lossy(call.args.at(0)).to_lowercase(), call.space.db());
+    let shard = call.space.shards.get_mut(SYSTEM_SHARD.into()).expect("the command holds shard 0");
+    let edits = definition_edits(shard, db, &name, call.args)?;
+    write_edit_reply(&mut call.reply, shard, &name, &edits);
+    shard.edit_system(call.space.settings, Section::Indexes, edits)
 }
 
 /// FT.DROP deletes an index together with its documents.

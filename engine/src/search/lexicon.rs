@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use search::limits::PATTERN_BYTES_MAX;
+use search::limits::{CLAUSES_MAX, PATTERN_BYTES_MAX};
 use search::lowercase;
 use search::rows::{Cell, Cells};
 
@@ -52,10 +52,10 @@ impl<'a> PairSet<'a> {
     }
 
     /// The second words of the pairs that begin with `first`.
-    fn partners(self, first: &[u8]) -> Vec<&'a [u8]> {
+    fn partners(self, first: &[u8]) -> impl Iterator<Item = &'a [u8]> {
         let record = self.table.get(&self.record_name(part_of(first)));
         let pairs = record.into_iter().flat_map(|record| pairs_in(record));
-        pairs.skip_while(|it| it.0 < first).take_while(|it| it.0 == first).map(|it| it.1).collect()
+        pairs.skip_while(move |it| it.0 < first).take_while(move |it| it.0 == first).map(|it| it.1)
     }
 
     /// The edits that add or remove pairs.
@@ -100,11 +100,12 @@ pub fn pairs_in(record: &[u8]) -> impl Iterator<Item = Pair<'_>> {
     std::iter::from_fn(move || words.next().zip(words.next()))
 }
 
-/// The words that share a group with `word`, including itself.
+/// The words that share a group with `word`, including itself. A group is cut off once it has more
+/// than a query accepts.
 pub fn synonyms<'a>(table: &'a Table, index: &'a [u8], word: &[u8]) -> Vec<&'a [u8]> {
     let [groups, words] =
         [GROUPS_BY_WORD, WORDS_BY_GROUP].map(|kind| PairSet { table, kind, owner: index });
-    let all = groups.partners(word).into_iter().flat_map(|group| words.partners(group));
+    let all = groups.partners(word).flat_map(|group| words.partners(group).take(CLAUSES_MAX + 2));
     all.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
@@ -170,7 +171,7 @@ pub fn commands(table: &Table) -> Vec<Vec<&[u8]>> {
 pub fn dump_dictionary(call: &mut Call<'_, '_>) -> CommandResult {
     let (table, owner) = (&call.space.settings.catalog.table, call.args.at(1));
     let set = PairSet { table, kind: DICTIONARY, owner };
-    call.bound.admit(set.pairs().count())?;
+    call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
     let words: BTreeSet<_> = set.pairs().map(|(_, word)| word).collect();
     call.reply.set(words.len());
     words.into_iter().for_each(|word| call.reply.bulk(word));
@@ -181,7 +182,7 @@ pub fn dump_synonyms(call: &mut Call<'_, '_>) -> CommandResult {
     let catalog = &call.space.settings.catalog;
     let schema = catalog.find(call.args.at(1)).ok_or(CommandError::new(super::catalog::UNKNOWN))?;
     let set = PairSet { table: &catalog.table, kind: GROUPS_BY_WORD, owner: &schema.name };
-    call.bound.admit(set.pairs().count())?;
+    call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
     let mut pairs = Vec::from_iter(set.pairs());
     pairs.sort_unstable();
     let words = pairs.chunk_by(|a, b| a.0 == b.0);

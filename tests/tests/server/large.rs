@@ -87,6 +87,40 @@ fn many_inputs_and_long_strings_make_a_command_large() -> Result<()> {
 }
 
 #[test]
+fn large_edits_of_words_are_visible_at_their_reply_and_durable() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let server = start(&directory, "2", "20")?;
+    let mut clients = [server.client()?, server.client()?];
+    let words = String::from_iter((0..30).map(|number| format!(" w{number}")));
+    let steps = [
+        ("FT.CREATE i SCHEMA t TEXT; HSET a t w1", "1", 0),
+        ("FT.DICTADD d keptWORDS", "31", 1),
+        ("FT.DICTDEL dWORDS", "30", 1),
+        ("FT.DICTDUMP d", "kept", 0),
+        ("FT.SYNUPDATE noneWORDS", "Unknown index name", 1),
+        ("FT.SYNUPDATE i gWORDS", "OK", 1),
+        ("FT.SEARCH i w2 NOCONTENT", "1 a", 0),
+        (
+            "MULTI; FT.DICTADD d tooWORDS; FT.DICTDEL dWORDS; FT.DICTDUMP d; EXEC",
+            "31 30 kept too",
+            2,
+        ),
+    ];
+    for (position, (lines, reply, large)) in steps.into_iter().enumerate() {
+        let client = &mut clients[position % 2];
+        let (before, mut last) = (large_count(client)?, String::new());
+        for command in commands(&lines.replace("WORDS", &words)) {
+            last = client.run(command)?.flat();
+        }
+        assert!(last.ends_with(reply), "{lines}: {last}");
+        assert_eq!(large_count(client)? - before, large, "{lines}");
+    }
+    server.kill()?;
+    assert_eq!(start(&directory, "2", "20")?.client()?.run("FT.DICTDUMP d")?.flat(), "kept too");
+    Ok(())
+}
+
+#[test]
 fn intersection_with_a_limit_is_large_unless_it_stops_early() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let server = start(&directory, "1", "20")?;

@@ -50,6 +50,25 @@ fn a_tag_scores_as_a_term_that_occurs_once() {
 }
 
 #[test]
+fn dismax_scores_the_best_alternative_and_adds_up_other_clauses() {
+    let fixture = &mut with("FT.CREATE i SCHEMA t TEXT k TAG;HSET d t x,x,y,z k p,q");
+    for (query, score) in [("x|y", 2), ("x_y", 3), ("z_(y|x)", 3), ("@k:{p|q}", 1), ("@k:{p}|x", 2)]
+    {
+        let line = format!("FT.SEARCH i {query} SCORER DISMAX WITHSCORES NOCONTENT DIALECT 2");
+        assert_eq!(ask(fixture, &line, &[]), format!(":1 d {score}"), "{query}");
+    }
+}
+
+#[test]
+fn an_unknown_name_becomes_neither_a_code_nor_a_control() {
+    let names = [("MOVED 1 x", "ERR MOVED 1 x"), ("ASK\n1", "ERR ASK 1"), ("a\x1bb", "a b")];
+    for (name, start) in names.into_iter().chain([("USERS", "USERS")]) {
+        let reply = Fixture::new(1).run_words(&[b"FT.SEARCH", name.as_bytes(), b"*"]);
+        assert_eq!(reply, format!("-{start}: no such index\r\n").as_bytes());
+    }
+}
+
+#[test]
 fn float64_vectors_keep_their_precision_and_range() {
     let blob = |x: f64| [x, 0.0].map(f64::to_le_bytes).concat();
     for (index, algorithm) in [("SCHEMA v", "FLAT"), ("ON JSON SCHEMA $ AS v", "HNSW")] {

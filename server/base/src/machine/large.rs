@@ -6,7 +6,7 @@ use archive::standby::Batch;
 use bytes::Bytes;
 use engine::args::{Args, OwnedArgs};
 use engine::classes::Classes;
-use engine::command::call::{self, Call, Run, WorkBound};
+use engine::command::call::{self, Call, Run, ServerCommand, WorkBound};
 use engine::command::events::{Observation, Observed};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{BLOCKING, WRITE};
@@ -181,9 +181,13 @@ impl LargeCommand {
                 _ => self.packed = Some(Err(error)),
             };
         }
-        let Run::Engine(handler) = spec.run else {
-            let mut space = Space::new(&mut self.shards, &self.settings, db, now_ms);
-            return self.packed = Some(RestoreBatch::dump(&mut space, args));
+        let handler = match spec.run {
+            Run::Engine(handler) => handler,
+            Run::Server(ServerCommand::Search) => engine::search::define,
+            _ => {
+                let mut space = Space::new(&mut self.shards, &self.settings, db, now_ms);
+                return self.packed = Some(RestoreBatch::dump(&mut space, args));
+            }
         };
         let observation = self.observer.map(|(client, is_tracked, classes)| {
             let command = Observed { spec, args, db, now_ms, client, is_tracked, classes };

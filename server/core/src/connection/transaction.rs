@@ -8,6 +8,7 @@ use engine::command::parse;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ALL_SHARDS, FAST, SYSTEM, WRITE};
 use engine::effect::bytes_of_words;
+use engine::search::is_lexicon_edit;
 use engine::table::alloc_size;
 use engine::types::json;
 use smallvec::SmallVec;
@@ -26,6 +27,7 @@ pub enum CostClass {
 impl CostClass {
     pub fn of(spec: &CommandSpec, args: Args<'_>) -> CostClass {
         match spec.name {
+            name if spec.has(SYSTEM) && is_lexicon_edit(name) => CostClass::Proportional,
             _ if !matches!(spec.run, Run::Engine(_)) => CostClass::Small,
             "ft.drop" | "move" | "restore" | "lcs" | "srandmember" | "hrandfield"
             | "zrandmember" => CostClass::Unknown,

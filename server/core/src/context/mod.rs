@@ -23,6 +23,8 @@ use base::machine::io::{Now, Output};
 use base::machine::large::LargeWork;
 use base::placement::{home_of, shards_of};
 use budget::{Backpressure, Budget, Housekeeping};
+use engine::args::Args;
+use engine::command::spec::CommandSpec;
 use engine::rng::Rng;
 use engine::settings::Settings;
 use lifecycle::Lifecycle;
@@ -177,6 +179,11 @@ impl Context {
     pub(crate) fn is_large_work(&self, elements: usize) -> bool {
         (1..=elements).contains(&self.config.large.command_elements)
             && !self.lifecycle.is_draining()
+    }
+
+    /// Whether a command edits so many synonyms or dictionary words that it needs a worker thread.
+    pub(crate) fn is_large_edit(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        self.is_large_work(args.len()) && engine::search::is_lexicon_edit(spec.name)
     }
 
     /// Maximum keys or channels watched, subscribed or dropped per client and turn.

@@ -400,6 +400,10 @@ fn run_system_command(
     if let Some(CommandError(error)) = core.log_write_error(spec).or(out_of_memory) {
         return connection.reply(|reply| reply.error(error));
     }
+    if core.context.is_large_edit(spec, args) && !core.replication.leadership.has_lost_leadership()
+    {
+        return large::offload(core, connection, spec, args, &[SYSTEM_SHARD]);
+    }
     core.begin_operation(&[SYSTEM_SHARD]);
     let (ticket, part) = (system::begin_edits(core, connection), connection.replies.begin_part());
     core.run_server_command(connection, command, spec, args, false);

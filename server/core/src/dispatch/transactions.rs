@@ -142,6 +142,9 @@ impl Core {
         caller: Caller,
     ) -> bool {
         if let (Run::Server(command), Recipient::Client(connection)) = (spec.run, &mut recipient) {
+            if caller.large_elements > 0 && self.context.is_large_edit(spec, args) {
+                return false;
+            }
             self.execute_server_command(connection, (spec, args), false, |core, client| {
                 core.run_server_command(client, command, spec, args, true)
             });

@@ -23,8 +23,10 @@ impl ErrorCounts {
     /// Counts an error, given by its text without the leading `-`.
     pub fn count(&mut self, text: &[u8]) {
         let end = text.iter().take(CODE_BYTES_MAX).position(|byte| *byte == b' ');
-        // The error of an unknown index begins with its name and a colon.
-        let code = end.map(|end| &text[..end]).filter(|_| !text.ends_with(NO_SUCH_INDEX));
+        // The error of an unknown index begins with its name. A line end or a script's location may
+        // follow it.
+        let begins_with_name = text.windows(NO_SUCH_INDEX.len()).any(|it| it == NO_SUCH_INDEX);
+        let code = end.map(|end| &text[..end]).filter(|_| !begins_with_name);
         let code = code.unwrap_or(b"ERR");
         let code = &*String::from_utf8_lossy(code);
         if let Some(count) = self.0.get_mut(code) {
@@ -64,7 +66,9 @@ mod tests {
     #[test]
     fn codes_are_first_words_and_cannot_break_a_line() {
         let mut errors = ErrorCounts::default();
-        for text in ["ERR no", "alone", &("x".repeat(40) + " y"), "a:\x1bb c", "i: no such index"] {
+        for text in
+            ["ERR no", "alone", &("x".repeat(40) + " y"), "a:\x1bb c", "i: no such index\r\n"]
+        {
             errors.count(text.as_bytes());
         }
         let expected = "# Errorstats\r\nerrorstat_ERR:count=4\r\nerrorstat_a__b:count=1\r\n";

@@ -5,7 +5,7 @@
 //! begun, on any route. Those that have begun complete, since a wait would reorder or starve them.
 
 use engine::args::Args;
-use engine::command::call::Run;
+use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 
@@ -137,7 +137,8 @@ fn has_capacity(core: &mut Core, operation: Operation<'_>) -> bool {
         // The disk may have filled up meanwhile. MIGRATE finds that out when it deletes.
         Operation::Job(job, _) => {
             let is_checked =
-                matches!(job.spec.run, Run::Engine(_)) || core.context.pause.is_read_only();
+                matches!(job.spec.run, Run::Engine(_) | Run::Server(ServerCommand::Search))
+                    || core.context.pause.is_read_only();
             job.has_slices() || !is_checked || core.log_write_error(job.spec).is_none()
         }
         Operation::Departure { writes: false } => true,

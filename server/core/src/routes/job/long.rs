@@ -4,6 +4,7 @@
 use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use base::machine::io::ConnId;
 use base::machine::large::LargeWork;
+use engine::command::spec::flag::SYSTEM;
 use engine::error::CommandError;
 use engine::keyspace::Shard;
 use engine::settings::NO_MEMORY;
@@ -183,7 +184,10 @@ impl Core {
         self.run_trip(loan, |core, _| {
             core.waiting.leave(&mut connection);
             core.trips.hold_next_reply(&mut core.context, &mut connection);
-            core.commit_job(&mut connection, long_job.job);
+            match long_job.spec.has(SYSTEM) {
+                true => core.commit_edit(&mut connection, long_job.job),
+                false => core.commit_job(&mut connection, long_job.job),
+            }
             core.reschedule_connection(connection);
         });
     }

@@ -294,6 +294,17 @@ impl Core {
         self.scripts.keep(job);
     }
 
+    /// As [`Core::commit_job`] for a large edit of system records, whose reply waits for all nodes.
+    fn commit_edit(&mut self, connection: &mut Connection, job: Box<Job>) {
+        self.drop_undo_logs(&job.touched);
+        let (ticket, part) =
+            (system::begin_edits(self, connection), connection.replies.begin_part());
+        connection.reply(|reply| reply.raw(&job.replies));
+        self.complete_operation(HeldReply::Group { connection, part }, &job.touched);
+        system::end_edits(self, connection, ticket);
+        self.scripts.keep(job);
+    }
+
     fn finish_exec(&mut self, connection: &mut Connection, transaction: &Transaction, job: &Job) {
         self.unwatch_all(connection);
         (connection.db, connection.watch_lost) = (job.db, false);
