@@ -38,7 +38,8 @@ pub fn restore(call: &mut Call<'_, '_>) -> CommandResult {
         }
     };
     call.bound.admit(args.at(3).len() / crate::limits::ELEMENT_BYTES_USUAL)?;
-    let value = read_payload(call, args.at(3))?;
+    let mut value = read_payload(call, args.at(3))?;
+    crate::types::series::fit_version(&mut call.space, key, &mut value);
     call.space.check_room_for(key, value.view())?;
     call.space.put(key, value, expires_at_ms);
     if let Some(usage) = usage {

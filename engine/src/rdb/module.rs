@@ -40,12 +40,18 @@ impl<'a> ModuleReader<'_, 'a> {
     }
 }
 
-pub struct ModuleWriter<'o>(&'o mut Output, &'o [u8]);
+/// The output, and the value's key unless it is written for a digest.
+pub struct ModuleWriter<'o>(&'o mut Output, Option<&'o [u8]>);
 
 impl ModuleWriter<'_> {
     /// Writes the value's key. It is empty outside a file.
     pub(crate) fn key(&mut self) {
-        self.string(self.1);
+        self.string(self.1.unwrap_or_default());
+    }
+
+    /// A digest omits what Redis does not keep, so that a copy there compares equal.
+    pub(crate) fn is_for_digest(&self) -> bool {
+        self.1.is_none()
     }
 
     pub fn unsigned(&mut self, value: u64) {
@@ -70,14 +76,14 @@ impl ModuleWriter<'_> {
     }
 }
 
-/// A value without type byte, version and checksum.
+/// A value without type byte, version and checksum, for a digest.
 pub(crate) fn encode(value: &Extension) -> Vec<u8> {
     let mut out = Output::new(Format::Redis70);
-    write(&mut out, b"", value);
+    write(&mut out, None, value);
     out.bytes
 }
 
-pub(super) fn write(out: &mut Output, key: &[u8], value: &Extension) {
+pub(super) fn write(out: &mut Output, key: Option<&[u8]>, value: &Extension) {
     let kind = value.kind();
     out.length(id_of(kind.name, kind.rdb_versions[0]));
     (kind.write_rdb)(value, &mut ModuleWriter(out, key));

@@ -117,7 +117,7 @@ impl Output {
             ValueRef::Integer(integer) => self.string(integer.to_string().as_bytes()),
             ValueRef::Embedded(text) => self.string(text),
             ValueRef::Raw(text) => self.string(text),
-            ValueRef::Extension(value) => module::write(self, key.unwrap_or_default(), value),
+            ValueRef::Extension(value) => module::write(self, Some(key.unwrap_or_default()), value),
             ValueRef::List(list) => {
                 self.count(list.len());
                 list.iter().for_each(|element| self.string(&element));

@@ -55,6 +55,23 @@ impl<'a> Reader<'a> {
         (0..count).for_each(|_| visit(self.take(width)));
     }
 
+    /// Takes `N` values, a multiple of four. `None` if they are wide, or near the end.
+    #[inline(always)]
+    pub fn take_narrow<const N: usize>(&mut self, width: u32) -> Option<[u16; N]> {
+        let (width, mut values) = (Some(width as usize).filter(|it| *it <= 14)?, [0; N]);
+        let bytes = self.bytes.get(self.position / 8..)?.get(..2 * N + 8)?;
+        let (pair, singles) = ((1 << (2 * width)) - 1, ((1 << width) - 1) * (1 << 32 | 1));
+        for (index, four) in values.as_chunks_mut().0.iter_mut().enumerate() {
+            let start = self.position % 8 + 4 * width * index;
+            let word = u64::from_le_bytes(*bytes[start / 8..].first_chunk()?) >> (start % 8);
+            let halves = word & pair | (word >> (2 * width) & pair) << 32;
+            let quarters = halves & singles | (halves >> width & singles) << 16;
+            *four = [0, 16, 32, 48].map(|shift| (quarters >> shift) as u16);
+        }
+        self.position += N * width;
+        Some(values)
+    }
+
     /// Counts ones, up to a zero or to `max` of them.
     #[inline]
     pub fn ones(&mut self, max: u32) -> u32 {

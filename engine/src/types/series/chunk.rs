@@ -82,12 +82,16 @@ impl Chunk {
     }
 
     /// As [`Chunk::summary`] for each bucket, in ascending order. `None` unless that is cheap.
-    pub fn summaries(&self, buckets: Buckets) -> Option<Vec<Stats>> {
+    pub fn summaries(&self, buckets: Buckets, needs_extremes: bool) -> Option<Vec<Stats>> {
+        // Integers have at most 50 bits, so only the long chunks of earlier releases can overflow.
+        let only_sums = !needs_extremes && self.len() <= SEALED_LEN_MAX;
         let bucket_count = (self.last_time - self.first_time) / buckets.duration;
         let is_cheap = self.bytes[0] == DECIMAL
             && self.nan_count == 0
             && bucket_count < (self.len / BUCKET_LEN_MIN).into();
-        is_cheap.then(|| decimal::summarize(&self.bytes[HEADER_BYTES..], self.len(), buckets))?
+        is_cheap.then(|| {
+            decimal::summarize(&self.bytes[HEADER_BYTES..], self.len(), buckets, only_sums)
+        })?
     }
 
     pub fn may_have_value_in(&self, (min, max): (f64, f64)) -> bool {

@@ -11,7 +11,10 @@ use super::options::{Words, parse_aggregation, parse_time, require};
 use super::rule::Rule;
 use super::stats::{Aggregation, Buckets, Sample};
 use super::{TYPE, edits, error};
+use crate::args::Args;
 use crate::command::call::Call;
+use crate::command::spec::CommandSpec;
+use crate::command::table::find_command;
 use crate::error::{CommandError, CommandResult, WRONG_TYPE};
 use crate::keyspace::{Missing, Shards, Space};
 use crate::types::{Editor, Extension};
@@ -121,6 +124,17 @@ pub fn details_in_force(space: &mut Space<'_>, key: &[u8]) -> Result<Details, Co
     details.rules.retain(|rule| !has_ended(&rule.destination, &|it| has_source(it, key)));
     details.source.take_if(|source| has_ended(source, &|it| rule_to(it, key).is_some()));
     Ok(details)
+}
+
+/// The TS.DEL that an ACL DRYRUN asks about. The answer needs its shards, for the [`destinations`].
+#[inline]
+pub fn dry_run_deletion<'a>(
+    spec: &CommandSpec,
+    args: Args<'a>,
+) -> Option<(&'static CommandSpec, Args<'a>)> {
+    let is_deletion = spec.full_name == "acl|dryrun" && args.len() == 7 && args.is(3, "ts.del");
+    let deletion = is_deletion.then(|| args.tail(3))?;
+    Some((find_command(deletion).ok()?, deletion))
 }
 
 /// The destinations of a key's rules, except those that are known to have ended.

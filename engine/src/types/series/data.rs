@@ -175,7 +175,11 @@ impl Series {
     /// Deletes the samples before `time`, which remain part of the rules' buckets.
     pub(super) fn expire_before(&mut self, time: i64) {
         self.delete(0, time - 1);
-        self.details.iter_mut().for_each(|it| it.expired_before = it.expired_before.max(time));
+        self.set_expired_before(time.max(self.details().expired_before));
+    }
+
+    pub(super) fn set_expired_before(&mut self, time: i64) {
+        self.details.iter_mut().for_each(|it| it.expired_before = time);
     }
 
     /// The number of samples, including those that retention hides.

@@ -57,8 +57,14 @@ pub fn decode(bytes: &[u8], count: usize, out: &mut Vec<Sample>) -> Option<()> {
 }
 
 /// The summaries of a valid chunk's parts in each bucket, from its integers. That is faster than
-/// decoding it. `None` if it has exceptions.
-pub fn summarize(bytes: &[u8], count: usize, buckets: Buckets) -> Option<Vec<Stats>> {
+/// decoding it. `None` if it has exceptions. `only_sums` is faster still: it leaves the extremes
+/// wrong, and requires that no sum can overflow.
+pub fn summarize(
+    bytes: &[u8],
+    count: usize,
+    buckets: Buckets,
+    only_sums: bool,
+) -> Option<Vec<Stats>> {
     let reader = &mut Reader::new(bytes);
     let scale = *SCALES.get(number(reader)? as usize)?;
     let runs = runs_by_bucket(reader, count, buckets)?;
@@ -73,14 +79,23 @@ pub fn summarize(bytes: &[u8], count: usize, buckets: Buckets) -> Option<Vec<Sta
                 (block_width, block_left) = (width(reader)?, BLOCK_LEN);
             }
             let taken = left.min(block_left);
+            (left, block_left) = (left - taken, block_left - taken);
+            if only_sums
+                && taken == BLOCK_LEN
+                && let Some(block) = reader.take_narrow(block_width)
+            {
+                sum = sum.wrapping_add(sum_block(&block, &mut integer, usual));
+                continue;
+            }
             reader.take_each(taken, block_width, |deviation| {
                 integer = integer.wrapping_add(usual.wrapping_add(unzigzag(deviation)));
                 (sum, min, max) = (sum.wrapping_add(integer), min.min(integer), max.max(integer));
             });
-            (left, block_left) = (left - taken, block_left - taken);
         }
-        // Otherwise the sum may have wrapped.
-        min.checked_mul(len as i64).and(max.checked_mul(len as i64))?;
+        if !only_sums {
+            // Otherwise the sum may have wrapped.
+            min.checked_mul(len as i64).and(max.checked_mul(len as i64))?;
+        }
         let [sum, min, max] = [sum, min, max].map(|it| it as f64 / scale);
         let first = Sample { time, value: f64::NAN };
         parts.push(Stats {
@@ -93,6 +108,22 @@ pub fn summarize(bytes: &[u8], count: usize, buckets: Buckets) -> Option<Vec<Sta
         });
     }
     (number(reader)? == 0).then_some(parts)
+}
+
+/// The sum of a block's integers, and advances `integer` to the last. Each delta counts once for
+/// every integer from its own on, so the loop has no chain and compiles to vector instructions.
+#[inline(never)]
+fn sum_block(deviations: &[u16; BLOCK_LEN], integer: &mut i64, usual: i64) -> i64 {
+    const LEN: i64 = BLOCK_LEN as i64;
+    let (mut total, mut weighted) = (0_i32, 0_i32);
+    for (index, deviation) in deviations.iter().enumerate() {
+        let deviation = i32::from((deviation >> 1) as i16 ^ -((deviation & 1) as i16));
+        total = total.wrapping_add(deviation);
+        weighted = weighted.wrapping_add(deviation * i32::from((BLOCK_LEN - index) as i16));
+    }
+    let regular = integer.wrapping_mul(LEN).wrapping_add(usual.wrapping_mul(LEN * (LEN + 1) / 2));
+    *integer = integer.wrapping_add(usual.wrapping_mul(LEN)).wrapping_add(total.into());
+    regular.wrapping_add(weighted.into())
 }
 
 /// Reads the column of times. Returns the first time and the number of samples in each bucket.

@@ -97,6 +97,10 @@ pub fn rewritten_chunks(edit: &[u8], chunk_count: usize, last_time: &mut i64) ->
     }
 }
 
+pub fn has_known_kind(edit: &[u8]) -> bool {
+    matches!(edit, [CONFIGURE..=EXPIRE, ..])
+}
+
 pub fn changes_labels_or_rules(edit: &[u8]) -> bool {
     edit.first() == Some(&CONFIGURE)
 }

@@ -81,6 +81,8 @@ impl Expression {
                 values.dedup();
                 Some(Some(values).filter(|values| !values[0].is_empty())?)
             }
+            // Redis reads `==` as `=`. Here a value may also begin with that sign.
+            value @ [b'=', rest @ ..] => Some(vec![value.min(rest).into(), value.max(rest).into()]),
             value => Some(vec![value.into()]),
         };
         let is_required = is_equality == values.is_some();

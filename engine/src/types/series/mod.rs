@@ -32,11 +32,12 @@ mod stats;
 mod tests;
 mod write;
 
-pub use compaction::destinations;
 pub(crate) use compaction::rename;
+pub use compaction::{destinations, dry_run_deletion};
 pub(crate) use data::Series;
 pub use edits::{Change, describe};
 pub(crate) use edits::{changes_labels_or_rules, image_version, required_version};
+pub(crate) use rdb::fit_version;
 pub use read::without_block;
 pub use replay::rewrite_elements;
 

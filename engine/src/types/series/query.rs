@@ -6,7 +6,9 @@
 //! row  := time:i64  value:f64…
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::binary_heap::PeekMut;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -41,6 +43,9 @@ const OTHER_SHARD: CommandError = error!(
 );
 
 const SERIES_NS: usize = 500;
+/// Beyond so many values, shards count the rest before they keep it. A refusal then needs little
+/// memory, and usual queries read their samples once.
+const UNCOUNTED_VALUES_MAX: usize = read::VALUES_MAX / 8;
 const SELECTED_LABELS_MAX: usize = 50;
 /// These end the names after SELECTED_LABELS.
 const KEYWORDS: [&str; 8] = [
@@ -86,8 +91,21 @@ pub(crate) struct Progress {
     counted: usize,
     /// With EMPTY, a first pass over the series counts their buckets, to refuse before the work.
     is_estimated: bool,
+    forecast: Forecast,
     item: Vec<u8>,
     result: Partial,
+}
+
+/// A pass over the rest of a large result, which only counts it.
+#[derive(Default)]
+enum Forecast {
+    #[default]
+    NotStarted,
+    Running {
+        ahead: Box<Progress>,
+        bytes: usize,
+    },
+    Done,
 }
 
 struct Item<'a> {
@@ -110,7 +128,7 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> CommandResult {
         let (mut progress, mut is_done) = (Progress::default(), false);
         while !is_done {
             let (mut budget, before) = (Budget(SLICE_NS), progress.bytes() / Sample::BYTES);
-            is_done = progress.advance(&query, (shard, &find), space.now_ms(), &mut budget)?;
+            is_done = progress.step(&query, (shard, &find), space.now_ms(), &mut budget)?;
             meter.charge(SLICE_NS - budget.0, progress.bytes() / Sample::BYTES - before)?;
         }
         all.merge(progress.result);
@@ -134,6 +152,12 @@ pub fn check_keys(
     }
     std::mem::take(partial).items().filter(is_readable).for_each(|item| partial.push(item));
     Ok(())
+}
+
+/// Applies the limit of a label query to the results that have arrived, also from other nodes.
+pub fn check_size(request: &Request, bytes: usize) -> search::Result<()> {
+    let count = request.payload::<Query>().map_or(0, |_| bytes / Sample::BYTES);
+    read::check_value_count(count).map_err(text_of)
 }
 
 impl Query {
@@ -303,15 +327,36 @@ impl Query {
                 write_list(reply, "reducers", &[name]);
                 write_list(reply, "sources", &keys);
             }
-            let mut samples = Vec::from_iter(members.iter().flat_map(|it| Sample::all_in(it.rows)));
-            samples.sort_by_key(|it| if self.range.is_reversed { !it.time } else { it.time });
-            let rows = || samples.chunk_by(|a, b| a.time == b.time).take(self.range.rows_max);
-            reply.array(rows().count());
-            for (time, stats) in rows().map(|row| (row[0].time, Stats::of(row))) {
-                let is_void = reducer == Aggregation::Sum && stats.count == 0;
-                write_row(reply, time, &[if is_void { f64::NAN } else { reducer.value(&stats) }]);
-            }
+            self.write_reduced(reply, &members, reducer);
         }
+    }
+
+    /// Merges the members' rows, which are already in the order of the reply.
+    fn write_reduced(&self, reply: &mut Reply<'_>, members: &[&Item<'_>], reducer: Aggregation) {
+        let order = |time: i64| if self.range.is_reversed { !time } else { time };
+        let mut inputs = Vec::from_iter(members.iter().map(|it| Sample::all_in(it.rows)));
+        let mut next_of = |member: usize| {
+            inputs[member].next().map(|it| Reverse((order(it.time), member, it.value.to_bits())))
+        };
+        let mut heads = BinaryHeap::from_iter((0..members.len()).filter_map(&mut next_of));
+        let (array, mut row_count) = (reply.array_later(), 0);
+        while row_count < self.range.rows_max
+            && let Some(&Reverse((place, ..))) = heads.peek()
+        {
+            let (time, mut stats) = (order(place), Stats::EMPTY);
+            while let Some(mut head) = heads.peek_mut().filter(|it| it.0.0 == place) {
+                let Reverse((_, member, bits)) = *head;
+                stats.add(Sample { time, value: f64::from_bits(bits) });
+                match next_of(member) {
+                    Some(next) => *head = next,
+                    None => _ = PeekMut::pop(head),
+                }
+            }
+            let is_void = reducer == Aggregation::Sum && stats.count == 0;
+            write_row(reply, time, &[if is_void { f64::NAN } else { reducer.value(&stats) }]);
+            row_count += 1;
+        }
+        reply.finish_array(array, row_count);
     }
 
     fn write_selected<'a>(
@@ -340,8 +385,7 @@ impl Progress {
         shard.observe_all();
         let id = usize::from(shard.id());
         let find = |key: &[u8]| (shard_of_slot(slot_of(key), shard_count) == id).then_some(&*shard);
-        let is_done = self.advance(query, (shard, &find), now_ms, budget).map_err(text_of)?;
-        self.count_values(query, 0).map_err(text_of)?;
+        let is_done = self.step(query, (shard, &find), now_ms, budget).map_err(text_of)?;
         Ok(is_done.then(|| std::mem::take(self).result))
     }
 
@@ -358,6 +402,43 @@ impl Progress {
         }
         self.counted += added;
         read::check_value_count(query.value_count.fetch_add(added, Ordering::Relaxed) + added)
+    }
+
+    /// Runs a slice of the query or of its forecast. False if the budget ends first.
+    fn step<'s>(
+        &mut self,
+        query: &Query,
+        shards: (&'s Shard, FindShard<'_, 's>),
+        now_ms: i64,
+        budget: &mut Budget,
+    ) -> Result<bool, CommandError> {
+        if let Forecast::Running { ahead, bytes } = &mut self.forecast {
+            let is_counted = ahead.advance(query, shards, now_ms, budget)?;
+            *bytes += ahead.bytes();
+            (ahead.item, ahead.result) = Default::default();
+            let expected_count = *bytes / Sample::BYTES;
+            self.count_values(query, expected_count)?;
+            if !is_counted {
+                return Ok(false);
+            }
+            self.forecast = Forecast::Done;
+        }
+        let is_done = self.advance(query, shards, now_ms, budget)?;
+        self.count_values(query, 0)?;
+        if matches!(self.forecast, Forecast::NotStarted)
+            && query.value_count.load(Ordering::Relaxed) > UNCOUNTED_VALUES_MAX
+            && self.bytes() > 0
+        {
+            let ahead = Box::new(Progress {
+                terms: self.terms.clone(),
+                previous: self.previous.clone(),
+                suspended: self.suspended.clone(),
+                is_estimated: true,
+                ..Progress::default()
+            });
+            self.forecast = Forecast::Running { ahead, bytes: 0 };
+        }
+        Ok(is_done)
     }
 
     fn advance<'s>(

@@ -2,10 +2,12 @@
 
 use super::TYPE;
 use super::data::{Details, Options, Policy, Series, labels_in};
+use super::edits::MERGE_VERSION;
 use super::gorilla::{self, Encoder};
 use super::rule::Rule;
 use super::stats::Aggregation::{self, *};
 use super::stats::{Buckets, Sample, Stats};
+use crate::keyspace::{Space, Value};
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 use crate::rdb::{RdbError, Result};
 use crate::types::Extension;
@@ -13,6 +15,8 @@ use crate::value::stream::Element;
 
 const UNCOMPRESSED: u64 = 1;
 const COMPRESSED: u64 = 2;
+/// Redis ignores the upper half of the flags, which holds the [`expiry_gap`].
+const GAP_SHIFT: u32 = 32;
 const NO_BUCKET: u64 = u64::MAX;
 /// Twice what Redis's largest chunk can hold. It bounds the memory for decoding one.
 const CHUNK_LEN_MAX: usize = 8 << 20;
@@ -24,8 +28,10 @@ pub fn write(value: &Extension, out: &mut ModuleWriter<'_>) {
     let (options, details) = (series.options, series.details());
     let (chunks, last) = (chunks_of(series), series.last().unwrap_or_default());
     let encoding = if options.is_compressed { COMPRESSED } else { UNCOMPRESSED };
+    let gap = if out.is_for_digest() { 0 } else { expiry_gap(series).unwrap_or(0) };
+    let flags = u64::from(gap) << GAP_SHIFT | encoding;
     out.key();
-    numbers(out, [options.retention_ms as u64, options.chunk_bytes.into(), encoding]);
+    numbers(out, [options.retention_ms as u64, options.chunk_bytes.into(), flags]);
     out.unsigned(last.time as u64);
     out.double(last.value);
     out.unsigned(chunks.iter().map(|chunk| u64::from(chunk.count)).sum());
@@ -45,10 +51,11 @@ pub fn read(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Extension>
     input.string()?;
     let (retention_ms, mut details) = (time(input)?, Details::default());
     let chunk_bytes = input.unsigned()?.saturating_mul(if version < 2 { 16 } else { 1 });
+    let flags = if version >= 1 { input.unsigned()? } else { UNCOMPRESSED };
     let mut series = Series::new(Options {
         retention_ms,
         chunk_bytes: chunk_bytes.try_into().map_err(|_| MALFORMED)?,
-        is_compressed: version >= 1 && input.unsigned()? & UNCOMPRESSED == 0,
+        is_compressed: flags & UNCOMPRESSED == 0,
         duplicates: Policy::Block,
     });
     if version >= 2 {
@@ -83,7 +90,31 @@ pub fn read(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Extension>
     }
     details.rules.iter_mut().for_each(|rule| restore_precision(rule, &series));
     series.set_details(&details);
+    if let gap @ 1.. = (flags >> GAP_SHIFT) as i64
+        && let Some(first) = series.first().filter(|_| !details.rules.is_empty())
+    {
+        series.set_expired_before((first.time - gap + 1).max(0));
+    }
     Ok(Extension::object(&TYPE, series))
+}
+
+/// Drops a restored series' record of expired samples, unless all nodes can apply it.
+pub(crate) fn fit_version(space: &mut Space<'_>, key: &[u8], value: &mut Value) {
+    if let Value::Extension(value) = value
+        && value.kind().id == TYPE.id
+        && space.require_version(key, MERGE_VERSION).is_err()
+    {
+        value.with_object(|series: &mut Series| series.set_expired_before(0));
+    }
+}
+
+/// The time from the last expired sample that rules have counted to the first sample of the dump.
+/// A long gap is shortened, which can only refuse more late samples.
+fn expiry_gap(series: &Series) -> Option<u32> {
+    let details = Some(series.details()).filter(|it| !it.rules.is_empty())?;
+    let recorded = Some(details.expired_before - 1).filter(|time| *time >= 0);
+    let expired = recorded.max(series.last_expired().map(|it| it.time))?;
+    Some((series.first()?.time - expired).clamp(1, u32::MAX.into()) as u32)
 }
 
 /// A dump has only the sums of a variance. The samples are more precise, if all are still there.

@@ -10,9 +10,9 @@ use crate::image::EXTENSION;
 use crate::keyspace::Shard;
 
 /// The work of the chunks that a shard's next payload rewrites, in elements of a collection. The
-/// payload is not read if the shard has never had a series.
+/// payload is decoded only if it may name a series.
 pub fn rewrite_elements(shard: &Shard, payload: &[u8]) -> usize {
-    if !shard.links.has_seen_series && !shard.may_have_cold_values() {
+    if !shard.links.has_seen_series && !shard.may_have_cold_values() || !may_name_series(payload) {
         return 0;
     }
     let (mut states, mut count) = (BTreeMap::new(), 0);
@@ -37,4 +37,11 @@ pub fn rewrite_elements(shard: &Shard, payload: &[u8]) -> usize {
         }
     }
     count * CHUNK_ELEMENTS
+}
+
+/// The type's id precedes the length and the kind of an edit, also in an image. Other data rarely
+/// looks like that, and the search is much faster than decoding.
+fn may_name_series(payload: &[u8]) -> bool {
+    memchr::memchr_iter(TYPE.id, payload)
+        .any(|at| edits::edits_in(&payload[at + 1..]).next().is_some_and(edits::has_known_kind))
 }

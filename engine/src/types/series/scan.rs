@@ -36,6 +36,7 @@ pub struct Range {
     pub wants_latest: bool,
 }
 
+#[derive(Clone)]
 pub struct Scan {
     cursor: Cursor,
     rows_left: usize,
@@ -56,9 +57,11 @@ pub struct Scan {
 }
 
 /// Finds the nearest number before or after a time that passes a range's filters, even outside it.
+#[derive(Clone)]
 struct Search(Cursor);
 
 /// Decodes the samples that pass a range's filters, a chunk at a time.
+#[derive(Clone)]
 struct Cursor {
     unread: Option<(i64, i64)>,
     is_reversed: bool,
@@ -304,7 +307,10 @@ impl Scan {
             } else if range.buckets.around(chunk.first_time).1 >= chunk.last_time {
                 return chunk.summary();
             }
-            self.parts = chunk.summaries(range.buckets)?;
+            let is_extreme =
+                |it: &_| matches!(it, Aggregation::Min | Aggregation::Max | Aggregation::Range);
+            self.parts =
+                chunk.summaries(range.buckets, range.aggregations.iter().any(is_extreme))?;
             budget.spend(chunk.len() * SAMPLE_NS / 2);
             if !range.is_reversed {
                 self.parts.reverse();

@@ -25,6 +25,11 @@ fn run_all(fixture: &mut Fixture, lines: &str) {
     }
 }
 
+fn dump_and_restore(fixture: &mut Fixture, key: &[u8]) {
+    let dump = crate::rdb::dump(fixture.shards().entry(0, key).unwrap().resident().unwrap());
+    assert_eq!(fixture.run_words(&[b"RESTORE", key, b"0", &dump, b"REPLACE"]), b"+OK\r\n");
+}
+
 fn is_close(a: f64, b: f64) -> bool {
     a.is_nan() && b.is_nan() || (a - b).abs() <= 1e-5 * (1.0 + a.abs())
 }
@@ -179,7 +184,7 @@ fn summaries_by_bucket_equal_integer_arithmetic() {
         );
         let buckets = Buckets { duration: 1 + rng.below(1000) as i64, alignment: 7 };
         let bytes = super::decimal::encode(&samples).unwrap();
-        let found = super::decimal::summarize(&bytes, samples.len(), buckets).unwrap();
+        let found = super::decimal::summarize(&bytes, samples.len(), buckets, false).unwrap();
         let found =
             found.iter().map(|it| (it.first.time, it.count as usize, [it.sum, it.min, it.max]));
         let wanted = cents.chunk_by(|a, b| b.0 <= buckets.around(a.0).1).map(|run| {
@@ -200,12 +205,7 @@ fn compactions_equal_queries_through_late_samples_deletions_and_dumps() {
         for time in (40..400).step_by(2) {
             let (late, value) = (time - rng.below(30), rng.below(100));
             match rng.below(9) {
-                0 => {
-                    let entry = fixture.shards().entry(0, b"a").unwrap();
-                    let dump = crate::rdb::dump(entry.resident().unwrap());
-                    let words: [&[u8]; 5] = [b"RESTORE", b"a", b"0", &dump, b"REPLACE"];
-                    assert_eq!(fixture.run_words(&words), b"+OK\r\n");
-                }
+                0 => dump_and_restore(&mut fixture, b"a"),
                 1..=3 => run_all(&mut fixture, &format!("TS.ADD a {time} {value}")),
                 4 => run_all(&mut fixture, &format!("TS.MADD a {time} {value} a {time} 1")),
                 5 => run_all(&mut fixture, &format!("TS.ADD a {time} nan")),
@@ -249,11 +249,11 @@ fn rows_of(fixture: &mut Fixture, line: &str) -> Vec<(i64, f64)> {
 }
 
 /// A sample is either refused or counted, however little of its bucket the source has kept. The
-/// later seeds also raise and lower the retention.
+/// later seeds also raise and lower the retention, and the last ones pass through dumps.
 #[test]
 fn compactions_equal_exact_arithmetic_under_short_retention() {
     let mut late_counts = [0, 0];
-    for seed in 0..420 {
+    for seed in 0..600 {
         let (name, function) = Aggregation::ALL[seed as usize % 15];
         let (mut fixture, mut rng) = (Fixture::new(2), Rng::new(seed));
         let retention = [0, 12, 25, 70][rng.below(4) as usize];
@@ -267,6 +267,10 @@ fn compactions_equal_exact_arithmetic_under_short_retention() {
                     &mut fixture,
                     &format!("TS.ALTER a RETENTION {}", retention << (4 * rng.below(2))),
                 );
+            }
+            // A dump has only the sums of a variance, which large values make imprecise.
+            if seed >= 420 && rng.below(8) == 0 && !(function.is_variance() && base > 0) {
+                dump_and_restore(&mut fixture, b"a");
             }
             let count = 1 + rng.below(4);
             let samples = Vec::from_iter((0..count).map(|_| {
@@ -359,8 +363,7 @@ fn reported_cases_have_their_arithmetic_results() {
     let mut fixture = Fixture::new(1);
     run_all(&mut fixture, "TS.CREATE a;TS.CREATE b;TS.CREATERULE a b AGGREGATION std.s 10");
     run_all(&mut fixture, "TS.MADD a 1 4000000001 a 2 4000000002 a 3 4000000003");
-    let dump = crate::rdb::dump(fixture.shards().entry(0, b"a").unwrap().resident().unwrap());
-    fixture.run_words(&[b"RESTORE", b"a", b"0", &dump, b"REPLACE"]);
+    dump_and_restore(&mut fixture, b"a");
     fixture.check_flat(&[
         ("TS.RANGE a - + AGGREGATION std.s 10", ":0 +1"),
         ("TS.GET b LATEST", ":0 +1"),
@@ -400,6 +403,66 @@ fn a_label_query_has_one_limit_for_all_shards() {
     assert_eq!(progress.bytes(), 0);
     let small = "TS.MRANGE 0 1 AGGREGATION count 1 EMPTY FILTER e=2 GROUPBY e REDUCE sum";
     assert_eq!(fixture.run_flat(small), "e=2 :0 +6 :1 +0");
+}
+
+#[test]
+fn a_filter_accepts_a_doubled_equals_sign() {
+    let mut fixture = Fixture::new(2);
+    run_all(&mut fixture, "TS.CREATE a LABELS e 1 f x;TS.CREATE b LABELS e =2 f x");
+    for (filter, keys) in [("e==1", "a"), ("e==2", "b"), ("f==x e!==1", "b")] {
+        assert_eq!(fixture.run_flat(&format!("TS.QUERYINDEX {filter}")), keys);
+    }
+}
+
+#[test]
+fn sums_of_whole_blocks_are_exact_at_every_width() {
+    for width in 0..20 {
+        let mut rng = Rng::new(width);
+        let samples =
+            Vec::from_iter((0..1000).map(|time| Sample {
+                time,
+                value: (rng.below(1 << width) as i64 - 7 * time) as f64,
+            }));
+        let bytes = super::decimal::encode(&samples).unwrap();
+        for duration in [32, 97, 360] {
+            let parts =
+                super::decimal::summarize(&bytes, 1000, Buckets { duration, alignment: 0 }, true);
+            let sums = samples
+                .chunks(duration as usize)
+                .map(|run| run.iter().map(|it| it.value).sum::<f64>());
+            assert!(parts.unwrap().iter().map(|it| it.sum).eq(sums), "{width} {duration}");
+        }
+    }
+}
+
+#[test]
+fn a_large_label_query_is_counted_before_it_is_kept() {
+    let mut fixture = Fixture::new(1);
+    let samples = String::from_iter((0..100_000).map(|time| format!(" 0 {time} 1")));
+    run_all(&mut fixture, &format!("TS.CREATE 0 LABELS e 2;TS.MADD{samples}"));
+    (1..170).for_each(|key| run_all(&mut fixture, &format!("COPY 0 {key}")));
+    for (range, expected) in
+        [("- +", None), ("- + FILTER_BY_VALUE 0 2", None), ("1 20000", Some(20_000))]
+    {
+        let line = format!("TS.MRANGE {range} FILTER e=2");
+        let args = crate::args::OwnedArgs::from_words(line.split(' ').map(str::as_bytes));
+        let (query, mut progress) = (Query::parse(0, args.as_args()).unwrap(), Progress::default());
+        let shard = fixture.shards_mut().get_mut(0).unwrap();
+        let result = (0..).find_map(|_| {
+            let budget = &mut Budget(100_000);
+            let result = progress.run(&query, (&mut *shard, 1), 0, budget).transpose();
+            assert!(
+                result.is_some() || budget.is_spent(),
+                "the server would report a lack of memory"
+            );
+            result
+        });
+        let counts = result
+            .unwrap()
+            .map(|it| Vec::from_iter(it.items().map(|item| item.len() / Sample::BYTES)));
+        assert_eq!(counts.ok(), expected.map(|count| vec![count; 170]), "{range}");
+        assert!(progress.bytes() < 40 << 20, "{range}");
+    }
 }
 
 #[test]

@@ -16,10 +16,12 @@ use engine::args::Args;
 use engine::command::parse::integer;
 use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::{CommandError, CommandResult, wrong_arity};
+use engine::keyspace::Shards;
 use engine::reply::Reply;
 
 use super::audit::audit_admin_command;
 use super::command_command::shown_subcommands;
+use super::permissions::{FORBIDDEN_DESTINATION, check_indirect_keys, forbidden_destination};
 use super::tokens::warn_if_unknown_issuer;
 use crate::connection::Connection;
 use crate::context::Context;
@@ -30,6 +32,7 @@ use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 /// The subcommands that change no user.
 pub(crate) fn acl_command(
     context: &Context,
+    shards: &Shards,
     fan_outs: &mut FanOuts,
     connection: &mut Connection,
     subcommand: &str,
@@ -50,7 +53,7 @@ pub(crate) fn acl_command(
         let result = match subcommand {
             "cat" | "genpass" | "log" if args.len() > 3 => Err(unknown_or_arity(args)),
             "cat" => acl_cat(reply, args.get(2)),
-            "dryrun" => dry_run(context, users, reply, args, db),
+            "dryrun" => dry_run(context, shards, users, reply, args, db),
             "genpass" => generate_password(context, reply, args.get(2)),
             "log" => acl_log(fan_outs, args.get(2)),
             "save" => save(context, users).map(|()| reply.ok()),
@@ -137,6 +140,7 @@ fn acl_cat(reply: &mut Reply<'_>, name: Option<&[u8]>) -> CommandResult {
 
 fn dry_run(
     context: &Context,
+    shards: &Shards,
     users: &Users,
     reply: &mut Reply<'_>,
     args: Args<'_>,
@@ -151,9 +155,12 @@ fn dry_run(
     }
     let request = Request { spec, args, db };
     match request.check(user) {
+        Ok(()) if forbidden_destination(shards, request, user).is_some() => {
+            reply.bulk(FORBIDDEN_DESTINATION.as_bytes())
+        }
         // The rights that a label query needs depend on the series that it finds.
         Ok(()) if spec.group == "timeseries" => reply.ok(),
-        Ok(()) => match super::permissions::check_indirect_keys(context, &request, user) {
+        Ok(()) => match check_indirect_keys(context, &request, user) {
             Ok(()) => reply.ok(),
             Err(CommandError(text)) => {
                 reply.bulk(text.splitn(2, |byte| *byte == b' ').last().unwrap_or_default())

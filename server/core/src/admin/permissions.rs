@@ -38,6 +38,9 @@ const ACL_CHANGED: &str = "NOPERM ACLs rules changed between the moment the tran
     accumulated and the EXEC call. This command is no longer allowed for the following reason: no \
     permission";
 
+pub(super) const FORBIDDEN_DESTINATION: &str =
+    "TSDB: no write permission for the destination of a rule";
+
 /// Checks a command, and logs a refusal.
 #[inline]
 pub(crate) fn check_permissions(
@@ -189,12 +192,21 @@ pub(crate) fn check_destinations(
     request: Request<'_>,
     acl_context: &'static str,
 ) -> CommandResult {
-    let mut keys = series::destinations(shards, request.db, request.args.at(1));
-    let Some(key) = keys.find(|key| !request.may_write(connection.login.user(), Some(key))) else {
+    let Some(key) = forbidden_destination(shards, request, connection.login.user()) else {
         return Ok(());
     };
     log_denial(context, connection, request.spec, (Reason::Key, acl_context), key);
-    Err(CommandError::new("NOPERM TSDB: no write permission for the destination of a rule"))
+    Err(CommandError::from_text(format!("NOPERM {FORBIDDEN_DESTINATION}")))
+}
+
+/// A destination in which the command would delete, although the user may not write it.
+pub(super) fn forbidden_destination<'a>(
+    shards: &'a Shards,
+    request: Request<'a>,
+    user: &User,
+) -> Option<&'a [u8]> {
+    let source = request.args.get(1).filter(|_| deletes_in_destinations(request.spec))?;
+    series::destinations(shards, request.db, source).find(|key| !request.may_write(user, Some(key)))
 }
 
 /// Checks the keys that a command reaches through an index or a pattern.

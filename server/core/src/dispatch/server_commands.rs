@@ -57,7 +57,7 @@ impl Core {
             Command::Echo => connection.reply(|reply| reply.bulk(args.at(1))),
             Command::Select => select(connection, args),
             Command::Acl if spec.has(SYSTEM) => users::change_users(self, connection, name, args),
-            Command::Acl => acl_command(context, fan_outs, connection, name, args),
+            Command::Acl => acl_command(context, &store.shards, fan_outs, connection, name, args),
             Command::Auth => auth(context, connection, args, in_exec),
             Command::Hello => hello(context, replication, connection, args, in_exec),
             Command::Quit => quit(connection),

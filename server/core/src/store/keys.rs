@@ -14,6 +14,7 @@ use engine::command::spec::flag::{
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use engine::keyspace::{Shard, ValueRef};
 use engine::system::SYSTEM_SHARD;
+use engine::types::series::dry_run_deletion;
 
 use super::Store;
 use crate::connection::Connection;
@@ -48,6 +49,7 @@ impl Store {
         if spec.has(SYSTEM) {
             return ShardSet::from_slice(&[SYSTEM_SHARD]);
         }
+        let (spec, args) = dry_run_deletion(spec, args).unwrap_or((spec, args));
         if spec.has(SHARD_CURSOR) {
             let cursor = scan::parse_cursor(args.at(1)).unwrap_or(0);
             let first = scan::shard_of_cursor(cursor, self.shards.count());

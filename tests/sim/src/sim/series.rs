@@ -105,8 +105,13 @@ fn a_deletion_needs_the_rights_to_its_destinations_on_every_route() {
             assert!(run(driver, 0, &commands).contains("-NOPERM TSDB"), "{commands}");
             assert!(run(driver, 0, "ACL LOG 1").contains(&format!("{context} $6 object {key}")));
             assert_eq!(run(driver, 0, &format!("TS.GET {destination}")), "*2 :0 +2 ");
+            let dry_run = format!("ACL DRYRUN u TS.DEL {source} - +");
+            for line in [&dry_run, &format!("MULTI; {dry_run}; EXEC")] {
+                assert!(run(driver, 0, line).contains("no write permission"), "{line}");
+            }
             let remedy = if context == "multi" { "DEL " } else { "ACL SETUSER u ~" };
             run(driver, 1, &format!("{remedy}{destination}"));
+            assert_eq!(run(driver, 0, &dry_run), "+OK ");
             assert!(run(driver, 0, &commands).contains(":2 "), "{commands}");
         }
     }

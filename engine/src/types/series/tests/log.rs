@@ -44,6 +44,20 @@ fn an_expiry_is_recorded_only_if_a_sample_has_expired_and_the_version_allows_it(
 }
 
 #[test]
+fn a_restored_expiry_keeps_the_digest_and_the_cluster_version() {
+    for version in [9, 10] {
+        let mut fixture = Fixture::new(1);
+        fixture.shards_mut().held_mut().for_each(|shard| shard.cluster_version = version);
+        run_all(&mut fixture, "TS.CREATE a RETENTION 30;TS.CREATE b");
+        run_all(&mut fixture, "TS.CREATERULE a b AGGREGATION avg 50;TS.MADD a 0 1 a 100 1");
+        let digest = fixture.run("DEBUG DIGEST-VALUE a");
+        dump_and_restore(&mut fixture, b"a");
+        assert_eq!(fixture.run("DEBUG DIGEST-VALUE a"), digest);
+        assert_eq!(required_version(&fixture.entries_of("COPY a c")[0].1), version);
+    }
+}
+
+#[test]
 fn a_follower_foresees_the_chunks_that_an_entry_rewrites() {
     let (mut leader, mut follower) = (Fixture::new(1), Fixture::new(1));
     for (line, chunk_count) in [

@@ -14,6 +14,7 @@ use engine::command::spec::flag::{
 use engine::command::table::find_command;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::system::SYSTEM_SHARD;
+use engine::types::series::dry_run_deletion;
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 
@@ -246,6 +247,7 @@ fn check_key_slots<'a>(
     if needs_all_shards(spec, args) {
         return Err(SORT_PATTERN.into());
     }
+    let (spec, args) = dry_run_deletion(spec, args).unwrap_or((spec, args));
     let positions: KeyPositions = match spec.name {
         // It must be possible to delete a rule that is older than the spreading.
         "ts.deleterule" => [1].into_iter().collect(),

@@ -13,9 +13,6 @@ use crate::mesh::lead::LeaderEpoch;
 /// The error with which a node asks another to send its request again.
 pub const RETRY_ERROR: &str = "TRYAGAIN the node does not run this query";
 
-/// The error with which a task makes its query start again, without the scores of tags.
-pub(super) const UNSCORED_TAGS: &str = "TRYAGAIN a node of an earlier release does not score tags";
-
 pub enum SearchMessage {
     /// Each shard of the receiver answers with a `Result`. For FT.INFO, so does the core itself.
     Run {

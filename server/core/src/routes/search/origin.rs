@@ -19,7 +19,7 @@ use search::meter::CANCELLED;
 use search::request::Command;
 use search::rows::Partial;
 
-use super::messages::{CursorRequest, Failure, Query, SearchMessage, UNSCORED_TAGS};
+use super::messages::{CursorRequest, Failure, Query, SearchMessage};
 use super::state::{PendingQuery, QUERIES_MAX, SLICE_NS, cursors, too_many_queries_error};
 use crate::admin::permissions::log_denial;
 use crate::connection::Connection;
@@ -202,14 +202,13 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
             }
             partial.merge(found)
         }
-        Err(Failure::Error(text)) if text == UNSCORED_TAGS => return retry_unscored(core, id),
         Err(_) if is_injected(Fault::SearchPartial) => {}
         Err(failure) => return finish(core, id, Err(failure)),
     }
     *pending_shards -= 1;
     let bytes = partial.bytes();
-    if bytes > RESULT_BYTES_MAX {
-        return finish(core, id, Err(search::scan::too_large().into()));
+    if let Err(text) = check_size(query, bytes) {
+        return finish(core, id, Err(text.into()));
     }
     if *pending_shards > 0 {
         return;
@@ -237,9 +236,9 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
     core.context.run_on_worker(LargeWork::Merge(Box::new(merge)));
 }
 
-fn retry_unscored(core: &mut Core, id: u64) {
-    core.searches.unscored_tags_until_ns = core.context.now.mono_ns + UNSCORED_TAGS_NS;
-    finish(core, id, Err(Failure::Retry));
+fn check_size(query: &Query, bytes: usize) -> search::Result<()> {
+    series::query::check_size(&query.request, bytes)?;
+    if bytes > RESULT_BYTES_MAX { Err(search::scan::too_large()) } else { Ok(()) }
 }
 
 pub(crate) fn on_merged(
@@ -282,6 +281,9 @@ pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
     else {
         return;
     };
+    if query.as_ref().is_some_and(|it| it.request.are_tag_scores_refused()) {
+        core.searches.unscored_tags_until_ns = core.context.now.mono_ns + UNSCORED_TAGS_NS;
+    }
     // Its merge may still be running on a thread.
     query.iter().for_each(|query| query.request.cancel());
     let origin = core.context.id;

@@ -21,7 +21,7 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use search::rows::{Cell, Cells, Partial};
 
-use super::messages::{Failure, Query, RETRY_ERROR, UNSCORED_TAGS, error_message};
+use super::messages::{Failure, Query, RETRY_ERROR, error_message};
 use super::state::{Call, QUERIES_MAX, Requester, TICK_NS, Task, too_many_queries_error};
 use crate::context::Context;
 use crate::core::Core;
@@ -41,7 +41,8 @@ pub fn check_version(replication: &Replication, node: NodeId, task: &Task) -> Re
     let supports =
         |version| replication.links.applied_by(node).is_none_or(|it| it.most.0 >= version);
     if task.query.request.scores_tags() && !supports(SCORED_TAGS_VERSION) {
-        return Err(UNSCORED_TAGS.into());
+        task.query.request.refuse_tag_scores();
+        return Err(Failure::Retry);
     }
     match supports(version) {
         true => Ok(()),

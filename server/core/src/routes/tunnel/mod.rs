@@ -28,6 +28,7 @@ use engine::command::place::Place;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{FAST, SETS_REPLY_MODE};
 use engine::command::table::find_command;
+use engine::types::series::dry_run_deletion;
 use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::NodeId;
 use replication::link::LinkError;
@@ -40,7 +41,6 @@ use self::redirect::{old_leader_scope_error, redirect_to_leader};
 use self::session::session_of;
 use self::upstream::resume_upstream;
 use crate::admin::hello::apply_login;
-use crate::connection::Connection;
 use crate::connection::login::Login;
 use crate::connection::query::QueryBuffer;
 use crate::connection::tunnel::listens::UpstreamObserver;
@@ -48,6 +48,7 @@ use crate::connection::tunnel::queue::{Kind, ProxiedCommand, write_transaction};
 use crate::connection::tunnel::words::{CLOSE, GO_ON, write_command};
 use crate::connection::tunnel::{TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, Transaction};
 use crate::core::{Core, subscribers};
 use crate::mesh::message::Message;
 use crate::replica::lead::Serving;
@@ -136,6 +137,7 @@ impl Core {
             _ if kills_local_script => Place::Node,
             // Answer locally: the node list matters most when there is no leader.
             Place::Primary if self.is_leaderless_nodes_query(spec, args) => Place::Node,
+            Place::Node if dry_run_deletion(spec, args).is_some() => Place::Primary,
             Place::Node if follower_read::needs_leader(self, connection, spec, args) => {
                 Place::Primary
             }
@@ -247,7 +249,7 @@ impl Core {
             execution_site(connection, spec) == Place::Primary
                 || connection.hears_upstream() && spec.changes_session()
         };
-        let may_run_here = !watches && !queued().any(needs_leader);
+        let may_run_here = !watches && !queued().any(needs_leader) && !reads_rules(transaction);
         if may_run_here && !follower_read::needs_leader(self, connection, spec, args) {
             return self.run_without_proxy(connection, spec, args);
         }
@@ -545,4 +547,10 @@ impl Core {
 fn is_login(spec: &CommandSpec) -> bool {
     use ServerCommand::{Auth, Hello, Reset};
     matches!(spec.run, Run::Server(Auth | Hello | Reset))
+}
+
+/// Whether an ACL DRYRUN in the transaction needs the leader's compaction rules.
+fn reads_rules(transaction: &Transaction) -> bool {
+    let mut commands = transaction.commands().iter().map(OwnedArgs::as_args);
+    commands.any(|args| find_command(args).is_ok_and(|it| dry_run_deletion(it, args).is_some()))
 }
