@@ -296,11 +296,23 @@ def goals(stack: ExitStack, options: argparse.Namespace) -> Iterator[tuple[str, 
         server = start(shards)
         run("each TS.ADD k# 0 1 LABELS e 2", 400)
         run("TS.MADD <k# 2592000000 1 >", 400)
-        before = begin(server)
-        with suppress(SystemExit):
-            run("TS.MRANGE - + AGGREGATION avg 1000 EMPTY FILTER e=2")
-            raise AssertionError("a label query of a billion values was answered")
-        yield f"MB for a refused label query, {shards} shards", since(server, before).peak_mb, 256
+        run("TS.CREATE full")
+        run("TS.MADD <full # 1 >", 100_000)
+        run("each COPY full f#", 400)
+        run("each TS.ALTER f# LABELS e 3", 400)
+        for kind, query in (
+            ("buckets", "AGGREGATION avg 1000 EMPTY FILTER e=2"),
+            ("samples", "FILTER e=3"),
+        ):
+            before = begin(server)
+            with suppress(SystemExit):
+                run(f"TS.MRANGE - + {query}")
+                raise AssertionError("an oversized label query was answered")
+            yield (
+                f"MB for a refused label query of {kind}, {shards} shards",
+                since(server, before).peak_mb,
+                256,
+            )
 
 
 def main() -> None:
