@@ -217,6 +217,11 @@ impl Change {
             let line = Stats::of(&[self.before.last]).followed_by(part);
             line.followed_by(Stats::of(next.as_slice())).area
         };
+        // A dump of `countall` has one total, which is restored as the count of numbers.
+        let lacks_nan = old.nan_count > stats.nan_count + new.nan_count;
+        if lacks_nan && rule.aggregation == Aggregation::CountAll {
+            stats.count = stats.count.saturating_sub(1);
+        }
         stats.nan_count = (stats.nan_count + new.nan_count).saturating_sub(old.nan_count);
         if new.count > 0 && stats.count == 0 {
             return Some(Stats { nan_count: stats.nan_count, ..new });
