@@ -11,7 +11,7 @@
 //! - [`meter`]: the time and memory of a merge.
 //! - `hybrid`: fuses the rankings of a text query and a vector query.
 //! - [`highlight`]: HIGHLIGHT and SUMMARIZE. [`spelling`]: FT.SPELLCHECK. [`profile`]: FT.PROFILE.
-//! - `shape`: the points and polygons of GEOSHAPE fields.
+//! - `shape`: the points and polygons of GEOSHAPE fields. `valkey`: options of its clients.
 
 pub mod aggregate;
 pub mod highlight;
@@ -31,6 +31,7 @@ pub mod spelling;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod valkey;
 pub mod vector;
 mod words;
 

@@ -17,6 +17,7 @@ use crate::query::{Expansions, Node, Options, Query};
 use crate::schema::{FieldKind, KeyType, Schema};
 use crate::spelling::Spelling;
 use crate::tokens::LANGUAGES;
+use crate::valkey;
 use crate::words::{Words, bad, unsupported};
 
 #[derive(Debug)]
@@ -182,7 +183,7 @@ impl Request {
             _ if arguments.len() > 2 * CLAUSES_MAX => {
                 return Err(format!("A query is limited to {} arguments", 2 * CLAUSES_MAX));
             }
-            Command::Info => {}
+            Command::Info => valkey::skip_info_options(words)?,
             Command::TagValues => {
                 let name = words.text("FT.TAGVALS")?;
                 let FieldKind::Tag { .. } = request.schema.field(name).ok_or("No such field")?.kind
@@ -461,6 +462,7 @@ impl Request {
             "NOCONTENT" => self.shape.omits_content = true,
             // Counts are always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            _ if valkey::SHARD_OPTIONS.contains(&option) => {}
             "FORMAT" => words.choice(option, &[("STRING", ())])?,
             "WITHCURSOR" if self.command == Command::Aggregate => {
                 self.cursor = Some(CursorOptions::parse(words)?)
@@ -479,6 +481,8 @@ impl Request {
 
     fn parse_search_option(&mut self, option: &str, mut words: Words<'_>) -> Result<()> {
         match option {
+            // MemoryDB's name for LIMIT 0 0.
+            "COUNT" => (self.offset, self.limit) = (0, 0),
             "LIMIT" => {
                 (self.offset, self.limit) = words.limit()?;
                 if self.offset.max(self.limit) > RESULTS_MAX {
@@ -563,7 +567,7 @@ impl CursorOptions {
 fn skip_search_option(option: &str, words: &mut Words<'_>) -> Result<bool> {
     let count = match option {
         "RETURN" | "INKEYS" => words.number(option)?,
-        "WITHPAYLOADS" | "EXPLAINSCORE" => 0,
+        "WITHPAYLOADS" | "EXPLAINSCORE" | "COUNT" => 0,
         "SORTBY" => 1,
         "LIMIT" => 2,
         "FILTER" => 3,

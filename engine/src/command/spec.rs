@@ -31,7 +31,7 @@ pub mod flag {
     // The following flags are not Redis's, and clients do not see them.
     /// May use the keys to which compaction rules connect its own.
     pub const LINKED_KEYS: u32 = 1 << 20;
-    /// Queries labels. Or names a search index, and needs ACL permission for all its keys.
+    /// Queries labels or lists indexes. Or names one, and needs ACL permission for all its keys.
     pub const INDEX: u32 = 1 << 21;
     /// Edits the system keyspace, so it must hold shard 0.
     pub const SYSTEM: u32 = 1 << 22;

@@ -3,10 +3,16 @@
 use std::borrow::Cow;
 
 use super::input::Input;
-use super::{Encoding, RdbError, Result, VALKEY_9, foreign, is_known, kind, module, template};
+use super::{
+    Encoding, RdbError, Result, VALKEY_9, aof, foreign, is_known, kind, module, require, template,
+};
+use crate::args::Args;
 
 /// Types count up from 0, and opcodes down from 255. A type is followed by the name of its key.
 const TYPE_MAX: u8 = 63;
+
+/// Redis Enterprise's eviction hint.
+const RAM_LRU: u8 = 107;
 
 /// Redis and Valkey number their later opcodes independently.
 const TEMPLATE: u8 = 242;
@@ -46,6 +52,19 @@ pub enum Record<'a> {
     Template { id: u64, names: &'a [u8] },
 }
 
+/// The property that holds one command of [`SearchState`]. Other servers skip unknown properties.
+pub(super) const SEARCH_COMMAND: &[u8] = b"quoring-search";
+
+/// What a file says about search indexes.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct SearchState {
+    /// The commands that define Quoring's indexes, aliases, synonyms and dictionaries. Unchecked.
+    pub commands: Vec<Vec<Vec<u8>>>,
+    /// A module of Redis or Valkey has saved indexes, in a form of its own.
+    pub has_foreign_indexes: bool,
+}
+
 /// Reads the start of a file and returns its version.
 pub fn header(input: &mut Input<'_>) -> Result<u16> {
     let bytes = input.take(9)?;
@@ -72,17 +91,35 @@ pub fn property(start: &[u8], wanted: &str) -> Option<String> {
 
 /// Reads the next record. Hints and statistics before it are skipped.
 pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
+    record_with_search(input, version, &mut SearchState::default())
+}
+
+/// Like [`record`]. Adds what precedes the record to `search`, even if it then fails.
+pub fn record_with_search<'a>(
+    input: &mut Input<'a>,
+    version: u16,
+    search: &mut SearchState,
+) -> Result<Record<'a>> {
     let mut expires_at_ms = None;
     loop {
         foreign::skip_attributes(input, version)?;
         match input.byte()? {
             EXPIRY_MS => expires_at_ms = Some(input.signed(8)?),
             EXPIRY_S => expires_at_ms = Some(input.signed(4)? * 1000),
-            IDLE_TIME => skip_lengths(input, 1)?,
+            IDLE_TIME | RAM_LRU => skip_lengths(input, 1)?,
             TABLE_SIZES => skip_lengths(input, 2)?,
             SLOT_SIZES => skip_lengths(input, 3)?,
             FREQUENCY => input.byte().map(drop)?,
-            PROPERTY => drop((input.string()?, input.string()?)),
+            PROPERTY => {
+                let (name, value) = (input.string()?, input.string()?);
+                if *name == *SEARCH_COMMAND {
+                    search.commands.push(words_of(&value)?);
+                }
+            }
+            MODULE_STATE if module::has_indexes(input.clone())? => {
+                search.has_foreign_indexes = true;
+                module::skip(input)?;
+            }
             MODULE_STATE => match module::read_state(input)? {
                 dictionaries if dictionaries.is_empty() => {}
                 dictionaries => return Ok(Record::Dictionaries(dictionaries)),
@@ -122,6 +159,13 @@ pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
             kind => return Err(RdbError::UnknownType(kind)),
         }
     }
+}
+
+fn words_of(command: &[u8]) -> Result<Vec<Vec<u8>>> {
+    let mut ranges = Vec::new();
+    let is_whole = aof::command(command, &mut ranges) == Ok(command.len());
+    require(is_whole && ranges.len() > 2, "definition of an index")?;
+    Ok(Args::new(command, &ranges).iter_from(0).map(Vec::from).collect())
 }
 
 fn skip_lengths(input: &mut Input<'_>, count: usize) -> Result<()> {

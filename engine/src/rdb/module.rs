@@ -126,6 +126,24 @@ pub(super) fn read_state(input: &mut Input<'_>) -> Result<Vec<Dictionary>> {
     Ok(dictionaries)
 }
 
+/// Whether a module's state has search indexes. Their count follows the phase of saving, and in
+/// Valkey the module's version.
+pub(super) fn has_indexes(mut state: Input<'_>) -> Result<bool> {
+    let id = state.length()? >> VERSION_BITS << VERSION_BITS;
+    let modules = [("ft_index0", 1), ("Vk-Search", 2)];
+    let Some((_, position)) = modules.into_iter().find(|(name, _)| id_of(name, 0) == id) else {
+        return Ok(false);
+    };
+    let mut count = 0;
+    for _ in 0..=position {
+        if !matches!(state.length()?, SIGNED | UNSIGNED) {
+            return Ok(false);
+        }
+        count = state.length()?;
+    }
+    Ok(count > 0)
+}
+
 /// The type and encoding version of an id, if they are supported.
 pub(super) fn find(id: u64) -> Option<(&'static ValueType, u16)> {
     let version = (id % (1 << VERSION_BITS)) as u16;

@@ -26,7 +26,7 @@ pub fn walk(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
     let (mut len, mut first_id) = (0, Id::MAX);
     read_counted(input, |input| read_node(input, &mut first_id, visit).map(|live| len += live))?;
     // Early writers stored a wrong length, and Redis 7.0 and Valkey load their files.
-    require(input.length()? == len || kind == kind::STREAM_1, "length of a stream")?;
+    require(input.length()? == len || kind <= kind::STREAM_2, "length of a stream")?;
     let (last_id, mut max_deleted_id, mut entries_added) = (read_id(input)?, Id::ZERO, len);
     if kind >= kind::STREAM_2 {
         // The first id follows from the entries.

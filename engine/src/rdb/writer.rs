@@ -2,12 +2,14 @@
 
 use crc::{Digest, Table};
 
-use super::file::{DATABASE, END, EXPIRY_MS, PROPERTY, TABLE_SIZES};
+use super::file::{DATABASE, END, EXPIRY_MS, PROPERTY, SEARCH_COMMAND, TABLE_SIZES};
 use super::write::{Format, Output};
 use super::{CHECKSUM, VALKEY_9};
 use crate::checkpoint::Contents;
 use crate::checkpoint::record::Head;
 use crate::keyspace::{ValueRef, collections, strings};
+use crate::reply::{Protocol, Reply};
+use crate::search::Catalog;
 use crate::system::Records;
 
 pub struct FileWriter {
@@ -97,6 +99,18 @@ impl FileWriter {
 
     pub fn add_libraries(&mut self, records: &Records) {
         super::libraries::write(&mut self.out, records);
+    }
+
+    /// Adds indexes, aliases, synonyms and dictionaries, which only `quoring-ctl import` reads.
+    pub fn add_indexes(&mut self, records: &Records) {
+        for words in Catalog::commands(records) {
+            let mut bytes = Vec::new();
+            let mut command = Reply::new(&mut bytes, Protocol::Resp2);
+            command.array(words.len());
+            words.iter().for_each(|word| command.bulk(word));
+            self.out.kind(PROPERTY).string(SEARCH_COMMAND);
+            self.out.string(&bytes);
+        }
     }
 
     /// The bytes since the last call.

@@ -93,6 +93,11 @@ impl Catalog {
         self.schemas.values()
     }
 
+    /// Each alias, with the name of its index.
+    pub(super) fn aliases(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        of_kind(&self.table, ALIAS)
+    }
+
     /// By name or alias.
     pub fn find(&self, name: &[u8]) -> Option<&Arc<Schema>> {
         self.schemas.get(name).or_else(|| self.schemas.get(resolve(&self.table, name)?.0))

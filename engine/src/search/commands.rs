@@ -173,6 +173,13 @@ pub fn list(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
+pub fn list_aliases(call: &mut Call<'_, '_>) -> CommandResult {
+    let catalog = &call.space.settings.catalog;
+    call.reply.map(catalog.aliases().count());
+    catalog.aliases().flat_map(<[_; 2]>::from).for_each(|name| call.reply.bulk(name));
+    Ok(())
+}
+
 pub fn explain(call: &mut Call<'_, '_>) -> CommandResult {
     let parse = |command| call.space.settings.search_request(command, call.space.db(), call.args);
     let request =

@@ -2,7 +2,7 @@
 
 use search::request::Command;
 
-use super::commands::{config, drop_with_documents, explain, get, list, query};
+use super::commands::{config, drop_with_documents, explain, get, list, list_aliases, query};
 use super::lexicon::{dump_dictionary, dump_synonyms};
 use crate::command::call::ServerCommand::Search;
 use crate::command::table::row::commands;
@@ -54,13 +54,19 @@ commands! {
     "ft._list" "" {
         summary: "Returns the names of all indexes.",
         group: "search", since: "2.0.0", cost: "O(N) for N indexes",
-        arity: 1, flags: [READONLY], acl: [], keys: [],
+        arity: 1, flags: [READONLY INDEX], acl: [], keys: [],
         run: Engine(list), place: Read,
     }
-    "ft.info" "index" {
+    "ft._aliaslist" "" {
+        summary: "Returns all aliases, each with its index.",
+        group: "search", since: "2.0.0", cost: "O(N) for N aliases",
+        arity: 1, flags: [READONLY], acl: [], keys: [],
+        run: Engine(list_aliases), place: Read,
+    }
+    "ft.info" "index [option...]" {
         summary: "Returns the definition and the state of an index.",
         group: "search", since: "2.0.0", cost: "O(1)",
-        arity: 2, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
+        arity: -2, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
         run: Engine(|call| query(call, Command::Info)), place: Read,
     }
     "ft.search" "index query [NOCONTENT] [WITHSCORES] [RETURN (count:int field...):fields] \

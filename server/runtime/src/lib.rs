@@ -14,7 +14,7 @@
 //! - `driver`: one core's loop. `ring`: operations and their rules, carried out by `uring` or by
 //!   `epoll`. `token`: what a completion belongs to.
 //! - `buffers`: memory for receives. `socket`: options of sockets. `listeners`: accepting. `dials`:
-//!   connecting to other nodes. `connections`: open connections.
+//!   connecting to other nodes. `connections`: open connections. [`unix_socket`]: its file.
 //! - `mesh`: messages between cores, hand-over of connections. `wake`: how a sleeping core is
 //!   woken.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
@@ -74,6 +74,7 @@ mod timer;
 pub mod tls;
 mod token;
 pub mod topology;
+pub mod unix_socket;
 mod uring;
 mod wake;
 

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::config::unix_socket;
 use base::machine::io::Port;
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
@@ -31,11 +32,14 @@ pub struct Addresses {
 /// Client listeners opened before the cores start, one per address. The first runtime to start with
 /// them takes them.
 #[derive(Clone, Debug, Default)]
-pub struct Listening(Arc<Mutex<VecDeque<TcpListener>>>);
+pub struct Listening {
+    tcp: Arc<Mutex<VecDeque<TcpListener>>>,
+    unix: Arc<Mutex<Option<OwnedFd>>>,
+}
 
 impl Listening {
     pub fn of(listeners: Vec<TcpListener>) -> Listening {
-        Listening(Arc::new(Mutex::new(listeners.into())))
+        Listening { tcp: Arc::new(Mutex::new(listeners.into())), unix: Arc::default() }
     }
 
     /// Switches the listeners to blocking mode.
@@ -43,12 +47,16 @@ impl Listening {
         self.lock().iter().try_for_each(|listener| listener.set_nonblocking(false))
     }
 
+    pub(crate) fn unix_listener(&self) -> MutexGuard<'_, Option<OwnedFd>> {
+        self.unix.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn take_next(&self) -> Option<OwnedFd> {
         self.lock().pop_front().map(OwnedFd::from)
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<TcpListener>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tcp.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -116,6 +124,9 @@ pub fn listen_all(
     exclusive
         .into_iter()
         .for_each(|(core, fd)| listeners[usize::from(core.0)].push((Port::Client, fd)));
+    if let Some(fd) = config.listening.unix_listener().take() {
+        listeners[0].push((Port::Client, fd));
+    }
     Ok((listeners, addresses))
 }
 
@@ -149,7 +160,9 @@ pub fn to_peer(address: SocketAddr, local: &[SocketAddr]) -> Result<OwnedFd, Err
 }
 
 /// Binds, with a few tries while the port is still held by a process that has just ended.
-fn bind_with_retries(bind: impl Fn() -> Result<OwnedFd, Errno>) -> Result<OwnedFd, Errno> {
+pub(crate) fn bind_with_retries(
+    bind: impl Fn() -> Result<OwnedFd, Errno>,
+) -> Result<OwnedFd, Errno> {
     for _ in 1..BIND_TRIES {
         match bind() {
             Err(Errno::ADDRINUSE) => std::thread::sleep(Duration::from_millis(BIND_PAUSE_MS)),
@@ -207,6 +220,7 @@ fn set_options(fd: &OwnedFd, port: Port, keepalive_s: u32) -> Result<(), Errno> 
 /// On a listener, applies to future connections. 0 disables probes.
 pub fn set_keepalive_of_clients(fd: &OwnedFd, seconds: u32) -> Result<(), Errno> {
     match seconds {
+        _ if sockopt::socket_domain(fd)? == AddressFamily::UNIX => Ok(()),
         0 => sockopt::set_socket_keepalive(fd, false),
         // As Redis: three probes within the same time again.
         _ => set_keepalive(fd, seconds, (seconds / 3).max(1)),
@@ -223,6 +237,9 @@ fn set_keepalive(fd: &OwnedFd, idle_s: u32, interval_s: u32) -> Result<(), Errno
 /// Both ends of an accepted connection. Fails if the client is gone already.
 pub fn ends(fd: impl AsFd) -> Result<(SocketAddr, SocketAddr), Errno> {
     let peer = net::getpeername(&fd)?.ok_or(Errno::NOTCONN)?;
+    if peer.address_family() == AddressFamily::UNIX {
+        return Ok((unix_socket::ADDRESS, unix_socket::ADDRESS));
+    }
     Ok((SocketAddr::try_from(peer)?, local_address(&fd)?))
 }
 

@@ -69,6 +69,10 @@ fn security_summary(running: &Running, config: &Config, users: &Users) -> Vec<St
                 .map(|at| format!("{}; core {core}", describe_client_listener(at, config, users))),
         );
     }
+    if let Some((path, _)) = config.unix_socket() {
+        let auth = if users.is_open() { "without a login" } else { "after a login" };
+        lines.push(format!("listener {}: clients of this machine, {auth}; no TLS", path.display()));
+    }
 
     let http =
         |at: SocketAddr| describe_listener(at, "scrapers and probes", "without a login", "no TLS");

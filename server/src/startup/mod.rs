@@ -38,6 +38,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ::runtime::unix_socket::SocketFile;
 use access::AccessStart;
 use banner::Banner;
 use engine::hash::Hasher64;
@@ -62,6 +63,7 @@ use crate::runtime::config::LogSync;
 use crate::runtime::disk::{DataLock, is_copied, list_segments, remove_file};
 use crate::runtime::host::ExitState;
 use crate::runtime::signals::Signals;
+use crate::runtime::socket::Listening;
 use crate::runtime::threads::provide_descriptors;
 use crate::runtime::{self, Io, LogConfig, Running};
 use crate::storage::archive::copies;
@@ -124,6 +126,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     config.keys_loaded = prepared.recovered.shards.held().map(count_keys).sum();
     let banner = Banner::new(io, &prepared.recovered);
     let listening = responder.map(ReceptionThread::end).transpose()?.unwrap_or_default();
+    let _socket_file = open_unix_socket(&config, &listening)?;
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals.clone()) };
     let exit_state = Arc::new(ExitState::default());
     let starts = prepared.into_starts(&config, seeds, &exit_state, &access, &tls, &client_counts);
@@ -150,6 +153,12 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let Some(lock) = lock else { return Ok(()) };
     close_directory(&config, lock, &exit_state)?;
     split::restart_if_due(&config, &exit_state, &signals)
+}
+
+fn open_unix_socket(config: &Config, listening: &Listening) -> Result<Option<SocketFile>, String> {
+    let Some((path, mode)) = config.unix_socket() else { return Ok(None) };
+    let explain = |error| format!("cannot listen on the unixsocket {}: {error}", path.display());
+    SocketFile::listen(&path, mode, listening).map(Some).map_err(explain)
 }
 
 /// Leaves the data directory complete after an orderly stop, and unlocks it.
@@ -186,7 +195,7 @@ fn open_directory(
     let locked_at = Instant::now();
     let mut reception = Reception::open(config, tls.acceptor.clone())?;
     // With `--port 0`, the kernel has now chosen the port.
-    if !config.is_tls_only() {
+    if config.has_plain_port() {
         config.port = reception.address()?.port();
     }
     if let Some(join) = &config.join {
@@ -194,7 +203,8 @@ fn open_directory(
     }
     wiped::check(config, &mut reception, tls.nodes.as_ref())?;
     founding::settle_cluster(config, &mut reception, tls.nodes.as_ref())?;
-    tracing::info!(address = %reception.address()?, "listening; loading data");
+    let address = reception.address().ok().map(tracing::field::display);
+    tracing::info!(address, "listening; loading data");
     let responder = reception.hear_meanwhile();
     let has_run_before = config.dir.join(identity::FILE).exists();
     journal::replay(&config.dir, &core_directories(&config.dir)?)?;

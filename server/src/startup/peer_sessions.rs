@@ -32,7 +32,7 @@ const READ_BYTES_MAX: usize = 4096;
 
 /// A set of listeners and their open sessions.
 pub struct PeerSessions {
-    /// One per address; never empty.
+    /// One per address.
     listeners: Vec<TcpListener>,
     sessions: Vec<PeerSession>,
     /// The port that speaks TLS.

@@ -31,6 +31,7 @@ mod profiling;
 mod protocol;
 mod pubsub;
 mod reads;
+mod redis_setups;
 mod removed;
 mod resident;
 mod restores;

@@ -67,3 +67,12 @@ fn a_migration_lists_unsupported_keys_before_it_flushes_the_target() {
         converse(&mut target.client, "KEYS * => old");
     }
 }
+
+#[test]
+fn eviction_hints_and_wrong_stream_lengths_do_not_refuse_a_file() {
+    let mut target = Target::start();
+    // Opcode 107 before a string, and a stream of Redis 7.0 without entries that claims two.
+    let records = b"\x6b\x05\0\x01k\x01v\x13\x01s\0\x02\x07\0\0\0\0\0\x02\0";
+    target.import(&crate::file_of(records), &[], 0, "imported 2 keys");
+    assert_eq!(["GET k", "XLEN s"].map(|it| target.run(it).flat()), ["v", "0"]);
+}

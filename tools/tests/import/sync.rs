@@ -40,8 +40,9 @@ fn redis_loads_the_file_of_any_node() {
         assert!(download(address, "--user u --pass p --rdb").unwrap_err().contains("NOPERM"));
         converse(client, "ACL SETUSER u +sync +psync; AUTH u p; REPLCONF capa eof => OK");
         assert!(client.run("EXPORTBEGIN").unwrap().flat().starts_with("NOPERM"));
-        for command in ["SYNC", "PSYNC ? -1"] {
-            assert!(client.run(command).unwrap().flat().contains("no replication stream"));
+        for (command, code) in [("SYNC", "ERR"), ("PSYNC ? -1", "NOMASTERLINK")] {
+            let refusal = client.run(command).unwrap().flat();
+            assert!(refusal.starts_with(code) && refusal.contains("no replication stream"));
         }
     });
 }

@@ -102,6 +102,7 @@ impl<'a> Request<'a> {
             }
             "ft.create" => (0..0, Catalog::proposed(args)),
             "ft.config" => (0..0, None),
+            "ft._list" => return Ok(()),
             "ft.cursor" => (2..3, None),
             "ft.aliasadd" | "ft.aliasupdate" => (1..3, None),
             _ => (1..2, None),

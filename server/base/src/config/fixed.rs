@@ -37,8 +37,6 @@ pub const IMMUTABLE: &[&str] = &[
     "supervised",
     "syslog-enabled",
     "ts-num-threads",
-    "unixsocket",
-    "unixsocketperm",
 ];
 
 /// Case-insensitive.
@@ -141,8 +139,6 @@ pub static FIXED: &[Fixed] = fixed! {
     "ts-ignore-max-val-diff" = "0.000000": "TS.CREATE and TS.ADD set it for each series";
     "ts-num-threads" = "3": "--cores says how many threads there are";
     "ts-retention-policy" = "0": "TS.CREATE and TS.ADD set it for each series";
-    "unixsocket" = "": "clients connect over TCP";
-    "unixsocketperm" = "0";
 };
 
 #[cfg(test)]

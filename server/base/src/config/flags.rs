@@ -18,6 +18,7 @@ use super::fixed::FIXED;
 use super::join::Join;
 use super::nearest::nearest;
 use super::redis_conf::{self, is_redis_conf};
+use super::redis_files::{self, RedisFiles};
 use super::redis_flags::{self, Words};
 use super::settings::{self, PASSWORD, Setting, TOPICS};
 use super::{ClusterOptions, Config, Durability, rewrite};
@@ -36,6 +37,10 @@ pub struct Flags {
     from_env: NamedValues,
     /// Ignored redis-server flags.
     ignored: Vec<String>,
+    /// The patterns of `--include`.
+    includes: Vec<String>,
+    /// Some settings were written for Redis, whose default `dir` is the working directory.
+    is_for_redis: bool,
 }
 
 /// An invalid setting, with the remedy.
@@ -56,7 +61,8 @@ impl Flags {
         let command = command();
         let (arguments, ignored) = redis_flags::split(std::env::args_os(), flag_arity)
             .unwrap_or_else(|why| command.clone().error(ErrorKind::InvalidValue, why).exit());
-        Flags { ignored, ..Flags::from_matches(&command.get_matches_from(arguments)) }
+        let is_for_redis = !ignored.is_empty() || std::env::args_os().any(is_persistence_flag);
+        Flags { ignored, is_for_redis, ..Flags::from_matches(&command.get_matches_from(arguments)) }
     }
 
     fn from_matches(matches: &ArgMatches) -> Flags {
@@ -66,6 +72,7 @@ impl Flags {
             let words: Vec<&OsStr> = matches.get_many::<OsString>(name)?.map(|w| &**w).collect();
             Some((name.to_owned(), words.join(OsStr::new(" ")).into_vec()))
         };
+        let names = names.chain(redis_files::SETTINGS.map(|(name, _)| name));
         let values = names.chain(FIXED.iter().map(|fixed| fixed.name)).filter_map(words);
         let file = matches.get_one::<OsString>("config").map(PathBuf::from);
         let users = matches.get_many::<OsString>(USER).into_iter().flatten();
@@ -73,7 +80,9 @@ impl Flags {
             values.chain(users.map(|line| (USER.into(), line.clone().into_vec()))).collect();
         let is_from_env = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
         let from_env = values.iter().filter(|(name, _)| is_from_env(name)).cloned().collect();
-        Flags { file, values, from_env, ignored: Vec::new() }
+        let includes = matches.get_many::<OsString>(INCLUDE).into_iter().flatten();
+        let includes = includes.map(|pattern| pattern.to_string_lossy().into()).collect();
+        Flags { file, values, from_env, includes, ..Flags::default() }
     }
 
     /// Builds the effective configuration; `processors` is the number of available CPUs.
@@ -83,20 +92,27 @@ impl Flags {
 
     /// Like [`Flags::into_config`]. `default_cores` is asked unless `cores` or `cpus` is set.
     pub fn into_config_with(
-        self,
+        mut self,
         default_cores: impl FnOnce(&Config) -> usize,
     ) -> Result<Config, ConfigError> {
         let mut config = Config { cores: 0, fits_segments: true, ..Config::default() };
         log_ignored_settings("command line", &self.ignored);
-        if let Some(path) = &self.file {
-            let values = read_file(path)?;
+        let mut redis_files = RedisFiles::default();
+        redis_files.take_from(&mut self.values);
+        let names_dir = |values: &NamedValues| values.iter().any(|(name, _)| name == "dir");
+        let mut has_dir = names_dir(&self.values);
+        for path in &self.files()? {
+            let (mut values, is_for_redis) = read_file(path)?;
+            redis_files.take_from(&mut values);
+            self.is_for_redis |= is_for_redis;
+            has_dir |= names_dir(&values);
             let secrets = [PASSWORD, USER, settings::PASSPHRASE, settings::TOKEN];
             if values.iter().any(|(name, _)| secrets.contains(&name.as_str())) {
                 warn_if_public(path);
             }
             settings::take_all(&mut config, values).map_err(ConfigError)?;
-            config.file = Some(std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         }
+        config.file = self.file.map(|path| std::path::absolute(&path).unwrap_or(path));
         let rows = self.values.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
         config.told.overrides.flag_names = rows.map(|setting| setting.name).collect();
         settings::take_all(&mut config, self.values).map_err(ConfigError)?;
@@ -113,9 +129,35 @@ impl Flags {
         config.merge_cluster_options().map_err(ConfigError)?;
         config.access.read_users(&config.dir).map_err(ConfigError)?;
         check(&config)?;
+        if config.durability != Durability::None && !config.dir.join("node.toml").exists() {
+            redis_files.require_absent(&config.dir).map_err(ConfigError)?;
+            let here = Path::new(".");
+            if !has_dir && self.is_for_redis {
+                redis_files.require_absent(here).map_err(ConfigError)?;
+            } else if !has_dir && let Some(found) = redis_files.describe(here) {
+                tracing::warn!("starting empty: {found}");
+            }
+        }
         Ok(config)
     }
+
+    /// The configuration file, then the included ones.
+    fn files(&self) -> Result<Vec<PathBuf>, ConfigError> {
+        let mut files = Vec::from_iter(self.file.clone());
+        for pattern in &self.includes {
+            let explain = |error| ConfigError(format!("--include {pattern}: {error}"));
+            files.extend(expand_include(pattern).map_err(explain)?);
+        }
+        Ok(files)
+    }
 }
+
+fn is_persistence_flag(argument: OsString) -> bool {
+    let starts = |start: &&str| argument.as_encoded_bytes().starts_with(start.as_bytes());
+    ["--save", "--append", "--dbfilename"].iter().any(starts)
+}
+
+const INCLUDE: &str = "include";
 
 const ABOUT: &str =
     "A Redis-compatible in-memory database that acknowledges a write once it cannot be lost";
@@ -161,6 +203,8 @@ fn command() -> clap::Command {
                 .help_heading("Users")
                 .help("Initial ACL user; may be repeated"),
         )
+        .arg(flag(INCLUDE).action(ArgAction::Append).hide(true))
+        .args(redis_files::SETTINGS.map(|(name, _)| flag(name).hide(true)))
         .args(FIXED.iter().map(|fixed| flag(fixed.name).hide(true)))
 }
 
@@ -172,9 +216,10 @@ fn flag(name: &'static str) -> Arg {
 /// Whether there is such a flag, and how many words it takes.
 fn flag_arity(name: &str) -> Option<Words> {
     let setting = settings::find(name).filter(|setting| setting.is_told());
+    let names_file = ["config", INCLUDE].contains(&name) || redis_files::is_setting(name);
     match name == USER || setting.is_some_and(|setting| setting.form.ends_with('…')) {
         true => Some(Words::Some),
-        false => (name == "config" || setting.is_some()).then_some(Words::One),
+        false => (names_file || setting.is_some()).then_some(Words::One),
     }
 }
 
@@ -191,15 +236,16 @@ fn warn_if_public(path: &Path) {
     }
 }
 
-fn read_file(path: &Path) -> Result<NamedValues, ConfigError> {
+/// The settings, and whether the file has Redis's format.
+fn read_file(path: &Path) -> Result<(NamedValues, bool), ConfigError> {
     let shown = path.display();
     let bytes = std::fs::read(path)
         .map_err(|e| ConfigError(format!("cannot read the configuration file {shown}: {e}")))?;
     let text = decode_text(&bytes)
         .ok_or_else(|| ConfigError(format!("configuration file {shown}: it is not valid UTF-8")))?;
     let parsed = match is_redis_conf(&text) {
-        true => parse_redis_conf(&text),
-        false => parse_toml(&text),
+        true => parse_redis_conf(&text).map(|values| (values, true)),
+        false => parse_toml(&text).map(|values| (values, false)),
     };
     parsed.map_err(|e| ConfigError(format!("configuration file {shown}: {e}")))
 }
@@ -246,7 +292,8 @@ fn parse_redis_conf(text: &str) -> Result<NamedValues, String> {
         };
         files.into_iter().map(text).collect()
     };
-    let parsed = redis_conf::parse(text, &is_startup_setting, &read)?;
+    let is_setting = |name: &str| is_startup_setting(name) || redis_files::is_setting(name);
+    let parsed = redis_conf::parse(text, &is_setting, &read)?;
     log_ignored_settings("configuration file", &parsed.passed_over);
     Ok(parsed.settings)
 }
@@ -372,6 +419,9 @@ fn check_member(config: &Config) -> Result<(), ConfigError> {
     let refuse = |text: &str| Err(ConfigError(text.into()));
     if config.durability != Durability::Sync {
         return refuse("a cluster node supports --durability sync only");
+    }
+    if config.client_ports().next().is_none() {
+        return refuse("a cluster node needs a port or a tls-port beside its unixsocket");
     }
     Ok(())
 }

@@ -7,6 +7,7 @@
 //! - [`settings`]: the table that defines every setting. [`shared`]: cluster-wide settings.
 //! - [`fixed`]: Redis settings with a fixed value. [`totals`]: statistics that cores share.
 //! - [`redis_conf`], [`redis_flags`]: Redis's file format and command line.
+//! - `redis_files`: refuses a start beside Redis's data. [`unix_socket`]: its settings.
 //! - [`log_filter`]: log levels, set only by the environment.
 //! - [`rewrite`]: CONFIG REWRITE. [`nearest`]: suggestions for misspelled names.
 //! - [`memory_text`], [`output_limits`]: parsers for sizes and buffer limits.
@@ -29,6 +30,7 @@ pub mod multicore;
 pub mod nearest;
 pub mod output_limits;
 pub mod redis_conf;
+pub(crate) mod redis_files;
 mod redis_flags;
 pub mod rewrite;
 pub mod settings;
@@ -36,6 +38,7 @@ pub mod shared;
 mod tiering;
 pub mod tls;
 pub mod totals;
+pub mod unix_socket;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -55,6 +58,8 @@ use crate::limits::{
     CLIENTS_MAX, GROUP_ELECTION_TICKS, QUERY_BUFFER_BYTES_MAX, QUERY_BUFFER_BYTES_POSSIBLE,
     SLOWLOG_ENTRIES_MAX,
 };
+
+const DIR_DEFAULT: &str = "quoring-data";
 
 /// When a write is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -311,7 +316,7 @@ impl Default for Config {
             catch_up_bytes_per_second: crate::limits::CATCH_UP_BYTES_PER_SECOND,
             bind: vec![IpAddr::from([127, 0, 0, 1])],
             metrics: MetricsPort::default(),
-            dir: PathBuf::from("quoring-data"),
+            dir: PathBuf::from(DIR_DEFAULT),
             cores: 1,
             multicore: multicore::Multicore::default(),
             shards: None,
@@ -370,6 +375,18 @@ impl Default for Config {
 }
 
 impl Config {
+    /// The socket's path and mode. As in Redis, a relative path starts in `dir`, if that was given.
+    pub fn unix_socket(&self) -> Option<(PathBuf, u32)> {
+        let unix_socket::UnixSocket { path, mode } = &self.multicore.unix_socket;
+        let has_dir = self.dir.as_os_str() != DIR_DEFAULT;
+        (!path.is_empty()).then(|| (if has_dir { self.dir.join(path) } else { path.into() }, *mode))
+    }
+
+    /// `port 0` closes the plain port if clients have another way in.
+    pub fn has_plain_port(&self) -> bool {
+        self.port != 0 || self.tls.port == 0 && self.multicore.unix_socket.path.is_empty()
+    }
+
     /// Whether the node is part of a cluster, or was.
     pub fn is_member(&self) -> bool {
         self.cluster.is_some()

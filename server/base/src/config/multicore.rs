@@ -6,6 +6,7 @@ use engine::keyspace::event_stream::EventStreams;
 use engine::types::series::links::LinkTable;
 
 use super::totals::NodeTotals;
+use super::unix_socket::UnixSocket;
 
 /// Linux supports no more.
 const CPUS_MAX: usize = 8192;
@@ -15,6 +16,7 @@ const CPUS_MAX: usize = 8192;
 pub struct Multicore {
     /// The CPUs for the cores, ascending. Empty: the server chooses.
     pub cpus: Vec<usize>,
+    pub(super) unix_socket: UnixSocket,
     /// Whether a connection's writes to different shards survive as a prefix (ADR 90).
     pub orders_writes: bool,
     /// Commands for one other core after which a connection moves there (ADR 93). 0: never.
@@ -33,6 +35,7 @@ impl Default for Multicore {
     fn default() -> Multicore {
         Multicore {
             cpus: Vec::new(),
+            unix_socket: UnixSocket::default(),
             orders_writes: true,
             client_move_threshold: 1000,
             event_streams: EventStreams::default(),

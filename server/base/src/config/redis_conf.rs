@@ -60,7 +60,7 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
     ("syslog-", "the log goes to standard error"),
     ("tcp-backlog", "the system maximum is used"),
     ("tls-", "docs/operate/encryption.md lists the settings of TLS"),
-    ("unixsocketgroup", ""),
+    ("unixsocketgroup", "the socket takes the group of a setgid directory"),
     ("vset-", ""),
 ];
 
@@ -120,8 +120,9 @@ pub fn parse(
 fn check_ports(parsed: &ParsedConf) -> Result<(), String> {
     let last = |wanted: &str| parsed.settings.iter().rfind(|(name, _)| name == wanted);
     let is_off = |(_, value): &(String, Vec<u8>)| value == b"0";
-    match last("port").is_some_and(is_off) && last("tls-port").is_none_or(is_off) {
-        true => Err("port 0 needs a tls-port: unixsocket is not supported".into()),
+    let has_socket = last("unixsocket").is_some_and(|(_, path)| !path.is_empty());
+    match !has_socket && last("port").is_some_and(is_off) && last("tls-port").is_none_or(is_off) {
+        true => Err("port 0 needs a tls-port or a unixsocket".into()),
         false => Ok(()),
     }
 }
@@ -188,6 +189,12 @@ pub fn take(
     if is_fixed_value {
         return Ok(Some(""));
     }
+    if name == "loadmodule" && is_built_in(value.split(' ').next().unwrap_or_default()) {
+        return match value.contains(' ') {
+            true => Err("this module is built in, and takes no arguments. Leave them out".into()),
+            false => Ok(Some("the module is built in")),
+        };
+    }
     let is_unset = value.is_empty() || name.ends_with("of") && value == "no one";
     if let Some((_, why)) = REJECTED.iter().find(|(known, _)| *known == name) {
         return match is_unset {
@@ -227,6 +234,13 @@ pub fn take(
         tracing::warn!("unknown setting '{name}' is ignored; did you mean '{}'?", similar.name);
     }
     Ok(Some(advice))
+}
+
+fn is_built_in(module_path: &str) -> bool {
+    const NAMES: [&str; 7] =
+        ["redisearch", "rejson", "redisbloom", "redistimeseries", "search", "json", "valkey_bloom"];
+    let file = module_path.rsplit('/').next().unwrap_or_default();
+    file.trim_start_matches("lib").strip_suffix(".so").is_some_and(|name| NAMES.contains(&name))
 }
 
 /// Redacts a line for an error message.
@@ -360,13 +374,15 @@ mod tests {
             ("port 1\nuser a \">secret", "line 2, 'user': a quote is not closed"),
             ("rename-command FLUSHALL \"\"", "commands cannot be renamed"),
             ("replicaof 10.0.0.1 6379", "replicating from Redis"),
+            ("loadmodule /opt/graph.so", "modules cannot be loaded"),
+            ("loadmodule redistimeseries.so RETENTION_POLICY 20", "takes no arguments"),
             ("databases 32", "16 databases"),
             ("requirpass secret", "'requirpass': unknown setting"),
             ("prot 7000", "unknown setting"),
             ("requirepass \"open", "a quote is not closed"),
             ("requirepass my'word", "a quote is not closed"),
             ("requirepass foo # my password", "one value is expected"),
-            ("port 0", "unixsocket is not supported"),
+            ("port 0", "needs a tls-port or a unixsocket"),
             ("include c.conf", "line 1, 'include c.conf': there is no such file"),
             ("include itself.conf", "include cycle"),
         ] {

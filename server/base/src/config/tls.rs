@@ -22,7 +22,7 @@ impl Config {
 
     /// The plain port and the TLS port, as far as they exist.
     pub fn client_ports(&self) -> impl Iterator<Item = u16> + use<> {
-        let plain = Some(self.port).filter(|_| !self.is_tls_only());
+        let plain = Some(self.port).filter(|_| self.has_plain_port());
         plain.into_iter().chain(Some(self.tls.port).filter(|port| *port != 0))
     }
 

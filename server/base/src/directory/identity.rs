@@ -21,6 +21,7 @@ use super::error::StartError;
 use super::origin::{Origin, write_whole};
 use crate::config::Config;
 use crate::config::cluster::{Cluster, Token};
+use crate::config::redis_files::RedisFiles;
 use crate::limits::ELECTION_TIMEOUT_MS;
 use crate::machine::online_split::SplitHistory;
 use crate::machine::split::SplitPlan;
@@ -70,20 +71,6 @@ pub struct Identity {
     pub keyring: Keyring,
 }
 
-/// Rejects a Redis data directory: the operator would expect its data to be served.
-fn reject_redis_directory(directory: &Path) -> Result<(), String> {
-    const FILES: [&str; 3] = ["dump.rdb", "appendonlydir", "appendonly.aof"];
-    match FILES.iter().find(|name| directory.join(name).exists()) {
-        None => Ok(()),
-        Some(found) => Err(format!(
-            "{} has the data of a Redis or Valkey ({found}), which this server does not read. \
-             Nothing was changed. Name another --dir, and load an RDB file into the running \
-             server with quoring-ctl import: see docs/operate/migration.md",
-            directory.display()
-        )),
-    }
-}
-
 /// How long a node must wait at startup after its election timeout was lowered. A leader may still
 /// hold a lease based on this node's promise under the old timeout, which the new timeout would end
 /// too early (`docs/adr/0017`).
@@ -128,7 +115,7 @@ impl Identity {
                         "{shown} is missing, but there are logs beside it; restore it from a backup"
                     ));
                 }
-                reject_redis_directory(directory)?;
+                RedisFiles::default().require_absent(directory)?;
                 let identity = match cluster {
                     Some(cluster) => Identity {
                         cluster: cluster.id,

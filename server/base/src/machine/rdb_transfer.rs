@@ -149,6 +149,9 @@ impl File {
             state => return (state == b"end").then_some(()),
         }
         if reader.values.system.revision() > 0 {
+            if has_keys {
+                self.writer.add_indexes(&reader.values.system);
+            }
             self.writer.add_libraries(&std::mem::take(&mut reader.values.system));
         }
         self.shards.push_back(reader);

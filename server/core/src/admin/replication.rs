@@ -226,13 +226,6 @@ pub(crate) fn replicaof(
     });
 }
 
-/// Refuses a Redis replica that requests a replication stream.
-pub(crate) fn reject_replication_stream(connection: &mut Connection) {
-    let text = "ERR this server sends no replication stream: quoring-ctl export writes an RDB \
-                file, and --nodes or --join form a cluster";
-    connection.reply(|reply| reply.error(text));
-}
-
 pub(crate) fn role(
     context: &Context,
     replication: &Replication,

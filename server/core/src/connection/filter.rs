@@ -304,6 +304,7 @@ pub(crate) fn flags_of(connection: &Connection) -> String {
         (tracking.is_some() || upstream.is_tracking, 't'),
         (connection.listening.is_redirect_broken, 'R'),
         (is_broadcast || upstream.is_tracking && upstream.is_broadcast, 'B'),
+        (connection.peer == base::config::unix_socket::ADDRESS, 'U'),
         (connection.reads_replica, 'r'),
         (connection.no_evict, 'e'),
         (connection.no_touch, 'T'),

@@ -38,7 +38,7 @@ use crate::replica::leadership::Admission;
 use crate::routes::trip::alignment::are_aligned;
 use crate::routes::tunnel::redirect::redirect_to_core;
 use crate::routes::tunnel::session;
-use engine::search::{command_of, deletes_documents, new_default_dialect};
+use engine::search::{deletes_documents, new_default_dialect};
 
 impl Core {
     /// One command of a client: checked, then run here, sent to where it runs, or queued.
@@ -288,11 +288,8 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        if spec.has(INDEX)
-            && let Some(command) = command_of(spec)
-            && !crate::routes::search::needs_all_shards(self, connection, spec, args)
-        {
-            return crate::routes::search::start(self, connection, (spec, command), args);
+        if spec.has(INDEX) && crate::routes::search::try_start(self, connection, spec, args) {
+            return;
         }
         if self.store.shards.count() == 1 && self.store.shards.holds(0) {
             return self.run_locally(connection, spec, args, &[0]);

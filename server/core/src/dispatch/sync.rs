@@ -10,7 +10,6 @@ use base::machine::large::LargeWork;
 use base::machine::rdb_transfer::{Next, RdbTransfer};
 use engine::args::{Args, OwnedArgs};
 
-use crate::admin::replication::reject_replication_stream;
 use crate::clients::note_sending;
 use crate::connection::session::{SessionChange, SessionFlag};
 use crate::connection::waiting::Waiting;
@@ -28,11 +27,23 @@ const PENDING_OUTPUT_ERROR: &str = "ERR SYNC and PSYNC are invalid with pending 
 pub(crate) fn command(core: &mut Core, connection: &mut Connection, name: &str, args: Args<'_>) {
     match name {
         "replconf" => replconf(connection, args),
-        "sync" if connection.sync.is_rdb_only && connection.sync.supports_eof_marker => {
+        // `redis-cli --rdb` announces both, and `--cluster backup` neither. A replica announces
+        // only the marker.
+        "sync" if connection.sync.is_rdb_only == connection.sync.supports_eof_marker => {
             begin_transfer(core, connection)
         }
-        _ => reject_replication_stream(connection),
+        // After any other code, a replica tries SYNC and then reconnects without a pause.
+        "psync" => reject_replica(connection, "NOMASTERLINK"),
+        _ => reject_replica(connection, "ERR"),
     }
+}
+
+fn reject_replica(connection: &mut Connection, code: &str) {
+    let text = format!(
+        "{code} this server sends no replication stream: quoring-ctl export writes an RDB file, \
+         and --nodes or --join form a cluster"
+    );
+    connection.reply(|reply| reply.error(text));
 }
 
 fn replconf(connection: &mut Connection, args: Args<'_>) {
@@ -47,7 +58,7 @@ fn replconf(connection: &mut Connection, args: Args<'_>) {
             (b"rdb-filter-only", b"functions") => connection.sync.omits_keys = true,
             // Sent by valkey-cli.
             (b"version", _) => {}
-            _ => return reject_replication_stream(connection),
+            _ => return reject_replica(connection, "ERR"),
         }
     }
     connection.reply_ok();

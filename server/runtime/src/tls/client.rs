@@ -68,13 +68,26 @@ impl Connector {
 
     /// The first read or write makes the handshake, within the socket's timeouts.
     pub fn secure(&self, socket: TcpStream, host: &str) -> Result<Stream, TlsError> {
-        let name = self.server_name.as_deref().unwrap_or(host);
-        let name = ServerName::try_from(name.to_owned())
-            .map_err(|_| TlsError(format!("'{name}' cannot be the name in a certificate")))?;
+        let name = server_name(self.server_name.as_deref().unwrap_or(host))?;
         let connection = ClientConnection::new(self.config.clone(), name);
         let connection = connection.map_err(|error| explain(&error, "server"))?;
         Ok(Box::new(TlsStream(StreamOwned::new(connection, socket))))
     }
+}
+
+/// Checks a server's certificate and key as a client of `name` would, which trusts `ca_file`.
+pub fn check_server_files(settings: &TlsSettings, name: &str) -> Result<(), TlsError> {
+    let TlsSettings { cert_file, key_file, key_password, ca_file, .. } = settings;
+    let chain = read_identity(cert_file, key_file, key_password)?.cert;
+    let trust = ServerTrust::new(read_certificates(ca_file.as_ref())?, &provider(settings)?);
+    let name = server_name(name)?;
+    let verified = trust.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());
+    verified.map(drop).map_err(|error| TlsError(format!("{cert_file}: {error}")))
+}
+
+fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
+    ServerName::try_from(name.to_owned())
+        .map_err(|_| TlsError(format!("'{name}' cannot be the name in a certificate")))
 }
 
 struct TlsStream(StreamOwned<ClientConnection, TcpStream>);

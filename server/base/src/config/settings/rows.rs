@@ -14,6 +14,7 @@ use super::values::{
 };
 use super::{Config, Durability, SetError, Setting};
 use crate::config::output_limits::ClientMemory;
+use crate::config::unix_socket::parse_mode;
 use crate::limits::KEEPALIVE_S_MAX;
 use crate::limits::LOG_WRITES_IN_FLIGHT_MAX;
 
@@ -45,7 +46,7 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "port",
         "PORT",
-        "Client port; 0: any free port, or disabled if `tls-port` is set",
+        "Client port; 0: any free port, or disabled if `tls-port` or `unixsocket` is set",
         |c| c.port.to_string(),
         Text(|c, v| put(&mut c.port, number(v, 0, u16::MAX.into()))),
     ),
@@ -55,6 +56,20 @@ static SERVER: &[Setting] = &[
         "Addresses to listen on; `*` stands for all",
         |c| c.bind.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
         Text(|c, v| put(&mut c.bind, addresses(v))),
+    ),
+    Setting::new(
+        "unixsocket",
+        "PATH",
+        "Unix socket for clients",
+        |c| c.multicore.unix_socket.path.clone(),
+        Text(|c, v| put(&mut c.multicore.unix_socket.path, Ok(v.into()))),
+    ),
+    Setting::new(
+        "unixsocketperm",
+        "OCTAL",
+        "Mode of that socket, such as 770; 0: by the umask",
+        |c| format!("{:o}", c.multicore.unix_socket.mode),
+        Text(|c, v| put(&mut c.multicore.unix_socket.mode, parse_mode(v))),
     ),
     Setting::new(
         "metrics-port",

@@ -5,9 +5,10 @@
 //! Gain: no shard leaves its core, and other commands run between the slices of a query.
 //!
 //! - `origin`: the client's core. `tasks`: a shard's core. `remote`: shards of other nodes.
-//! - `idle`: drops TEMPORARY indexes.
+//! - `idle`: drops TEMPORARY indexes. `libraries`: replies for Valkey's clients.
 
 pub(crate) mod idle;
+mod libraries;
 pub mod messages;
 mod origin;
 mod remote;
@@ -21,7 +22,7 @@ use engine::command::spec::{CommandSpec, flag};
 use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Shard;
 use engine::reply::Reply;
-use engine::search::{Catalog, definition_edits, write_edit_reply};
+use engine::search::{Catalog, command_of, definition_edits, write_edit_reply};
 use engine::system::{SYSTEM_SHARD, Section};
 use engine::tier::Mode;
 use replication::buggify::{self, Point};
@@ -29,7 +30,7 @@ use replication::fault::{Fault, is_injected};
 use search::Budget;
 use search::request::Command;
 
-pub(crate) use origin::{needs_all_shards, on_merged, start};
+pub(crate) use origin::on_merged;
 
 use self::messages::SearchMessage;
 use self::state::{OVERSHOOT_DIVISOR, Requester, SLICE_NS, TICK_NS, Task};
@@ -129,6 +130,26 @@ impl Core {
     }
 }
 
+/// Takes a command with the flag `INDEX`. False if it must go the ordinary way.
+#[inline(never)]
+pub(crate) fn try_start(
+    core: &mut Core,
+    connection: &mut Connection,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+) -> bool {
+    match command_of(spec) {
+        Some(command) if !origin::needs_all_shards(core, connection, spec, args) => {
+            origin::start(core, connection, (spec, command), args)
+        }
+        None if spec.name == "ft._list" && libraries::is_glide(connection) => {
+            core.execute_server_command(connection, (spec, args), false, libraries::list_indexes)
+        }
+        _ => return false,
+    }
+    true
+}
+
 /// Runs FT.CURSOR, or a command that edits index definitions, synonyms or dictionaries.
 pub(crate) fn command(
     core: &mut Core,
@@ -155,6 +176,11 @@ pub(crate) fn command(
         edits.and_then(|edits| check_documents_fit(core, system_shard, spec, args).map(|()| edits));
     match edits.and_then(|edits| system::edit(core, Section::Indexes, edits)) {
         Ok(()) => connection.reply(|reply| reply.raw(&bytes)),
+        Err(error) if spec.name == "ft.dropindex" => {
+            let catalog = &core.context.settings.catalog;
+            let error = libraries::explain_missing(connection, catalog, args.at(1), error);
+            connection.reply(|reply| reply.error(error.0))
+        }
         Err(error) => connection.reply(|reply| reply.error(error.0)),
     }
 }

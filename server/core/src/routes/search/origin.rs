@@ -19,6 +19,7 @@ use search::meter::CANCELLED;
 use search::request::Command;
 use search::rows::Partial;
 
+use super::libraries::{explain_missing, reply_protocol};
 use super::messages::{CursorRequest, Failure, Query, SearchMessage};
 use super::state::{PendingQuery, QUERIES_MAX, SLICE_NS, cursors, too_many_queries_error};
 use crate::admin::permissions::log_denial;
@@ -72,7 +73,11 @@ pub(crate) fn start(
     };
     let mut request = match request {
         Ok(request) => request.with_memory_check(core.context.settings.can_spare),
-        Err(error) => {
+        Err(mut error) => {
+            if command != Command::Labels {
+                let catalog = &core.context.settings.catalog;
+                error = explain_missing(connection, catalog, args.at(1), error);
+            }
             return core.execute_server_command(connection, (spec, args), false, |_, client| {
                 client.reply(|it| it.error(error.0))
             });
@@ -111,7 +116,7 @@ pub(crate) fn start_cursor(
             let request = CursorRequest {
                 cursor,
                 index_id: schema.id,
-                protocol: connection.protocol,
+                protocol: reply_protocol(connection, spec),
                 count: count.map(|it| it as usize),
                 is_deletion: args.is(1, "del"),
             };
@@ -135,7 +140,7 @@ fn suspend_client(core: &mut Core, connection: &mut Connection, spec: &'static C
     let pending = PendingQuery {
         conn: connection.id,
         spec,
-        protocol: connection.protocol,
+        protocol: reply_protocol(connection, spec),
         began_ns,
         query: None,
         pending_shards: 0,

@@ -133,6 +133,14 @@ impl Environment {
     }
 }
 
+/// The id and secret of a credentials file's default profile, unless they are temporary.
+pub fn lasting_access_key(text: &str) -> Option<[String; 2]> {
+    let mut profile = Environment::default();
+    profile.add_profile(text, "default");
+    let key = [profile.get("aws_access_key_id")?, profile.get("aws_secret_access_key")?];
+    profile.get("aws_session_token").is_none().then(|| key.map(String::from))
+}
+
 /// A file in UTF-8, or in the UTF-16 that PowerShell writes.
 pub fn read_text(path: &Path) -> Result<String> {
     let failure = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());

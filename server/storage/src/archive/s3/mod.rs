@@ -11,6 +11,8 @@ pub(crate) mod environment;
 mod multipart;
 pub(crate) mod signature;
 
+pub use environment::{lasting_access_key, read_text};
+
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
