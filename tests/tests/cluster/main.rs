@@ -26,6 +26,7 @@ mod moves;
 mod network;
 mod online_splits;
 mod order;
+mod plan;
 mod safeguards;
 mod scripts;
 mod search;

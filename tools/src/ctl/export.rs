@@ -44,9 +44,9 @@ pub struct Options {
     file: PathBuf,
     /// The oldest server that is to load it: redis-7.0 or redis-7.2 (also Valkey); redis-7.4,
     /// valkey-9 or valkey-9.1, with the expiry times of hash fields; redis-8.8, with those and the
-    /// idempotent ids of streams
-    #[arg(long, default_value = "redis-7.2", value_parser = parse_format)]
-    format: Target,
+    /// idempotent ids of streams [default: redis-7.2, with exit code 1 if that loses any of these]
+    #[arg(long, value_parser = parse_format)]
+    format: Option<Target>,
     /// Rate limit in megabytes per second
     #[arg(long, value_name = "MB")]
     rate: Option<NonZeroU32>,
@@ -60,6 +60,8 @@ struct Target {
     format: Format,
     has_new_listpacks: bool,
 }
+
+const DEFAULT_TARGET: Target = Target { format: Format::Redis72, has_new_listpacks: false };
 
 /// The snapshot that the server holds.
 struct Snapshot {
@@ -126,6 +128,11 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
             writeln!(out, "warning: {count} {loss}; see --format")?;
         }
     }
+    let is_whole = counts.without_field_deadlines + counts.without_idempotent_ids == 0;
+    if !is_whole && options.format.is_none() {
+        writeln!(out, "--format redis-8.8 keeps them, and --format redis-7.2 accepts the loss")?;
+        return Ok(false);
+    }
     Ok(true)
 }
 
@@ -190,7 +197,7 @@ fn write_once(
         sizes.keys.iter_mut().zip(shard.keys).for_each(|(sum, more)| *sum += more);
     }
     let style = ProgressStyle::with_template("exporting {wide_bar} {pos}/{len} keys {eta}")?;
-    let Target { format, has_new_listpacks } = options.format;
+    let Target { format, has_new_listpacks } = options.format.unwrap_or(DEFAULT_TARGET);
     let mut output = Output {
         file,
         writer: FileWriter::new(format, snapshot.at_ms, sizes)
@@ -246,9 +253,11 @@ impl Output<'_> {
             if values.system.revision() > 0 {
                 if !values.system.table(engine::system::Section::Indexes).is_empty() {
                     eprintln!(
-                        "quoring-ctl: warning: the file has no search indexes or dictionaries"
+                        "quoring-ctl: note: Redis and Valkey skip this file's search indexes and \
+                         dictionaries; quoring-ctl import loads them"
                     );
                 }
+                writer.add_indexes(&values.system);
                 writer.add_libraries(&std::mem::take(&mut values.system));
             }
             bar.set_position(writer.counts.written);

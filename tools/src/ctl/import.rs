@@ -210,7 +210,7 @@ fn load(
     hint_at_interrupt(hint)?;
     // A restore has a marker of its own.
     if !options.is_restore {
-        target.retry(|server| marker(server).begin(0))?;
+        target.retry(|server| RestoreMarker::new(server, "import").begin(0))?;
     }
     let mut transfer = Transfer {
         support,
@@ -237,7 +237,8 @@ fn load(
     });
     let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {hint}"))?;
     if !options.is_restore {
-        target.retry(|server| marker(server).finish())?;
+        target.retry_printing(out, |server, out| transfer.support.create_indexes(server, out))?;
+        target.retry(|server| RestoreMarker::new(server, "import").finish())?;
     }
     transfer.progress.remove()?;
     report(&transfer, count, summary, out)?;
@@ -250,10 +251,6 @@ fn load(
         }
     }
     Ok(transfer.unmerged_count == 0 || options.skip_unsupported)
-}
-
-fn marker(server: &Server) -> RestoreMarker<'_> {
-    RestoreMarker { server, command: "import".into() }
 }
 
 fn report(
@@ -337,6 +334,7 @@ fn check(
             Ok(())
         },
     )?;
+    support.add_indexes(source).into_iter().for_each(|it| summary.count_unsupported(it));
     Ok(())
 }
 

@@ -5,9 +5,12 @@
 //! - `options`: the flags. `shard`: the source's primaries. `feed`: a way to follow one.
 //! - `psync`, with `receiver`: as a replica. `scan`, with `events`: as a client.
 //! - `survey`: the unsupported keys of a source without a snapshot.
+//! - `indexes`, with `definition`: search indexes.
 
+mod definition;
 mod events;
 mod feed;
+mod indexes;
 mod options;
 mod psync;
 mod receiver;
@@ -21,11 +24,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use engine::rdb::file::Record;
 use feed::Feed;
+use indexes::Indexes;
 pub use options::Options;
 use psync::Psync;
 use scan::Scan;
 use shard::Shard;
-use survey::require_supported;
+use survey::{require_supported, require_waiver};
 
 use super::client::{self, Link, Server};
 use super::event_streams::count_existing;
@@ -52,7 +56,7 @@ const PAUSE_MS: &str = "31536000000";
 
 struct Migration<'a, W> {
     options: &'a Options,
-    indexes: super::indexes::CopiedIndexes,
+    indexes: Indexes,
     shards: Vec<Shard>,
     feeds: Vec<Box<dyn Feed>>,
     /// During a cut-over, a connection to each shard.
@@ -119,6 +123,8 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
         let mut link = shard.connect()?;
         let info = shard::info(&mut link, "default")?;
         ensure!(info.data_id().ok() != Some(target.data_id()?), "the source is the target");
+        let is_quoring = info.text("quoring_version").is_ok();
+        ensure!(options.scan || !is_quoring, "Quoring serves no PSYNC: use --scan");
         if !options.no_pause {
             let paused = link.ask(&["CLIENT", "PAUSE", "0", "WRITE"]);
             paused.context("CLIENT PAUSE fails (see --no-pause)")?;
@@ -135,7 +141,18 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
         "the target's keys are not those of an unfinished migration. After a cut-over they \
          include writes that the source lacks. To delete them anyway, add --yes-delete-live-data"
     );
-    require_supported(refused_count).map(|()| shards)
+    require_supported(refused_count)?;
+    check_omissions(options, &mut shards, support).map(|()| shards)
+}
+
+/// Looks for what cannot be copied, other than keys.
+fn check_omissions(options: &Options, shards: &mut [Shard], target: Support) -> Result<()> {
+    let indexes = Indexes::read(&mut shards[0].connect()?).context("search indexes")?;
+    let mut omissions = indexes.check(target);
+    for shard in shards.iter_mut().filter(|_| options.scan) {
+        omissions.extend(survey::beyond_dump(shard.connect()?).context(shard.name())?);
+    }
+    require_waiver(options, &omissions)
 }
 
 fn target_support(replay: &mut Replay) -> Result<Support> {
@@ -236,12 +253,17 @@ impl<W: Write> Migration<'_, W> {
         if !cut_over {
             self.report(&format!("following; to cut over: touch {}", cut_over_file.display()));
         }
+        let mut is_checked = false;
         loop {
             self.step(replay)?;
-            if self.is_following()
-                && (*cut_over || cut_over_file.exists())
-                && self.is_ready(replay)?
-            {
+            if !self.is_following() || !(*cut_over || cut_over_file.exists()) {
+                continue;
+            }
+            if !std::mem::replace(&mut is_checked, true) {
+                replay.settle()?;
+                check_omissions(self.options, &mut self.shards, target_support(replay)?)?;
+            }
+            if self.is_ready(replay)? {
                 return self.cut_over(replay);
             }
         }
@@ -249,13 +271,11 @@ impl<W: Write> Migration<'_, W> {
 
     fn copy_indexes(&mut self, replay: &mut Replay) -> Result<()> {
         replay.settle()?;
-        let lines = replay.failover().retry(|target| {
-            // As text, it is not mistaken for an outage of the target.
-            let mut source = self.shards[0].connect().map_err(|error| anyhow!("{error:#}"))?;
-            self.indexes.refresh(&mut source, target)
-        });
-        lines.context("search indexes")?.iter().for_each(|line| self.report(line));
-        Ok(())
+        let indexes = Indexes::read(&mut self.shards[0].connect()?).context("search indexes")?;
+        let omissions = replay.failover().retry(|target| indexes.copy(&self.indexes, target));
+        indexes.changes(&self.indexes).iter().for_each(|it| self.report(&format!("index: {it}")));
+        self.indexes = indexes;
+        require_waiver(self.options, &omissions.context("search indexes")?)
     }
 
     fn is_following(&self) -> bool {

@@ -249,6 +249,10 @@ impl Mirror<'_> {
         if let Some(records) = shadow.records()
             && let Err(error) = indexes::restore(records, self.server, &mut self.out)
         {
+            ensure!(
+                self.options.skip_unsupported,
+                "{error:#}. There was no cut-over; --skip-unsupported leaves the indexes out"
+            );
             self.report(&format!("search indexes are NOT COPIED: {error:#}"))?;
         }
         self.target.release()?;

@@ -4,6 +4,7 @@
 //! - [`client`]: the RESP client. `failover`: retries. [`doctor`]: measures a machine.
 //! - [`effects`]: formats logged effects.
 //! - [`nodes`]: membership. [`token`]: rotates the cluster token.
+//! - [`plan`]: sets up a secure cluster.
 //! - [`can_stop`]: whether the cluster tolerates the loss of a node.
 //! - [`shards`]: spread leaders and shard moves. [`masters`]: each slot's leader.
 //! - [`grow`]: converts a standalone server to a cluster. [`split`]: adds shards.
@@ -53,6 +54,7 @@ pub mod nodes;
 mod operator;
 pub mod owner;
 pub mod parallel;
+pub mod plan;
 pub mod promote;
 pub mod rescue;
 pub mod restore;

@@ -1,6 +1,6 @@
 //! `quoring-ctl restore`: restores an archive's cut (restore point) to a new directory or a server.
 
-mod cluster;
+pub(super) mod cluster;
 pub(super) mod delivery;
 
 use std::io::Write;

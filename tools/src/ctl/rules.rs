@@ -71,7 +71,21 @@ fn find_crossing(server: &Server, shard_count: usize) -> Result<Option<String>> 
     let mut link = Link::open(server)?;
     let info = Info::parse(&link.ask(&["INFO"])?.text()?);
     let shard_of = |key: &[u8]| shard_of_slot(slot_of(key), shard_count);
-    for db in info.databases().filter(|_| may_have_rules(&info)) {
+    let databases = info.databases().filter(|_| may_have_rules(&info));
+    find(link, databases, |source, destination| shard_of(source) != shard_of(destination))
+}
+
+pub fn find_any(mut link: Link) -> Result<Option<String>> {
+    let info = Info::parse(&link.ask(&["INFO", "keyspace"])?.text()?);
+    find(link, info.databases(), |_, _| true)
+}
+
+fn find(
+    mut link: Link,
+    databases: impl Iterator<Item = u16>,
+    is_wanted: impl Fn(&[u8], &[u8]) -> bool,
+) -> Result<Option<String>> {
+    for db in databases {
         link.ask(&["SELECT", &db.to_string()])?;
         let mut cursor = Some(String::from("0"));
         while let Some(at) = cursor {
@@ -80,7 +94,7 @@ fn find_crossing(server: &Server, shard_count: usize) -> Result<Option<String>> 
             for key in keys.items()? {
                 let key = key.bytes()?;
                 if let Some(source) = source_of(&mut link, &key)?
-                    && shard_of(&source) != shard_of(&key)
+                    && is_wanted(&source, &key)
                 {
                     return Ok(Some(describe(db, &source, &key)));
                 }

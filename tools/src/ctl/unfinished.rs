@@ -32,6 +32,10 @@ pub struct RestoreMarker<'a> {
 }
 
 impl RestoreMarker<'_> {
+    pub(super) fn new<'a>(server: &'a Server, command: &str) -> RestoreMarker<'a> {
+        RestoreMarker { server, command: command.into() }
+    }
+
     /// The cut of an interrupted run of the same command.
     pub fn interrupted_cut(&self) -> Result<Option<u64>> {
         match query(self.server, &["HGET", RESTORES, &self.command])? {

@@ -4,6 +4,7 @@
 mod aof;
 mod dictionaries;
 mod failover;
+mod indexes;
 mod migrate;
 mod newer;
 mod redis;

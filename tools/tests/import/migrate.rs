@@ -46,7 +46,7 @@ impl Migration {
     }
 
     #[track_caller]
-    fn await_line(&mut self, part: &str) {
+    pub fn await_line(&mut self, part: &str) {
         await_that(|| self.log().contains(part) || self.process.0.try_wait().unwrap().is_some());
         assert!(self.log().contains(part), "no {part}");
     }
@@ -57,7 +57,7 @@ impl Migration {
         assert_eq!(self.process.0.wait().unwrap().code(), Some(code));
     }
 
-    fn ask_for_cut_over(&self) {
+    pub fn ask_for_cut_over(&self) {
         File::create(self.directory.path().join("cut-over")).unwrap();
     }
 

@@ -28,28 +28,36 @@ pub struct Location {
 pub struct StoreFlags {
     /// The address of the S3 server
     #[arg(long, value_name = "URL")]
+    #[arg(env = "QUORING_ARCHIVE_ENDPOINT")]
     archive_endpoint: Option<String>,
     /// The region of the bucket
     #[arg(long, value_name = "NAME")]
+    #[arg(env = "QUORING_ARCHIVE_REGION")]
     archive_region: Option<String>,
     /// Use path-style S3 requests
     #[arg(long, value_name = "WORD", ignore_case = true, default_value = "auto")]
+    #[arg(env = "QUORING_ARCHIVE_PATH_STYLE")]
     archive_path_style: PathStyle,
     /// Checksum algorithm for S3 uploads
     #[arg(long, value_name = "WORD", ignore_case = true, default_value = "crc32c")]
+    #[arg(env = "QUORING_ARCHIVE_CHECKSUM")]
     archive_checksum: Checksum,
     /// Server-side encryption to request for S3 uploads
     #[arg(long, value_name = "AES256|aws:kms|aws:kms:dsse", value_parser = parse_sse)]
+    #[arg(env = "QUORING_ARCHIVE_SSE")]
     archive_sse: Option<String>,
     /// The KMS key for server-side encryption
     #[arg(long, value_name = "KEY")]
+    #[arg(env = "QUORING_ARCHIVE_SSE_KMS_KEY_ID")]
     archive_sse_kms_key_id: Option<String>,
     /// CA certificates for verifying the S3 server
     #[arg(long, value_name = "FILE")]
+    #[arg(env = "QUORING_ARCHIVE_CA_FILE")]
     archive_ca_file: Option<String>,
     /// Without other credentials for S3, ask EC2's instance metadata
     #[arg(long, value_name = "no|yes|URL", default_value = "no")]
     #[arg(value_parser = parse_instance_metadata)]
+    #[arg(env = "QUORING_ARCHIVE_INSTANCE_METADATA")]
     archive_instance_metadata: Option<String>,
 }
 

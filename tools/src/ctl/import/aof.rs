@@ -62,6 +62,7 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         .add_dictionaries(&support)
         .and_then(|()| files.iter_mut().try_for_each(|source| send(source, &support, &mut replay)));
     replay.end(sent).map_err(|error| anyhow!("{error:#}; FLUSHALL before the next import"))?;
+    support.create_indexes(server, out)?;
     Ok(writeln!(out, "imported {amount}").map(|()| true)?)
 }
 

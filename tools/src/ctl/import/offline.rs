@@ -81,6 +81,7 @@ fn pack(
         }
         Ok(())
     })?;
+    support.add_indexes(source).into_iter().for_each(|it| summary.count_unsupported(it));
     appender.as_mut().map(Appender::flush).transpose().map_err(Error::msg)?;
     key_hashes.sort_unstable();
     ensure!(key_hashes.windows(2).all(|pair| pair[0] != pair[1]), "duplicate key in the file");

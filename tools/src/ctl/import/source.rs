@@ -7,7 +7,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
-use engine::rdb::file::{self, Record};
+use engine::rdb::file::{self, Record, SearchState};
 use engine::rdb::input::Input;
 use engine::rdb::template::Templates;
 use engine::rdb::walk::{skip_packed, walk};
@@ -55,6 +55,8 @@ pub struct Source {
     snapshot_len: u64,
     /// The outcome of decompression, if the file needed it.
     expansion: Option<rdb::Result<()>>,
+    /// Known once the snapshot was read.
+    pub(super) search: SearchState,
 }
 
 impl Source {
@@ -74,6 +76,7 @@ impl Source {
             has_commands: false,
             snapshot_len: 0,
             expansion: None,
+            search: SearchState::default(),
         })
     }
 
@@ -159,12 +162,15 @@ impl Source {
         let version = header.map_err(|error| Unreadable { offset: 0, error, key: None })?;
         let (mut window_offset, mut at, mut database) = (0, input.offset(), 0);
         let mut templates = Templates::default();
+        self.search = SearchState::default();
         loop {
             let (mut input, offset) =
                 (Input::new(&window[at..], u64::MAX), window_offset + at as u64);
             let unread = self.len.saturating_sub(window_offset + window.len() as u64);
             let mut key = None;
-            let parsed = file::record(&mut input, version).and_then(|mut record| {
+            let command_count = self.search.commands.len();
+            let record = file::record_with_search(&mut input, version, &mut self.search);
+            let parsed = record.and_then(|mut record| {
                 let Record::Key { encoding, name, .. } = &mut record else {
                     return Ok(Some((record, Cow::default(), 0)));
                 };
@@ -177,6 +183,7 @@ impl Source {
                 |error| Unreadable { offset: window_offset + end as u64, error, key: None };
             match parsed {
                 Err(RdbError::Truncated { missing_bytes }) if missing_bytes <= unread => {
+                    self.search.commands.truncate(command_count);
                     digest.update(window.drain(..at).as_slice());
                     let more = READ_BYTES + missing_bytes.max(window.len() as u64);
                     ensure!(self.extend(offset, &mut window, more)?, "the file became shorter");

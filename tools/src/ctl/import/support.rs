@@ -1,8 +1,9 @@
 //! Finds the keys, commands and dictionaries that the target would refuse.
 //!
-//! Spelling dictionaries are tried on a scratch shard, which has the server's own limits.
+//! Indexes and dictionaries are tried on a scratch shard, which has the server's own limits.
 
 use std::collections::BTreeSet;
+use std::io::Write;
 
 use anyhow::Result;
 use engine::args::OwnedArgs;
@@ -16,11 +17,14 @@ use engine::types::ValueType;
 use storage::archive::random_hasher;
 
 use super::replay::sequence::Command;
-use super::source::{Entry, skip_checked_value};
+use super::source::{Entry, Source, skip_checked_value};
 use crate::ctl::client::{self, Server};
+use crate::ctl::indexes;
 use crate::ctl::status::Info;
 
 pub const NO_DATABASE: &str = "there is no such database";
+const FOREIGN_INDEXES: &str =
+    "the search indexes of Redis or Valkey (`migrate` copies them; or repeat FT.CREATE afterwards)";
 const MODULE_VALUE: &str = "a vector set, or another unknown module type or version";
 
 pub(crate) struct Support {
@@ -46,23 +50,50 @@ impl Support {
         let Record::Dictionaries(all) = &entry.record else { return Vec::new() };
         let refusal = |(name, words): &(Vec<u8>, Vec<Vec<u8>>)| {
             let head = [b"FT.DICTADD", &name[..]].into_iter();
-            let args = OwnedArgs::from_words(head.chain(words.iter().map(Vec::as_slice)));
-            let edits = definition_edits(&self.shard, 0, "ft.dictadd", args.as_args());
-            let settings = Settings::default();
-            let added =
-                edits.and_then(|it| self.shard.edit_system(&settings, Section::Indexes, it));
-            self.shard.effects.clear();
-            let error = String::from_utf8_lossy(&added.err()?.0).into_owned();
+            let cause = self.define(head.chain(words.iter().map(Vec::as_slice))).err()?;
             self.left_out.insert(name.clone());
-            let cause = error.trim_start_matches("ERR ");
             Some(format!("the dictionary \"{}\" ({cause})", name.escape_ascii()))
         };
         all.iter().filter_map(refusal).collect()
     }
 
+    /// Keeps the definitions of a file that was read. Describes those that do not fit.
+    pub fn add_indexes(&mut self, Source { search, .. }: &Source) -> Vec<String> {
+        // The files of several shards may repeat them.
+        let known = Catalog::commands(self.shard.system.records());
+        let new = search.commands.iter().filter(|words| known.iter().all(|it| *words != it));
+        let new = Vec::from_iter(new);
+        let refusal = |words: &Vec<Vec<u8>>| {
+            let cause = self.define(words.iter().map(Vec::as_slice)).err()?;
+            Some(format!("{} \"{}\" ({cause})", words[0].escape_ascii(), words[1].escape_ascii()))
+        };
+        let foreign = search.has_foreign_indexes.then(|| FOREIGN_INDEXES.into());
+        new.into_iter().filter_map(refusal).chain(foreign).collect()
+    }
+
+    /// Tries a command that edits definitions. It must have at least two words.
+    pub fn define<'w>(&mut self, words: impl Iterator<Item = &'w [u8]>) -> Result<(), String> {
+        let args = OwnedArgs::from_words(words);
+        let name = String::from_utf8_lossy(args.as_args().at(0)).to_lowercase();
+        let edits = definition_edits(&self.shard, 0, &name, args.as_args());
+        let settings = Settings::default();
+        let added = edits.and_then(|it| self.shard.edit_system(&settings, Section::Indexes, it));
+        self.shard.effects.clear();
+        added.map_err(|error| String::from_utf8_lossy(&error.0).trim_start_matches("ERR ").into())
+    }
+
     /// The commands that create the dictionaries that fit.
     pub fn commands(&self) -> Vec<Vec<&[u8]>> {
-        Catalog::commands(self.shard.system.records())
+        let mut commands = Catalog::commands(self.shard.system.records());
+        commands.retain(|words| words[0] == b"FT.DICTADD");
+        commands
+    }
+
+    /// Creates the other definitions.
+    pub fn create_indexes(&self, server: &Server, out: &mut impl Write) -> Result<()> {
+        let mut commands = Catalog::commands(self.shard.system.records());
+        commands.retain(|words| words[0] != b"FT.DICTADD");
+        indexes::run_all(commands, server, out)
     }
 
     /// Describes a key that the target cannot hold.

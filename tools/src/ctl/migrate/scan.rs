@@ -141,16 +141,6 @@ impl Feed for Scan {
         for kind in TYPES.iter().filter(|kind| !TYPES_WITH_EVENTS.contains(&kind.name)) {
             names.extend(pass.keys_without_events(kind)?);
         }
-        if pass.has_run(["ts."])? {
-            eprintln!(
-                "warning: Redis's compaction rules are NOT COPIED: use TS.INFO and TS.CREATERULE"
-            );
-        }
-        if pass.has_run(["ft.dict", "ft.spellcheck"])? {
-            eprintln!(
-                "warning: spelling dictionaries are NOT COPIED: use FT.DICTDUMP and FT.DICTADD"
-            );
-        }
         names.iter().try_for_each(|(_, key)| self.shard.check_key(key))?;
         names.extend(pass.streams.iter().cloned());
         names.chunks(STEP_KEYS).try_for_each(|names| pass.transfer(names, replay))?;
@@ -217,17 +207,11 @@ impl Pass {
         keys.items()?.into_iter().map(|key| Ok((database, key.bytes()?))).collect()
     }
 
-    /// Whether the source has run a command with one of these prefixes.
-    fn has_run(&mut self, prefixes: impl IntoIterator<Item = &'static str>) -> Result<bool> {
-        let stats = self.link.ask(&["INFO", "commandstats"])?.text()?.to_lowercase();
-        Ok(prefixes.into_iter().any(|prefix| stats.contains(&format!("cmdstat_{prefix}"))))
-    }
-
     /// All keys of a type that Redis creates and changes without events, if one of its commands
     /// has run.
     fn keys_without_events(&mut self, kind: &ValueType) -> Result<Vec<Name>> {
         let mut names = Vec::new();
-        if self.has_run(kind.commands.iter().map(|spec| spec.name))? {
+        if super::survey::has_run(&mut self.link, kind.commands.iter().map(|spec| spec.name))? {
             self.unscanned = first_cursors(&mut self.link)?;
         }
         while !self.unscanned.is_empty() {

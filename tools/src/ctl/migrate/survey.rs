@@ -8,6 +8,7 @@ use super::options::Options;
 use super::scan::first_cursors;
 use crate::ctl::client::{Link, Refusal, Value, encode};
 use crate::ctl::import::support::{NO_DATABASE, Support, describe_key};
+use crate::ctl::rules;
 use crate::ctl::status::Info;
 
 /// Types whose every value is supported, and that of a key that has gone.
@@ -22,6 +23,37 @@ pub fn require_supported(refused_count: u64) -> Result<()> {
         "{refused_count} unsupported: delete or convert them at the source"
     );
     Ok(())
+}
+
+/// Fails unless the operator has waived what would be left out.
+pub fn require_waiver(options: &Options, omissions: &[String]) -> Result<()> {
+    ensure!(
+        omissions.is_empty() || options.skip_unsupported,
+        "cannot copy {}. --skip-unsupported migrates the rest",
+        omissions.join("; ")
+    );
+    omissions.iter().for_each(|it| eprintln!("warning: NOT COPIED: {it}"));
+    Ok(())
+}
+
+/// Describes what the source has, and DUMP does not carry.
+pub fn beyond_dump(mut link: Link) -> Result<Vec<String>> {
+    let mut omissions = Vec::new();
+    if has_run(&mut link, ["ft.dict", "ft.spellcheck"])? {
+        omissions.push("spelling dictionaries (use FT.DICTDUMP and FT.DICTADD)".into());
+    }
+    if has_run(&mut link, ["ts."])?
+        && let Some(rule) = rules::find_any(link)?
+    {
+        omissions.push(format!("{rule}, and any others (use TS.INFO and TS.CREATERULE)"));
+    }
+    Ok(omissions)
+}
+
+/// Whether the source has counted a command that begins with one of `prefixes`.
+pub fn has_run(link: &mut Link, prefixes: impl IntoIterator<Item = &'static str>) -> Result<bool> {
+    let stats = link.ask(&["INFO", "commandstats"])?.text()?.to_lowercase();
+    Ok(prefixes.into_iter().any(|prefix| stats.contains(&format!("cmdstat_{prefix}"))))
 }
 
 /// Fails if the source gives new time series options that their commands do not name.

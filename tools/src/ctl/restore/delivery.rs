@@ -12,7 +12,6 @@ use engine::system::Records;
 
 use crate::ctl::archive::time;
 use crate::ctl::capacity::Demand;
-use crate::ctl::client::Server;
 use crate::ctl::event_streams::is_stream_key;
 use crate::ctl::failover::Failover;
 use crate::ctl::import::source::Source;
@@ -62,7 +61,8 @@ impl Delivery<'_> {
         let progress_dir = tempfile::tempdir()?;
         // Large values are normally built under a staging key and then renamed. A user who may not
         // write this tool's keys overwrites in place instead.
-        let is_marked = self.target.retry(|it| marker(it, &self.command).begin(self.cut))?;
+        let is_marked =
+            self.target.retry(|it| RestoreMarker::new(it, &self.command).begin(self.cut))?;
         let existing = Some(self.existing).filter(|it| is_marked || *it == Existing::Keep);
         let options = import::Options::replacing(
             "the restored keys".into(),
@@ -73,7 +73,7 @@ impl Delivery<'_> {
         let is_sent = import::import_sources(&options, [Source::of(file)], Some(self.target), out)?;
         self.target.retry_printing(out, |server, out| {
             libraries.map_or(Ok(()), |records| indexes::restore(records, server, out))?;
-            marker(server, &self.command).finish()?;
+            RestoreMarker::new(server, &self.command).finish()?;
             rules::report_missing(alive(), server, out).map(|()| is_sent)
         })
     }
@@ -86,13 +86,9 @@ pub(in crate::ctl) fn inspect(
 ) -> Result<(bool, Option<u64>)> {
     let Some(target) = target else { return Ok((false, None)) };
     target.retry(|server| match import::has_keys(server)? {
-        true => Ok((true, marker(server, command).interrupted_cut()?)),
+        true => Ok((true, RestoreMarker::new(server, command).interrupted_cut()?)),
         false => Ok((false, None)),
     })
-}
-
-fn marker<'a>(server: &'a Server, command: &str) -> RestoreMarker<'a> {
-    RestoreMarker { server, command: command.into() }
 }
 
 /// For a dry run.

@@ -1,19 +1,22 @@
 //! `quoring-ctl`, the admin tool. Exit codes: 0 healthy, 1 problem found, 2 unable to check.
 
+mod groups;
+
+use std::ffi::OsString;
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use base::config::archive::parse_duration;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use groups::{ArchiveAction, ShardAction};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tools::ctl::archive::location::Location;
 use tools::ctl::encryption::KeyFlags;
+use tools::ctl::plan::profile::{self, Scope};
 use tools::ctl::server_flags::ServerFlags;
-use tools::ctl::shards::{self, Change, WaitFlags};
+use tools::ctl::shards::{self, WaitFlags};
 use tools::ctl::{
-    archive, console, delete, dev, doctor, encryption, events, export, grow, import, log, migrate,
-    nodes, promote, rescue, restore, rotate, status, token, undo_flush, unfinished, verify,
+    console, delete, dev, doctor, encryption, events, export, grow, import, log, migrate, nodes,
+    plan, promote, rescue, restore, rotate, status, token, undo_flush, unfinished, verify,
 };
 
 #[global_allocator]
@@ -25,6 +28,9 @@ static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 struct Flags {
     #[command(subcommand)]
     action: Action,
+    /// File with a cluster's nodes, login and keys, as `plan` writes it
+    #[arg(long, global = true, env = "QUORING_PROFILE", value_name = "FILE")]
+    profile: Option<OsString>,
 }
 
 #[derive(Subcommand)]
@@ -147,7 +153,11 @@ enum Action {
     Dev(dev::Options),
     /// Exit with 0 if the node serves clients; otherwise print the reason
     Ready(ServerFlags),
-    /// Form a cluster from nodes started with --join; run it against one of them
+    /// Write the bundles, profile and recovery kit of a secure cluster
+    Plan(plan::Options),
+    /// Set this machine up from its bundle, or renew its certificate
+    Install(plan::install::Options),
+    /// Form a cluster from waiting nodes; with --profile, also rehearse a restore
     Init(ServerFlags),
     /// Convert a running standalone server into the first node of a cluster
     Grow {
@@ -283,156 +293,14 @@ enum Action {
     },
 }
 
-#[derive(Subcommand)]
-enum ShardAction {
-    /// Spread the leaders of the shards over the nodes, or bring them together
-    #[command(subcommand)]
-    Leaders(LeadersAction),
-    /// Show each shard's leader and replicas, and each node's share
-    Shards(ServerFlags),
-    /// Move a shard's replica or leadership to another node
-    MoveShard {
-        shard: u16,
-        /// Node to move the replica from; omit it to transfer leadership
-        #[arg(long, value_name = "NODE")]
-        from: Option<String>,
-        /// Node that receives the replica or the leadership
-        #[arg(long, value_name = "NODE")]
-        to: String,
-        #[command(flatten)]
-        wait: WaitFlags,
-        #[command(flatten)]
-        at: ServerFlags,
-    },
-    /// Turn leader and replica balancing on or off, or list its next moves
-    Balance {
-        #[arg(value_parser = ["on", "off"], required_unless_present = "dry_run")]
-        state: Option<String>,
-        /// List the next moves, and change nothing
-        #[arg(long, conflicts_with = "state")]
-        dry_run: bool,
-        #[command(flatten)]
-        wait: WaitFlags,
-        #[command(flatten)]
-        at: ServerFlags,
-    },
-}
-
-#[derive(Subcommand)]
-enum LeadersAction {
-    /// Give each shard a leader of its own, or change the number of replicas
-    Spread {
-        /// Nodes that hold each shard [default: 3, or as before if leaders are spread]
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
-        replicas: Option<u8>,
-        /// Spread even if that breaks compaction rules of time series
-        #[arg(long)]
-        yes: bool,
-        #[command(flatten)]
-        wait: WaitFlags,
-        #[command(flatten)]
-        at: ServerFlags,
-    },
-    /// Have one node lead all shards; every node must hold every shard
-    Together {
-        #[command(flatten)]
-        wait: WaitFlags,
-        #[command(flatten)]
-        at: ServerFlags,
-    },
-}
-
-impl ShardAction {
-    fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
-        match self {
-            Self::Leaders(LeadersAction::Spread { replicas, yes, wait, at }) => {
-                let server = at.server()?;
-                if !yes {
-                    shards::check_spread(&server)?;
-                }
-                Change::new(&server, wait, out).spread(replicas)
-            }
-            Self::Leaders(LeadersAction::Together { wait, at }) => {
-                Change::new(&at.server()?, wait, out).together()
-            }
-            Self::Shards(at) => shards::print(&at.server()?, out),
-            Self::MoveShard { shard, from, to, wait, at } => {
-                let server = at.server()?;
-                let from = from.map(|node| nodes::resolve(&server, &node)).transpose()?;
-                let to = nodes::resolve(&server, &to)?;
-                Change::new(&server, wait, out).move_shard(shard, from, to)
-            }
-            Self::Balance { state: None, at, .. } => shards::print_plan(&at.server()?, out),
-            Self::Balance { state: Some(state), wait, at, .. } => {
-                Change::new(&at.server()?, wait, out).balance(state == "on")
-            }
-        }
-    }
-}
-
-#[derive(Subcommand)]
-enum ArchiveAction {
-    /// Show the restorable ranges, their gaps, and the marks
-    List(Location),
-    /// Like list, plus the base backups and the latest restore point
-    Describe(Location),
-    /// Check every object, and restore the latest point as a test
-    Verify {
-        #[command(flatten)]
-        location: Location,
-        #[command(flatten)]
-        memory: tools::ctl::memory::MemoryFlags,
-    },
-    /// Create a named restore point, and wait until it is archived
-    Mark {
-        #[command(flatten)]
-        location: Location,
-        name: String,
-        #[command(flatten)]
-        at: Box<ServerFlags>,
-    },
-    /// Have a node restore the archive and compare it with its own data
-    Rehearse(ServerFlags),
-    /// Delete history older than the retention window, as a running server does
-    Expire {
-        #[command(flatten)]
-        location: Location,
-        /// Retention window, such as 7d [default: the server's archive-window]
-        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-        window: Option<u64>,
-        /// Allow a shorter window than the server's
-        #[arg(long)]
-        force: bool,
-    },
-}
-
-impl ArchiveAction {
-    fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
-        match self {
-            Self::List(location) => archive::list(&location.open()?.1, out),
-            Self::Describe(location) => archive::describe(&location.open()?.1, out),
-            Self::Verify { location, memory } => archive::verify_within(&location, &memory, out),
-            Self::Mark { location, name, at } => {
-                archive::orders::mark(&location, &name, &at.server()?, out)
-            }
-            Self::Rehearse(at) => archive::orders::rehearse(&at.server()?, out),
-            Self::Expire { location, window, force } => {
-                archive::expire(&location, window, force, out)
-            }
-        }
-    }
-}
-
 /// Bytes shown of a key or value, unless `--full`.
 const SHOWN_BYTES_MAX: usize = 64;
 
 /// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
-const GROUPS: [(&str, &[&str]); 10] = [
+const GROUPS: [(&str, &[&str]); 11] = [
+    ("Setup", &["plan", "install", "init"]),
     ("Status", &["status", "ready", "nodes", "shards", "doctor"]),
-    (
-        "Cluster",
-        &["init", "add-node", "can-stop", "remove-node", "drain", "undrain", "raise-version"],
-    ),
+    ("Cluster", &["add-node", "can-stop", "remove-node", "drain", "undrain", "raise-version"]),
     ("Scaling", &["grow", "leaders", "move-shard", "balance", "split"]),
     ("Backup", &["archive", "restore", "restore-shard", "undo-flush"]),
     ("Key", &["delete-keys"]),
@@ -474,16 +342,18 @@ impl Action {
 }
 
 fn main() -> ExitCode {
-    let flags = Flags::from_arg_matches(&command().get_matches()).unwrap_or_else(|it| it.exit());
+    let matches = command().get_matches();
+    let flags = Flags::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());
     // Each value file stays open.
     let maximum = getrlimit(Resource::Nofile).maximum;
     _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let mut out = BufWriter::new(std::io::stdout().lock());
     let only_prints = flags.action.only_prints();
-    let result = run(flags.action, &mut out).and_then(|is_healthy| match out.flush() {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(is_healthy),
-    });
+    let result =
+        run_with_profile(flags, &matches, &mut out).and_then(|is_healthy| match out.flush() {
+            Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
+            _ => Ok(is_healthy),
+        });
     match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -493,6 +363,27 @@ fn main() -> ExitCode {
             eprintln!("quoring-ctl: {error:#}");
             ExitCode::from(2)
         }
+    }
+}
+
+fn run_with_profile(
+    flags: Flags,
+    matches: &ArgMatches,
+    out: &mut impl Write,
+) -> anyhow::Result<bool> {
+    let Some(path) = flags.profile.filter(|path| !path.is_empty()) else {
+        return run(flags.action, out);
+    };
+    let scope = match flags.action {
+        Action::Plan(_) | Action::Install(_) | Action::Dev(_) => return run(flags.action, out),
+        // Its --at is a Redis, which must not get the cluster's password.
+        Action::Mirror { .. } => Scope::Archive,
+        _ => Scope::of(matches),
+    };
+    profile::apply(path.as_ref(), scope)?;
+    match flags.action {
+        Action::Init(at) => plan::init::run(&at.server()?, out),
+        action => run(action, out),
     }
 }
 
@@ -507,6 +398,8 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Events { options, at } => events::print(&options, &at.server()?, out),
         Action::Console { options, at } => console::run(&options, at.server()?, out),
         Action::Doctor { directory } => doctor::run(&directory, out),
+        Action::Plan(options) => plan::run(&options, out),
+        Action::Install(options) => plan::install::run(&options, out),
         Action::Dev(options) => dev::run(&options, out),
         Action::RotateToken { options, at } => rotate::token(&options, &at.server()?, out),
         Action::RotateKey { options, at } => rotate::key(&options, &at.server()?, out),

@@ -1,0 +1,160 @@
+//! Tests `quoring-ctl plan`, `install` and `init`. `tests/platforms` has the case of the package.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use harness::cases::converse;
+use harness::certificates::Authority;
+use harness::ports::Port;
+use harness::site::Site;
+use harness::{Client, Server, encryption};
+use server::machine::tls::TlsSettings;
+use server::runtime::tls::client::Connector;
+
+const PROFILE: &str = "--profile @plan/profile.toml";
+
+#[track_caller]
+fn plan(site: &Site, flags: &str, succeeds: bool) -> String {
+    site.ctl(&format!("plan --out @plan {flags}"), succeeds)
+}
+
+fn ports() -> (Vec<Port>, String) {
+    let ports = Port::reserve_row(2).unwrap();
+    let flags = format!("--set tls-port={} --set peer-port={}", ports[0].number, ports[1].number);
+    (ports, flags)
+}
+
+#[track_caller]
+fn install(site: &Site, node: u8) -> String {
+    site.ctl(&format!("install @plan/127.0.0.{node}.bundle --prefix @{node}"), true)
+}
+
+fn start(site: &Site, node: u8) -> Server {
+    install(site, node);
+    let config = site.expand(&format!("@{node}/quoring.toml"));
+    Server::start_waiting(&site.path(&format!("{node}/data")), &["--config", &config]).unwrap()
+}
+
+fn log_in(site: &Site, server: &Server) -> Client {
+    let settings = TlsSettings { ca_file: site.expand("@plan/kit/ca.crt"), ..Default::default() };
+    let tls = Connector::new(&settings, None, false).unwrap();
+    let mut client = Client::connect_with(server.address(), Some(&tls)).unwrap();
+    assert!(client.run("GET k").unwrap().flat().starts_with("NOAUTH"));
+    let password = fs::read_to_string(site.path("plan/kit/password")).unwrap();
+    converse(&mut client, &format!("AUTH {} => OK", password.trim()));
+    client
+}
+
+#[test]
+fn planned_cluster_grows_and_is_restored_from_its_kit() {
+    let _own_key = encryption::exempt("the plan has its own key");
+    let site = Site::new().unwrap();
+    let (_ports, ports) = ports();
+    let small = "--set shards=2 --set cores=1 --set archive-every=200ms";
+    plan(&site, &format!("127.0.0.1 127.0.0.2 --archive @first {ports} {small}"), true);
+    let founders = [1, 2].map(|node| start(&site, node));
+    let output = site.ctl(&format!("{PROFILE} init"), true);
+    assert_eq!(output.matches("ok: the archive restores").count(), 2, "{output}");
+    let mut client = log_in(&site, &founders[0]);
+    converse(&mut client, "SET k confidential; ACL SETUSER app on >p; FT.CREATE i SCHEMA t TAG");
+
+    plan(&site, "127.0.0.3", true);
+    let third = start(&site, 3);
+    client.await_reply("NODES", "node=3 ").unwrap();
+    let config = site.files("1/quoring.toml");
+    assert!(install(&site, 1).contains("has the bundle's certificate"));
+    assert_eq!(site.files("1/quoring.toml"), config);
+
+    site.ctl(&format!("archive mark @first last {PROFILE}"), true);
+    drop((founders, third));
+    assert!(site.ctl("archive list @first", false).contains("is encrypted"));
+    let new_site = Site::new().unwrap();
+    fs::create_dir(new_site.path("plan")).unwrap();
+    site.copy("plan/kit", &new_site.expand("@plan/kit"));
+    let output = plan(&new_site, "127.0.0.4 --recover --archive @second", true);
+    let successor = start(&new_site, 4);
+    new_site.ctl(output.trim().rsplit_once("quoring-ctl ").unwrap().1, true);
+    let restored = "GET k => confidential; ACL USERS => app default; FT._LIST => i";
+    converse(&mut log_in(&new_site, &successor), restored);
+
+    plan(&site, "--recover --archive @third", true);
+    let refusal = site.ctl("install @plan/127.0.0.1.bundle --prefix @1", false);
+    assert!(refusal.contains("another archive"), "{refusal}");
+}
+
+#[test]
+fn secrets_are_private_and_survive_every_later_plan() {
+    let site = Site::new().unwrap();
+    plan(&site, "db1 db2 ::1 --archive @archive", true);
+    let before = site.files("plan");
+    plan(&site, "db1 db2 ::1 --archive @archive/", true);
+    for (flags, why) in [
+        ("db4 --archive @other", "--recover"),
+        ("--recover --archive @archive", "unused --archive"),
+        ("--recover --archive s3://bucket/x", "--archive-credentials"),
+        ("--recover --archive relative", "absolute path"),
+        ("../db4", "not a host name"),
+        ("db4:6379", "tls-port"),
+        ("--set maxmemroy=1gb", "did you mean 'maxmemory'"),
+        ("--set maxmemory=much", "maxmemory 'much'"),
+        ("--set requirepass=", "the plan decides"),
+        ("--set tls-port=0", "other than 0"),
+    ] {
+        let refusal = plan(&site, flags, false);
+        assert!(refusal.contains(why), "{flags}: {refusal}");
+    }
+    assert_eq!(site.files("plan"), before);
+
+    plan(&site, "--renew", true);
+    for (path, bytes) in site.files("plan") {
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{path:?}");
+        let has_certificate = path.extension().is_some_and(|it| it == "crt" || it == "bundle");
+        let is_renewed = has_certificate && !path.ends_with("ca.crt");
+        assert_eq!(before[&path] != bytes, is_renewed, "{path:?}");
+    }
+    fs::remove_file(site.path("plan/kit/data.key")).unwrap();
+    assert!(plan(&site, "db4", false).contains("copy of the kit"));
+}
+
+#[test]
+fn install_refuses_a_machine_that_is_in_use() {
+    let site = Site::new().unwrap();
+    let (_ports, ports) = ports();
+    plan(&site, &format!("127.0.0.1 127.0.0.2 --archive @archive {ports}"), true);
+    site.ctl(&format!("plan 127.0.0.1 --archive @archive --out @other {ports}"), true);
+    install(&site, 1);
+    site.start("used/data", "").unwrap().stop().unwrap();
+    let bundle = fs::read(site.path("plan/127.0.0.1.bundle")).unwrap();
+    fs::write(site.path("short"), &bundle[..bundle.len() - 10]).unwrap();
+    let before = site.files("");
+    for (flags, why) in [
+        ("@other/127.0.0.1.bundle --prefix @1", "a key that the bundle lacks"),
+        ("@plan/127.0.0.2.bundle --prefix @1", "not that of this plan's node"),
+        ("@plan/127.0.0.2.bundle --prefix @used", "data of another server"),
+        ("@short --prefix @new", "whole HOST.bundle"),
+    ] {
+        let refusal = site.ctl(&format!("install {flags}"), false);
+        assert!(refusal.contains(why), "{flags}: {refusal}");
+    }
+    assert!(site.files("") == before);
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn certificates_of_another_authority_are_checked_first() {
+    let site = Site::new().unwrap();
+    let authority = Authority::create().unwrap();
+    authority.issue("db1", "-addext subjectAltName=DNS:db1").unwrap();
+    authority.issue("db2", "-addext subjectAltName=DNS:db1").unwrap();
+    let flags = format!("--archive @archive --certificates {}", authority.path(""));
+    assert!(plan(&site, &format!("db1 db2 {flags}"), false).contains("db2.crt"));
+    assert!(!site.path("plan").exists());
+    plan(&site, &format!("db1 {flags}"), true);
+    for flags in ["db3", "--renew"] {
+        assert!(plan(&site, flags, false).contains("--certificates"));
+    }
+    let old_key = fs::read(site.path("plan/kit/nodes/db1.key")).unwrap();
+    authority.issue("db1", "-addext subjectAltName=DNS:db1").unwrap();
+    plan(&site, &flags, true);
+    assert_eq!(fs::read(site.path("plan/kit/nodes/db1.key.old-1")).unwrap(), old_key);
+}

@@ -1,0 +1,120 @@
+//! Copies the source's search indexes, with their aliases and synonyms.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+
+use super::definition::{CommandArgs, create_command, flatten};
+use crate::ctl::client::{Link, Refusal, Server, Value, unless_transient};
+use crate::ctl::import::support::Support;
+use crate::ctl::indexes::create;
+
+/// The definitions at one moment.
+#[derive(Default)]
+pub struct Indexes {
+    /// FT.CREATE, by the index's name.
+    schemas: BTreeMap<Vec<u8>, CommandArgs>,
+    /// FT.ALIASUPDATE, by the alias.
+    aliases: BTreeMap<Vec<u8>, CommandArgs>,
+    synonyms: Vec<CommandArgs>,
+    /// What the source has or may have, and does not show.
+    hidden: Vec<String>,
+}
+
+impl Indexes {
+    pub fn read(source: &mut Link) -> Result<Indexes> {
+        let mut all = Indexes::default();
+        for name in all.list(source, &[b"FT._LIST"])?.iter().flat_map(flatten) {
+            let info = source.ask(&[b"FT.INFO", &name[..]])?;
+            all.read_synonyms(source, &name)?;
+            all.schemas.insert(name.clone(), create_command(&name, &info));
+        }
+        if all.schemas.is_empty() {
+            return Ok(all);
+        }
+        match all.list(source, &[b"FT._ALIASLIST"])? {
+            Some(pairs) => {
+                for [alias, index] in flatten(&pairs).as_chunks().0 {
+                    let command = vec![b"FT.ALIASUPDATE".into(), alias.clone(), index.clone()];
+                    all.aliases.insert(alias.clone(), command);
+                }
+            }
+            None if super::survey::has_run(source, ["ft.aliasadd", "ft.aliasupdate"])? => {
+                all.hidden.push("the aliases of indexes (repeat FT.ALIASADD afterwards)".into());
+            }
+            None => {}
+        }
+        Ok(all)
+    }
+
+    /// Describes what a target would lack, without changing it.
+    pub fn check(&self, mut target: Support) -> Vec<String> {
+        let refusal = |args: &CommandArgs| {
+            target.define(args.iter().map(Vec::as_slice)).err().map(|why| describe(args, &why))
+        };
+        self.commands().filter_map(refusal).chain(self.hidden.clone()).collect()
+    }
+
+    /// Updates a target that was given `before`. Describes what it lacks.
+    pub fn copy(&self, before: &Indexes, target: &Server) -> Result<Vec<String>> {
+        let mut target = Link::open(target)?;
+        for (removal, old, new) in [
+            ("FT.ALIASDEL", &before.aliases, &self.aliases),
+            ("FT.DROPINDEX", &before.schemas, &self.schemas),
+        ] {
+            for name in old.keys().filter(|name| old.get(*name) != new.get(*name)) {
+                // A replicated flush may have removed it already.
+                let _ = unless_transient(target.ask(&[removal.as_bytes(), name]))?;
+            }
+        }
+        let mut omissions = self.hidden.clone();
+        for args in self.commands() {
+            if let Err(why) = unless_transient(create(&mut target, args))? {
+                omissions.push(describe(args, &format!("{why:#}")));
+            }
+        }
+        Ok(omissions)
+    }
+
+    /// FT.CREATE of each index that differs from `before`, for the operator to review.
+    pub fn changes(&self, before: &Indexes) -> Vec<String> {
+        let new = self.schemas.iter().filter(|(name, it)| before.schemas.get(*name) != Some(it));
+        new.map(|(_, args)| args.join(&b' ').escape_ascii().to_string()).collect()
+    }
+
+    fn commands(&self) -> impl Iterator<Item = &CommandArgs> {
+        self.schemas.values().chain(self.aliases.values()).chain(&self.synonyms)
+    }
+
+    fn read_synonyms(&mut self, source: &mut Link, index: &[u8]) -> Result<()> {
+        let Some(words) = self.list(source, &[b"FT.SYNDUMP", index])? else { return Ok(()) };
+        let mut groups = BTreeMap::<_, CommandArgs>::new();
+        for [word, its_groups] in words.items()?.as_chunks().0 {
+            for group in flatten(its_groups) {
+                groups.entry(group).or_default().extend(flatten(word));
+            }
+        }
+        for (group, words) in groups {
+            let head = [b"FT.SYNUPDATE", index, &group, b"SKIPINITIALSCAN"].map(Vec::from);
+            self.synonyms.push([&head[..], &words].concat());
+        }
+        Ok(())
+    }
+
+    /// `None` if the source lacks or refuses the command. Redis has no error code for the former.
+    fn list(&mut self, source: &mut Link, args: &[&[u8]]) -> Result<Option<Value>> {
+        source.send(args)?;
+        match source.read()? {
+            Value::Error(Refusal(why)) if why.contains("unknown command") => {}
+            Value::Error(why) => {
+                self.hidden.push(format!("what {} lists ({why})", args[0].escape_ascii()))
+            }
+            reply => return Ok(Some(reply)),
+        }
+        Ok(None)
+    }
+}
+
+fn describe(args: &CommandArgs, why: &str) -> String {
+    format!("{} \"{}\" ({why})", args[0].escape_ascii(), args[1].escape_ascii())
+}

@@ -1,0 +1,91 @@
+//! One node's settings and secrets, as a TOML file. It has no key of the authority or another node.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use super::certificates;
+use super::kit::{CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan, TOKEN, Texts};
+
+pub const CERTIFICATE: &str = "tls.crt";
+pub const TLS_KEY: &str = "tls.key";
+
+/// The settings that `--set` may not name.
+pub const RESERVED: [&str; 12] = [
+    "advertise",
+    "archive",
+    "cluster-token",
+    "encryption-key",
+    "join",
+    "node",
+    "node-name",
+    "nodes",
+    "port",
+    "requirepass",
+    "tls-cert-file",
+    "tls-key-file",
+];
+
+/// `files` comes last and ends in a required field, so a truncated bundle does not parse.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Bundle {
+    pub host: String,
+    settings: Texts,
+    pub files: Files,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Files {
+    pub aws_credentials: Option<String>,
+    pub certificate: String,
+    pub tls_key: String,
+    pub data_key: String,
+}
+
+impl Bundle {
+    pub fn of(kit: &Kit, plan: &Plan, host: &str) -> Result<Bundle> {
+        let bind = match host.parse::<IpAddr>() {
+            Ok(address) if address.is_loopback() => host,
+            Ok(IpAddr::V6(_)) => "::",
+            _ if host == "localhost" => "127.0.0.1",
+            _ => "0.0.0.0",
+        };
+        let own = [
+            ("bind", bind),
+            ("port", "0"),
+            ("advertise", host),
+            ("join", &plan.addresses(plan.config()?.peer_port).join(",")),
+            ("requirepass", &kit.read(PASSWORD)?),
+            ("cluster-token", &kit.read(TOKEN)?),
+            ("archive", &plan.archive),
+            ("archive-rehearse-every", "1d"),
+        ];
+        let mut settings = Texts::from(own.map(|(name, value)| (name.into(), value.into())));
+        settings.extend(plan.settings.clone());
+        let [certificate, tls_key] = certificates::files_of(host);
+        let files = Files {
+            aws_credentials: kit.has(CREDENTIALS).then(|| kit.read(CREDENTIALS)).transpose()?,
+            certificate: kit.read(&certificate)?,
+            tls_key: kit.read(&tls_key)?,
+            data_key: kit.read(DATA_KEY)?,
+        };
+        Ok(Bundle { host: host.into(), settings, files })
+    }
+
+    /// All settings, for a node with its files in `directory`.
+    pub fn settings_in(&self, directory: &Path, default_data: &Path) -> Texts {
+        let path = |name| directory.join(name).display().to_string();
+        let paths = [
+            ("dir", default_data.display().to_string()),
+            ("tls-cert-file", path(CERTIFICATE)),
+            ("tls-key-file", path(TLS_KEY)),
+            ("encryption-key", format!("file:{}", path(DATA_KEY))),
+        ];
+        let paths = paths.map(|(name, value)| (name.into(), value));
+        paths.into_iter().chain(self.settings.clone()).collect()
+    }
+}

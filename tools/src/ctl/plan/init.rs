@@ -1,0 +1,62 @@
+//! `quoring-ctl init` with a profile: forms the cluster if needed, and proves its archive.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+
+use crate::ctl::archive::orders::rehearse;
+use crate::ctl::client::{Server, command};
+use crate::ctl::members::{Addresses, node_of};
+use crate::ctl::restore::cluster;
+use crate::ctl::status::Info;
+
+const ARCHIVE_WAIT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Every node rehearses, because each has its own key file and its own access to the store.
+pub fn run(server: &Server, out: &mut impl Write) -> Result<bool> {
+    if cluster::awaits_init(server)? {
+        cluster::form(server, out)?;
+        out.flush()?;
+    }
+    let began = Instant::now();
+    let nodes = loop {
+        match archived_nodes(server) {
+            Ok(nodes) => break nodes,
+            Err(why) if began.elapsed() > ARCHIVE_WAIT => {
+                writeln!(out, "archive     NOT PROVEN: {why:#}. Correct that, and repeat init")?;
+                return Ok(false);
+            }
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
+        }
+    };
+    let mut is_proven = true;
+    for node in nodes {
+        write!(out, "rehearsal   {} ", node.address())?;
+        is_proven &= rehearse(&node, out)?;
+        out.flush()?;
+    }
+    Ok(is_proven)
+}
+
+/// All members, once they serve and the archive has a base. Followers learn of that only later.
+fn archived_nodes(seed: &Server) -> Result<Vec<Server>> {
+    let info = |server: &Server| command(server, &["INFO"]).map(|text| Info::parse(&text));
+    let members = command(seed, &["NODES"])?;
+    let mut nodes = Vec::new();
+    for (number, node) in Addresses::default().resolve(seed, node_of(&info(seed)?), &members) {
+        let node = node.with_context(|| format!("node {number} is down"))?;
+        let info = info(&node)?;
+        let is_leader = info.number("quoring_leader")? == number;
+        match info.text("archive_status").unwrap_or("off") {
+            _ if info.number("quoring_ready")? == 0 => bail!("{} is not ready", node.address()),
+            "failing" if is_leader => bail!("{}", info.text("archive_last_error")?),
+            status if is_leader && status != "ok" => bail!("its status is {status}"),
+            // Its rehearsal forces a cut, for which a follower would wait up to a minute.
+            _ if is_leader => nodes.insert(0, node),
+            _ => nodes.push(node),
+        }
+    }
+    Ok(nodes)
+}

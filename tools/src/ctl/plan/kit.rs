@@ -1,0 +1,199 @@
+//! The recovery kit: a directory with the plan, and one file for each secret.
+//!
+//! Invariant: a secret is generated only before the plan is first saved.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Error, Result, bail, ensure};
+use base::config::cluster::id_of_token;
+use base::config::encryption::{Encryption, KeySource};
+use base::config::nearest::nearest;
+use base::config::{Config, Durability, settings};
+use replication::cipher::{DataKey, KeyId};
+use runtime::secrets::random_bytes;
+use serde::{Deserialize, Serialize};
+use storage::archive::s3::lasting_access_key;
+use storage::keys::wrapper::Wrapper;
+
+use super::{bundle, files, parse_host};
+
+pub const DIRECTORY: &str = "kit";
+pub const PLAN: &str = "plan.toml";
+pub const PASSWORD: &str = "password";
+pub const TOKEN: &str = "cluster-token";
+pub const DATA_KEY: &str = "data.key";
+pub const CREDENTIALS: &str = "aws-credentials";
+pub const CA_CERTIFICATE: &str = "ca.crt";
+pub const CA_KEY: &str = "ca.key";
+/// The directory of the nodes' certificates and keys.
+pub const NODES: &str = "nodes";
+
+const SECRETS: [&str; 3] = [PASSWORD, TOKEN, DATA_KEY];
+
+/// A new plan records these, so that a later release's defaults do not change it.
+const DEFAULTS: [(&str, &str); 5] = [
+    ("tls-port", "6379"),
+    ("peer-port", "16379"),
+    ("shards", "8"),
+    ("tls-auth-clients", "no"),
+    ("tls-auto-reload-interval", "10"),
+];
+
+const INSTRUCTIONS: &str = "\
+# The recovery kit of a Quoring cluster. Whoever has this directory can read all its data.
+# After the loss of the cluster, put it at quoring-plan/kit, and follow the output of:
+#     quoring-ctl plan NEW-HOST… --recover --archive UNUSED-URL
+";
+
+pub struct Kit(pub PathBuf);
+
+pub type Texts = BTreeMap<String, String>;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Plan {
+    pub hosts: BTreeSet<String>,
+    pub shared_names: BTreeSet<String>,
+    pub archive: String,
+    /// Those of lost clusters, oldest first.
+    pub earlier_archives: Vec<String>,
+    pub settings: Texts,
+}
+
+impl Kit {
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.path(name).exists()
+    }
+
+    pub fn read(&self, name: &str) -> Result<String> {
+        let text = files::read(&self.path(name))?;
+        ensure!(!text.is_empty(), "{} is empty", self.path(name).display());
+        Ok(text)
+    }
+
+    pub fn load(&self) -> Result<Option<Plan>> {
+        if !self.has(PLAN) {
+            return Ok(None);
+        }
+        for name in SECRETS.into_iter().chain([CA_CERTIFICATE]) {
+            if let Err(error) = self.read(name) {
+                bail!("{error}. Take it from a copy of the kit: a new one would not fit");
+            }
+        }
+        files::read_toml(&self.path(PLAN)).map(Some)
+    }
+
+    pub fn save(&self, plan: &Plan) -> Result<()> {
+        files::replace(&self.path(PLAN), &format!("{INSTRUCTIONS}\n{}", toml::to_string(plan)?))
+    }
+
+    pub fn create_secrets(&self) -> Result<()> {
+        files::create_directory(&self.path(NODES))?;
+        // A copy may have lost its modes.
+        std::fs::set_permissions(&self.0, Permissions::from_mode(0o700))?;
+        let random = || Ok(hex(&random_bytes::<32>().map_err(Error::msg)?));
+        SECRETS.iter().try_for_each(|name| files::create(&self.path(name), random))
+    }
+
+    /// People edit these files for a rotation, and a node would not start with a wrong one.
+    pub fn check_secrets(&self) -> Result<()> {
+        id_of_token(&self.read(TOKEN)?).map_err(Error::msg).context(TOKEN)?;
+        let key = Some(KeySource::File(self.path(DATA_KEY).display().to_string()));
+        let wrapper = Wrapper::of(&Encryption { key, ..Encryption::default() });
+        let sample = DataKey { id: KeyId(1), bytes: [0; 32], made_s: 0 };
+        wrapper.expect("it has a key").wrap(&sample).map(drop).map_err(Error::msg)
+    }
+
+    /// Returns the file to add to the kit, if any. It has only the one access key.
+    pub fn check_credentials(&self, plan: &Plan, given: Option<&Path>) -> Result<Texts> {
+        let Some(path) = given else {
+            let has_role = plan.config()?.archive.s3.instance_metadata != "no";
+            ensure!(
+                !plan.is_in_s3() || has_role || self.has(CREDENTIALS),
+                "the nodes need access to S3: give --archive-credentials FILE, or on EC2 --set \
+                 archive-instance-metadata=yes"
+            );
+            return Ok(Texts::new());
+        };
+        let Some([id, secret]) = lasting_access_key(&files::read(path)?) else {
+            bail!(
+                "{} needs a [default] profile with aws_access_key_id and aws_secret_access_key, \
+                 and without a session token, which would expire",
+                path.display()
+            );
+        };
+        let text = format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}");
+        Ok([(CREDENTIALS.into(), text)].into())
+    }
+}
+
+impl Plan {
+    pub fn new(archive: &str) -> Plan {
+        let settings = DEFAULTS.map(|(name, value)| (name.into(), value.into())).into();
+        Plan { archive: archive.into(), settings, ..Plan::default() }
+    }
+
+    pub fn check(&self) -> Result<()> {
+        ensure!(!self.hosts.is_empty(), "name the machines: plan HOST… --archive URL");
+        self.hosts.iter().chain(&self.shared_names).try_for_each(|it| parse_host(it).map(drop))?;
+        ensure!(
+            self.is_in_s3() || self.archive.starts_with('/'),
+            "--archive must be s3://BUCKET/PREFIX, or an absolute path"
+        );
+        for name in self.settings.keys() {
+            ensure!(!bundle::RESERVED.contains(&&**name), "the plan decides the setting {name}");
+            if !settings::is_known(name) {
+                let similar = nearest(name, settings::rows().map(|row| row.name));
+                let advice = similar.map(|it| format!("; did you mean '{it}'?"));
+                bail!("unknown setting '{name}'{}", advice.unwrap_or_default());
+            }
+        }
+        let config = self.config()?;
+        ensure!(config.durability == Durability::Sync, "a cluster needs durability sync");
+        ensure!(
+            config.peer_port != 0 && ![0, config.peer_port].contains(&config.tls.port),
+            "tls-port and peer-port must be two ports other than 0"
+        );
+        ensure!(
+            config.dir.is_absolute() || !self.settings.contains_key("dir"),
+            "dir must be an absolute path"
+        );
+        Ok(())
+    }
+
+    pub fn config(&self) -> Result<Config> {
+        config_of(&self.settings)
+    }
+
+    /// HOST:PORT of each node.
+    pub fn addresses(&self, port: u16) -> Vec<String> {
+        let address = |host: &String| match host.contains(':') {
+            true => format!("[{host}]:{port}"),
+            false => format!("{host}:{port}"),
+        };
+        self.hosts.iter().map(address).collect()
+    }
+
+    fn is_in_s3(&self) -> bool {
+        self.archive.starts_with("s3://")
+    }
+}
+
+/// Reads settings as the server does.
+pub fn config_of(values: &Texts) -> Result<Config> {
+    let mut config = Config::default();
+    let values = values.iter().map(|(name, value)| (name.clone(), value.clone().into_bytes()));
+    settings::take_all(&mut config, values.collect()).map_err(Error::msg)?;
+    Ok(config)
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

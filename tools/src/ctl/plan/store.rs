@@ -1,0 +1,49 @@
+//! Tries a bundle's access to S3 from its node, while a mistake is still cheap to correct.
+//!
+//! The S3 client takes its key from the environment, so a child process makes the requests.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Error, Result, ensure};
+use runtime::secrets::random_bytes;
+use storage::archive::s3::lasting_access_key;
+
+use super::bundle::Bundle;
+use super::files;
+use super::kit::{DATA_KEY, config_of, hex};
+
+pub fn check(bundle: &Bundle) -> Result<()> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["install", "-", "--try-store"]).stdin(Stdio::piped());
+    if let Some(text) = &bundle.files.aws_credentials {
+        let [id, secret] = lasting_access_key(text).context("the bundle's S3 key is damaged")?;
+        command.env("AWS_ACCESS_KEY_ID", id).env("AWS_SECRET_ACCESS_KEY", secret);
+        command.env_remove("AWS_SESSION_TOKEN");
+    }
+    let mut child = command.spawn()?;
+    child.stdin.take().expect("it is piped").write_all(toml::to_string(bundle)?.as_bytes())?;
+    ensure!(child.wait()?.success(), "this machine cannot use the plan's archive");
+    Ok(())
+}
+
+/// The child's part: lists, writes, reads and deletes.
+pub fn try_requests(bundle: &Bundle) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let directory = directory.path();
+    let config = config_of(&bundle.settings_in(directory, directory))?;
+    if !storage::archive::is_unused(&config.archive).map_err(Error::msg)? {
+        files::replace(&directory.join(DATA_KEY), &bundle.files.data_key)?;
+        let read = storage::archive::try_read(&config.archive, &config.encryption);
+        read.map_err(Error::msg).context("the prefix has an archive that this plan cannot read")?;
+    }
+    let write_twice = || {
+        let store = storage::archive::open(&config.archive, true)?;
+        let name = format!("probe-{}", hex(&random_bytes::<8>()?));
+        let stored = [store.create(&name, b"first")?, store.create(&name, b"second")?];
+        let read = store.get(&name, None);
+        store.delete(&name).and(read).map(|_| stored)
+    };
+    ensure!(write_twice().map_err(Error::msg)? == [true, false], "the store ignores If-None-Match");
+    Ok(())
+}
