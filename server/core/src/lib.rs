@@ -5,7 +5,7 @@
 //! - [`dispatch`] runs commands, and [`core`] the event loop's turn. Read `core::turn` first.
 //! - `routes`: a folder for each way in which an operation reaches other cores, threads or nodes.
 //! - [`admin`]: the handlers of server commands.
-//! - The parts of a core: the `state` of each route, [`script`], [`pubsub`], [`clients`],
+//! - The parts of a core: `long_jobs`, `fan_outs`, [`script`], [`pubsub`], [`clients`],
 //!   `standby`, [`replica`] with its [`links`], [`checkpoint`], [`eviction`], [`store`], and the
 //!   [`context`].
 //! - Plain data: [`mesh`] messages between cores, [`metrics`], a client's [`connection`], and the
@@ -24,7 +24,9 @@ pub mod context;
 pub mod core;
 pub mod dispatch;
 pub mod eviction;
+mod fan_outs;
 pub mod links;
+mod long_jobs;
 pub mod mesh;
 pub mod metrics;
 pub mod pubsub;

@@ -26,7 +26,7 @@ const BASE: Layers = &[
     ("directory", "config limits machine"),
 ];
 
-/// The parts of a core never use `core`. See [`layered_path`] for the folders of `routes`.
+/// The parts of a core never use `core`.
 const CORE: Layers = &[
     ("connection", ""),
     ("metrics", "connection"),
@@ -38,38 +38,28 @@ const CORE: Layers = &[
     ("eviction", "context mesh metrics::defrag store"),
     ("checkpoint", "context mesh metrics store"),
     ("replica", "checkpoint connection context links mesh metrics store"),
-    ("clients", "connection context mesh metrics state::forward store"),
-    ("state", "clients connection context mesh metrics replica"),
-    ("pubsub", "clients connection context mesh metrics::redact state::fan_out store"),
-    ("script", "connection context mesh metrics state::fan_out state::job"),
+    ("clients", "connection context mesh metrics store"),
+    ("fan_outs", "clients connection context mesh"),
+    ("long_jobs", "connection context mesh"),
+    ("pubsub", "clients connection context mesh metrics::redact fan_outs store"),
+    ("script", "connection context mesh metrics fan_outs long_jobs"),
     ("standby", "context mesh metrics"),
     (
         "admin",
-        "checkpoint clients connection context mesh metrics pubsub replica script state::fan_out \
+        "checkpoint clients connection context mesh metrics pubsub replica script fan_outs \
          store",
     ),
     (
         "core",
         "admin checkpoint clients completion connection context eviction links mesh pubsub \
-         replica routes script standby state store",
+         replica routes script standby fan_outs long_jobs store",
     ),
     ("dispatch", FLOWS),
     ("routes", FLOWS),
 ];
 
 const FLOWS: &str = "admin clients connection context core dispatch eviction mesh metrics pubsub \
-                     replica routes script standby state store";
-
-/// A route's messages are in the layer `mesh`, and its state is in the layer `state`.
-fn layered_path(path: &str) -> String {
-    match path.split("::").collect::<Vec<_>>()[..] {
-        ["routes", route, "messages", ..] => format!("mesh::{route}"),
-        ["routes", route, "state" | "split", ..] | ["routes", route @ "tunnel", _, ..] => {
-            format!("state::{route}")
-        }
-        _ => path.to_owned(),
-    }
-}
+                     replica routes script standby fan_outs long_jobs store";
 
 /// Checks the files of a crate, given by their paths below its source folder and their texts.
 pub fn check(
@@ -83,12 +73,11 @@ pub fn check(
     for (file, text) in files.iter().filter(|(file, _)| !is_compat(file)) {
         let module = module_of(file);
         let paths = used_paths(&module, text, &modules);
-        let layered = layered_path(&module);
-        let layer = layered.split("::").next().unwrap_or_default();
+        let layer = module.split("::").next().unwrap_or_default();
         let allowed = layers.iter().find(|(name, _)| *name == layer).map_or("", |(_, to)| to);
         for path in paths.iter().filter(|path| !is_within(path, "compat")) {
             let mut allowed = allowed.split(' ').chain([layer]);
-            if !layers.is_empty() && !allowed.any(|outer| is_within(&layered_path(path), outer)) {
+            if !layers.is_empty() && !allowed.any(|outer| is_within(path, outer)) {
                 out.push(format!("{folder}{file}: {layer} must not use {path}"));
             }
         }
@@ -206,10 +195,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_steps_of_a_route_may_name_core() {
-        let count = |file| findings(&[(file, "use crate::core::Core;")]).len();
-        let files = ["routes/trip/mod.rs", "routes/trip/state.rs", "routes/trip/messages.rs"];
-        assert_eq!(files.map(count), [0, 1, 1]);
+    fn lower_folders_use_nothing_of_a_route() {
+        let count = |file| findings(&[(file, "use crate::routes::trip::state::Trips;")]).len();
+        assert_eq!(["core/turn.rs", "mesh/message.rs", "replica/mod.rs"].map(count), [0, 1, 1]);
     }
 
     #[test]

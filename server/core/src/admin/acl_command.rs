@@ -25,9 +25,9 @@ use super::permissions::{FORBIDDEN_DESTINATION, check_indirect_keys, forbidden_d
 use super::tokens::warn_if_unknown_issuer;
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 use crate::metrics::stats::CoreStats;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 /// The subcommands that change no user.
 pub(crate) fn acl_command(

@@ -2,8 +2,8 @@
 
 use engine::reply::Reply;
 
+use crate::mesh::routing::fan_out::CoreResponse;
 use crate::metrics::snapshot::Snapshot;
-use crate::routes::fan_out::messages::CoreResponse;
 
 pub(crate) fn first_error(responses: &[CoreResponse]) -> Option<&str> {
     responses.iter().find_map(|response| match response {

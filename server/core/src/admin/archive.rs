@@ -6,9 +6,9 @@ use engine::args::Args;
 
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
 use crate::mesh::archive::ArchiveCommand;
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::CoreRequest;
 
 pub(crate) fn archive_command(
     context: &Context,

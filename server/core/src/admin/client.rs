@@ -16,9 +16,9 @@ use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode, Transaction};
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester};
 use crate::replica::Replication;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 pub(crate) fn client_command(
     context: &Context,

@@ -11,10 +11,10 @@ use engine::reply::Reply;
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::mesh::system::SettingsChange;
 use crate::replica::Replication;
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 pub(crate) fn config_command(
     context: &Context,

@@ -12,8 +12,8 @@ use engine::value::limits::LIST_PACKED_THRESHOLD_BYTES;
 
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::routes::fan_out::messages::{CoreRequest, DebugSetting};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, DebugSetting};
 
 const DEBUG_NOT_ALLOWED: CommandError = CommandError::new(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you \

@@ -8,8 +8,8 @@ use engine::args::Args;
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester};
 
 pub(crate) fn encryption_command(
     context: &Context,

@@ -9,11 +9,11 @@ use replication::group::NodeId;
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
 use crate::mesh::lead::FailoverRequest;
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 const NO_REPLICA: CommandError =
     CommandError::new("ERR FAILOVER target HOST and PORT is not a replica.");

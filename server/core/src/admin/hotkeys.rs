@@ -10,9 +10,9 @@ use engine::reply::Reply;
 
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 use crate::metrics::hotkeys::{HotkeysRequest, Session, Tracker};
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 const LAST_SLOT: u16 = 16_383;
 

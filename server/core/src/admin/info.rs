@@ -10,6 +10,8 @@ use super::save::info_checkpoints;
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::metrics::calls::info_commandstats;
 use crate::metrics::histogram::info_latencystats;
 use crate::metrics::memory_stats::MemoryStats;
@@ -18,8 +20,6 @@ use crate::metrics::snapshot::Snapshot;
 use crate::pubsub::Pubsub;
 use crate::pubsub::directory::Directory;
 use crate::replica::Replication;
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 use crate::store::Store;
 
 /// In the order in which they are shown.

@@ -9,10 +9,10 @@ use engine::reply::Reply;
 
 use super::graph::draw;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, LatencyView, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 use crate::metrics::events::{Event, Sample};
 use crate::metrics::histogram::{BUCKETS, Histogram, bucket_end_ns};
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse};
-use crate::routes::fan_out::state::{FanOuts, LatencyView, ReplyKind};
 
 pub(crate) fn latency_command(fan_outs: &mut FanOuts, subcommand: &str, args: Args<'_>) {
     let names = || -> Vec<String> {

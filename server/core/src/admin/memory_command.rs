@@ -6,9 +6,9 @@ use engine::reply::Reply;
 
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, MemoryView, ReplyKind};
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::metrics::memory_stats::{MemoryStats, ratio};
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::fan_out::state::{FanOuts, MemoryView, ReplyKind};
 
 /// Below this usage, MEMORY DOCTOR makes no diagnosis.
 const DOCTOR_BYTES_MIN: u64 = 64 << 20;

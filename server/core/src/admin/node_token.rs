@@ -10,10 +10,10 @@ use replication::link::proof::Key;
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
 use crate::mesh::events::EventKind;
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, TokenRotationStep};
 use crate::replica::Replication;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, TokenRotationStep};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 pub(crate) fn token_command(
     context: &Context,

@@ -17,12 +17,12 @@ use super::replication::format_versions;
 use crate::checkpoint::archiving::Archiving;
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
 use crate::mesh::members::MembershipChange;
+use crate::mesh::routing::fan_out::{CheckpointUpload, CoreRequest, CoreResponse};
 use crate::metrics::groups::RaftGroupStats;
 use crate::replica::Replication;
 use crate::replica::events::history;
-use crate::routes::fan_out::messages::{CheckpointUpload, CoreRequest, CoreResponse};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 use crate::store::Store;
 
 /// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …

@@ -10,8 +10,8 @@ use engine::number::parse_i64;
 
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::script::Scripts;
 
 pub(crate) fn client_pause(

@@ -21,7 +21,7 @@ use crate::connection::session::SessionChange;
 use crate::connection::subscriptions::Kind;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::message::Message;
-use crate::routes::fan_out::messages::CoreRequest;
+use crate::mesh::routing::fan_out::CoreRequest;
 
 /// When a command is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]

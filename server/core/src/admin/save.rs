@@ -7,9 +7,9 @@ use replication::log::Shortage;
 use crate::checkpoint::Checkpoints;
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester};
 use crate::metrics::snapshot::Snapshot;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 use crate::store::Store;
 
 const NO_DIRECTORY: &str =

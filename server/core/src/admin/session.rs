@@ -10,9 +10,9 @@ use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::connection::session::{SessionChange, SessionFlag};
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::replica::Replication;
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 /// The default of `reported-version`. Below it, redis-py refuses client-side caching.
 pub const REDIS_VERSION: &str = "7.4.0";

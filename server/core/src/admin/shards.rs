@@ -10,10 +10,10 @@ use replication::group::roster::Leaders;
 
 use super::answers::first_error;
 use crate::context::Context;
+use crate::mesh::routing::fan_out::CoreResponse;
 use crate::mesh::spread::{Goal, ShardReport};
 use crate::replica::Replication;
 use crate::replica::spread::balancing::list;
-use crate::routes::fan_out::messages::CoreResponse;
 
 pub(crate) fn handle_shards_request(
     context: &Context,

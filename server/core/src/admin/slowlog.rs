@@ -9,11 +9,11 @@ use engine::reply::Reply;
 
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 use crate::metrics::slowlog::SlowEntry;
 use crate::metrics::stage_times::{STAGE_COUNT, STAGES};
 use crate::metrics::stages::{Outcome, SlowBatch};
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 /// The default count of SLOWLOG GET.
 const DEFAULT_COUNT: usize = 10;

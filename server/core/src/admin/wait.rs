@@ -16,10 +16,10 @@ use replication::group::NodeId;
 use crate::connection::Connection;
 use crate::connection::waiting::{AckCounts, NodeWait, WaitArgs};
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
 use crate::mesh::message::Message;
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester, WatchMode};
 use crate::replica::Replication;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester, WatchMode};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 use crate::store::Store;
 
 /// WAIT inside EXEC does not block: it counts the nodes that have the earlier writes.

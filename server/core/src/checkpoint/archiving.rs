@@ -29,8 +29,8 @@ use crate::context::Context;
 use crate::mesh::archive::Polled;
 use crate::mesh::cuts::ShutdownStage;
 use crate::mesh::lead::LeaderEpoch;
+use crate::mesh::routing::fan_out::Requester;
 use crate::metrics::archive::ArchiveStats;
-use crate::routes::fan_out::messages::Requester;
 
 const NO_WRITER_ERROR: &str = "no leader writes this archive. Every node needs the same --archive";
 

@@ -17,8 +17,8 @@ use super::Checkpoints;
 use super::active::{ActiveCheckpoint, SHARD_UNLOADED};
 use crate::context::Context;
 use crate::mesh::message::Message;
+use crate::mesh::routing::fan_out::Requester;
 use crate::metrics::stats::CheckpointStats;
-use crate::routes::fan_out::messages::Requester;
 use crate::store::Store;
 
 impl Checkpoints {

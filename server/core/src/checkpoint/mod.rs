@@ -30,8 +30,8 @@ use replication::fault::{Fault, is_injected};
 use replication::ids::{Incarnation, Index, ShardId};
 use space::DiskSpace;
 
+use crate::mesh::routing::fan_out::Requester;
 use crate::metrics::stats::CheckpointStats;
-use crate::routes::fan_out::messages::Requester;
 
 /// A core's share of the node's checkpoints.
 pub struct Checkpoints {

@@ -5,7 +5,7 @@
 use base::machine::io::ConnId;
 
 use crate::connection::filter::ClientFilter;
-use crate::routes::fan_out::messages::Requester;
+use crate::mesh::routing::fan_out::Requester;
 
 /// One core's part of a CLIENT LIST.
 pub struct Listing {

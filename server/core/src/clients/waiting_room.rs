@@ -16,16 +16,16 @@ use engine::args::{Args, OwnedArgs};
 use engine::keyspace::waiters::Waiter;
 use engine::keyspace::{Shard, Shards};
 
+use crate::clients::forwards::Forwards;
 use crate::clients::table::Connections;
 use crate::connection::Connection;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
 use crate::mesh::message::UnwatchedKey;
-use crate::routes::delegation::messages::Delegation;
-use crate::routes::forward::messages::ForwardedHead;
-use crate::routes::forward::state::Forwards;
-use crate::routes::trip::messages::Claim;
-use crate::routes::trip::messages::Gather;
+use crate::mesh::routing::delegation::Delegation;
+use crate::mesh::routing::forward::ForwardedHead;
+use crate::mesh::routing::trip::Claim;
+use crate::mesh::routing::trip::Gather;
 
 /// Work queued for a local shard that is lent to another core.
 pub enum QueuedWork {

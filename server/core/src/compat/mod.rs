@@ -43,8 +43,8 @@ pub mod checkpoint_space {
 }
 
 pub mod clients {
+    pub use crate::clients::forwards;
     pub use crate::clients::read_ahead as ahead;
-    pub use crate::routes::forward::state as forwards;
 }
 
 pub mod clients_read_ahead {
@@ -137,7 +137,7 @@ pub mod root {
         }
     }
 
-    pub use crate::routes::job::state as jobs;
+    pub use crate::long_jobs as jobs;
 
     pub mod tunnel {
         pub use crate::routes::tunnel::state::*;
@@ -146,10 +146,10 @@ pub mod root {
 }
 
 pub mod crossing_fan_outs {
-    pub use crate::routes::fan_out::state::LatencyView as View;
-    pub use crate::routes::fan_out::state::ReplyKind as Purpose;
+    pub use crate::fan_outs::LatencyView as View;
+    pub use crate::fan_outs::ReplyKind as Purpose;
     #[deprecated = "use `FanOuts`"]
-    pub type Inquiries = crate::routes::fan_out::state::FanOuts;
+    pub type Inquiries = crate::fan_outs::FanOuts;
 }
 
 pub mod eviction_account {
@@ -158,11 +158,11 @@ pub mod eviction_account {
 }
 
 pub mod jobs_job {
-    pub use crate::routes::job::state::job::JobKind as Work;
-    pub use crate::routes::job::state::job::ShardHold as Hand;
-    pub use crate::routes::job::state::job::WatchState as Watches;
+    pub use crate::long_jobs::job::JobKind as Work;
+    pub use crate::long_jobs::job::ShardHold as Hand;
+    pub use crate::long_jobs::job::WatchState as Watches;
     #[deprecated = "use `RunningScript`"]
-    pub type Running = crate::routes::job::state::job::RunningScript;
+    pub type Running = crate::long_jobs::job::RunningScript;
 }
 
 pub mod links {
@@ -174,12 +174,12 @@ pub mod links {
 
 pub mod mesh {
     pub use crate::mesh::notifications as news;
-    pub use crate::routes::delegation::messages as delegation;
-    pub use crate::routes::fan_out::messages as core_request;
-    pub use crate::routes::fan_out::messages as question;
-    pub use crate::routes::scatter::messages as scatter;
-    pub use crate::routes::search::messages as search;
-    pub use crate::routes::trip::messages as claims;
+    pub use crate::mesh::routing::delegation;
+    pub use crate::mesh::routing::fan_out as core_request;
+    pub use crate::mesh::routing::fan_out as question;
+    pub use crate::mesh::routing::scatter;
+    pub use crate::mesh::routing::search;
+    pub use crate::mesh::routing::trip as claims;
 }
 
 pub mod mesh_alignment {
@@ -194,13 +194,13 @@ pub mod mesh_archive {
 }
 
 pub mod mesh_core_request {
-    pub use crate::routes::fan_out::messages::CoreRequest as Question;
-    pub use crate::routes::fan_out::messages::CoreResponse as Answer;
-    pub use crate::routes::fan_out::messages::WatchMode as Watching;
+    pub use crate::mesh::routing::fan_out::CoreRequest as Question;
+    pub use crate::mesh::routing::fan_out::CoreResponse as Answer;
+    pub use crate::mesh::routing::fan_out::WatchMode as Watching;
     #[deprecated = "use `Requester`"]
-    pub type Asker = crate::routes::fan_out::messages::Requester;
+    pub type Asker = crate::mesh::routing::fan_out::Requester;
     #[deprecated = "use `SubscriptionChange`"]
-    pub type Change = crate::routes::fan_out::messages::SubscriptionChange;
+    pub type Change = crate::mesh::routing::fan_out::SubscriptionChange;
 }
 
 pub mod mesh_cuts {
@@ -243,8 +243,8 @@ pub mod mesh_members {
 }
 
 pub mod mesh_message {
-    pub use crate::routes::forward::messages::*;
-    pub use crate::routes::trip::messages::{Gather, Wakeup as Loan};
+    pub use crate::mesh::routing::forward::*;
+    pub use crate::mesh::routing::trip::{Gather, Wakeup as Loan};
 }
 
 pub mod mesh_notifications {
@@ -253,8 +253,8 @@ pub mod mesh_notifications {
 }
 
 pub mod mesh_scripts {
+    pub use crate::mesh::routing::job::*;
     pub use crate::mesh::scripts::ScriptMessage as ScriptNews;
-    pub use crate::routes::job::messages::*;
 }
 
 pub mod mesh_spread {
@@ -413,9 +413,9 @@ pub mod replica_spread_admission {
 }
 
 pub mod script {
-    pub use crate::routes::job::state as long_jobs;
-    pub use crate::routes::job::state::job;
-    pub use crate::routes::job::state::timer;
+    pub use crate::long_jobs;
+    pub use crate::long_jobs::job;
+    pub use crate::long_jobs::timer;
 }
 
 pub mod script_cache {

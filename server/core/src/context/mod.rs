@@ -37,11 +37,11 @@ use system::SystemCopy;
 use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::message::Message;
 use crate::mesh::outbox::Outbox;
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::mesh::spread::SpreadMessage;
 use crate::metrics::measure::CommandMetrics;
 use crate::metrics::stats::CoreStats;
 use crate::metrics::turns::TurnMeter;
-use crate::routes::fan_out::messages::CoreRequest;
 
 pub struct Context {
     pub id: u16,

@@ -17,13 +17,13 @@ use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
 use crate::mesh::archive::{ArchiveCommand, ArchiveMessage, BackfillMessage, Polled};
-use crate::mesh::cuts::{CutMessage, Step};
+use crate::mesh::cuts::{CutMessage, InternalMessage};
 use crate::mesh::events::EventKind;
+use crate::mesh::internal::InternalMessage;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
-use crate::routes::cold::messages as cold;
-use crate::routes::fan_out::messages::{CoreResponse, Requester};
-use crate::routes::trip::messages::Gather;
+use crate::mesh::routing::fan_out::{CoreResponse, Requester};
+use crate::mesh::routing::trip::Gather;
 use crate::routes::trip::state::Purpose;
 use crate::store::custody::Loan;
 
@@ -68,7 +68,7 @@ fn schedule(core: &mut Core) {
     if is_for_cut && archiving.has_diverged() {
         replication.membership.send_to_all(
             &mut replication.links,
-            &CutMessage::bare(Step::HistoryDiverged, 0).encode(),
+            &CutMessage::bare(InternalMessage::HistoryDiverged, 0).encode(),
         );
     }
     match leader_epoch {
@@ -323,5 +323,5 @@ fn send_to_core(core: &mut Core, to: u16, message: ArchiveMessage) {
 }
 
 fn backfill_message(message: BackfillMessage) -> Message {
-    Message::Cold(Box::new(cold::ColdMessage(cold::Step::Backfill(message))))
+    Message::internal(InternalMessage::Backfill(message))
 }

@@ -19,11 +19,11 @@ use super::archive::{NOT_SERVING, SCRIPT_BUSY, skip_cut};
 use crate::checkpoint::cutting::{CutAttempt, CutParticipation, max_cut_gap_ns};
 use crate::context::COORDINATOR;
 use crate::mesh::cuts::{CutMessage, DeclineReason, ShardCutPoint, Step};
+use crate::mesh::routing::fan_out::CoreResponse;
 use crate::mesh::spread::{LocalLeadState, SpreadMessage};
 use crate::replica::leadership::Mode;
 use crate::replica::spread::admission::RoutingDecision;
 use crate::replica::spread::limits::{CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX};
-use crate::routes::fan_out::messages::CoreResponse;
 
 const SHARD_DOWN: &str = "no cut: a shard has no leader. See quoring-ctl shards";
 const NO_ARCHIVE: &str = "no cut: a node runs without --archive";

@@ -9,8 +9,8 @@ use replication::ids::ShardId;
 
 use super::Core;
 use crate::mesh::growth::GrowthStep;
+use crate::mesh::routing::fan_out::CoreResponse;
 use crate::replica::lead::growth::notify_other_cores;
-use crate::routes::fan_out::messages::CoreResponse;
 
 /// On core 0: handles the result of the background preparation.
 #[cold]

@@ -16,11 +16,11 @@ use replication::version::Version;
 
 use super::{Core, standby, system};
 use crate::connection::Connection;
+use crate::fan_outs::ReplyKind;
 use crate::mesh::events::EventKind;
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 use crate::mesh::standby::StandbyMessage;
 use crate::replica::lead::serving::READ_ONLY;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse};
-use crate::routes::fan_out::state::ReplyKind;
 
 pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 

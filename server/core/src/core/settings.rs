@@ -10,8 +10,8 @@ use replication::version::Version;
 
 use super::Core;
 use crate::context::Context;
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester};
 use crate::mesh::system::SettingsChange;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
 
 /// Applies values validated by CONFIG SET. Cluster-wide settings take precedence.
 pub(crate) fn apply_values(core: &mut Core, values: &[(String, Vec<u8>)]) {

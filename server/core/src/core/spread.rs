@@ -15,9 +15,9 @@ use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::mesh::cuts::{CutMessage, DeclineReason, Step};
 use crate::mesh::message::Message;
+use crate::mesh::routing::forward::Answers;
 use crate::mesh::spread::{LocalLeadState, SpreadMessage};
 use crate::replica::leadership::Mode;
-use crate::routes::forward::messages::Answers;
 use crate::routes::tunnel::redirect::moved_to;
 use crate::store::gate::Waiter;
 

@@ -19,9 +19,9 @@ use super::Core;
 use crate::admin::transaction::drain_ended_watches;
 use crate::checkpoint::drive::GroupsView;
 use crate::completion::LogDone;
+use crate::mesh::routing::fan_out::CoreResponse;
 use crate::mesh::spread::LocalLeadState;
 use crate::replica::shard::Replica;
-use crate::routes::fan_out::messages::CoreResponse;
 use crate::store::shortage::log_shortage;
 
 impl Core {

@@ -21,11 +21,13 @@ use crate::admin::tokens::expired_logins;
 use crate::admin::transaction::on_unwatch;
 use crate::completion::LogDone;
 use crate::mesh::events::EventKind;
+use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::{GroupMessages, Message};
+use crate::mesh::routing::fan_out::{CoreResponse, Requester};
+use crate::mesh::routing::forward::Answers;
+use crate::replica::lead::barrier::Reason;
 use crate::replica::members::hung_disk::has_pending_writes;
 use crate::routes::cold;
-use crate::routes::fan_out::messages::{CoreResponse, Requester};
-use crate::routes::forward::messages::Answers;
 use crate::routes::{client_move, follower_read};
 use crate::store::Store;
 use crate::store::custody::{Holder, Loan};
@@ -401,7 +403,7 @@ impl Core {
         match message {
             Message::Parcel(messages) => messages.into_iter().for_each(|it| self.on_message(it)),
             Message::Split(message) => split::on_step(self, message.0),
-            Message::Cold(message) => cold::drive::on_message(self, message.0),
+            Message::Cold(message) => self.on_internal_message(message.0),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => self.on_answers(answers),
             Message::Delegations(delegations) => self.on_delegations(delegations),
@@ -463,6 +465,19 @@ impl Core {
             Message::Spread(update) => spread::on_message(self, *update),
             Message::ReadPoint(step) => follower_read::shards::on_message(self, *step),
             Message::WaitEnded(requester) => replication.holders.forget(requester),
+        }
+    }
+
+    fn on_internal_message(&mut self, message: InternalMessage) {
+        match message {
+            InternalMessage::Backfill(message) => archive::on_backfill_message(self, message),
+            InternalMessage::Subscribers(epoch, step) => {
+                if self.replication.on_subscriber_step(&mut self.context, epoch, step) {
+                    self.release_barrier(Reason::Subscribers);
+                }
+            }
+            InternalMessage::Loaded(read) => cold::reads::install(self, read),
+            InternalMessage::Peer { from, body } => cold::peers::on_message(self, from, &body),
         }
     }
 

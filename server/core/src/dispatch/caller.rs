@@ -8,8 +8,8 @@ use engine::shared::SharedBytes;
 use crate::connection::Connection;
 use crate::connection::listener::client_at;
 use crate::context::counting::LoggedClient;
-use crate::routes::forward::messages::ForwardedHead;
-use crate::routes::scatter::messages::Part;
+use crate::mesh::routing::forward::ForwardedHead;
+use crate::mesh::routing::scatter::Part;
 
 /// The client state with which an engine command runs.
 #[derive(Clone, Copy)]

@@ -24,7 +24,7 @@ use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
-use crate::routes::fan_out::messages::CoreRequest;
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::routes::tunnel::upstream::half_close_upstream;
 
 impl Core {

@@ -10,8 +10,8 @@ use replication::fault::{Fault, is_injected};
 use crate::connection::Connection;
 use crate::connection::replies::{Hold, Part};
 use crate::core::Core;
-use crate::routes::forward::messages::AnswerRef;
-use crate::routes::forward::messages::ForwardedHead;
+use crate::mesh::routing::forward::AnswerRef;
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::store::gate::Waiter;
 
 /// An operation's reply, and its destination.

@@ -11,8 +11,8 @@ use crate::connection::tunnel::queue::ProxiedCommand;
 use crate::connection::tunnel::words::write_command;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, total_count};
-use crate::routes::fan_out::state::{PendingFanOut, ReplyKind};
+use crate::fan_outs::{PendingFanOut, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, total_count};
 
 /// Disconnects this core's matching clients. The caller's own connection closes after its reply.
 pub(crate) fn kill_clients(

@@ -13,8 +13,8 @@ use crate::admin::migrate::{MigrateStep, next_step};
 use crate::admin::transaction::unwatch_keys;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
+use crate::long_jobs::job::LongJob;
 use crate::replica::lead::serving::READ_ONLY;
-use crate::routes::job::state::job::LongJob;
 
 pub(crate) fn migrate(
     core: &mut Core,

@@ -37,9 +37,9 @@ use crate::connection::session::SessionChange;
 use crate::connection::waiting::{AckCounts, NodeWait, Waiting};
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
+use crate::fan_outs::ReplyKind;
 use crate::mesh::message::Message;
-use crate::routes::fan_out::messages::{CoreRequest, Requester, WatchMode};
-use crate::routes::fan_out::state::ReplyKind;
+use crate::mesh::routing::fan_out::{CoreRequest, Requester, WatchMode};
 
 impl Core {
     pub(crate) fn run_server_command(

@@ -10,9 +10,9 @@ use crate::admin::answers::sum_snapshots;
 use crate::admin::replication::collect_raft_status;
 use crate::connection::Connection;
 use crate::core::Core;
+use crate::mesh::routing::fan_out::CoreResponse;
 use crate::metrics::snapshot::{Snapshot, TtlSums};
 use crate::metrics::stats::CheckpointStats;
-use crate::routes::fan_out::messages::CoreResponse;
 
 impl Core {
     pub(crate) fn stats_snapshot(&mut self) -> Snapshot {

@@ -22,19 +22,20 @@ use super::scripts::ScriptMessage;
 use super::spread::SpreadMessage;
 use super::system::SystemMessage;
 use crate::connection::publication::Publication;
+use crate::mesh::internal::{ColdMessage, InternalMessage};
+use crate::mesh::routing::client_move::MoveMessage;
+use crate::mesh::routing::delegation::Delegation;
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester};
+use crate::mesh::routing::follower_read::ReadPointMessage;
+use crate::mesh::routing::forward;
+use crate::mesh::routing::job::JobUpdate;
+use crate::mesh::routing::scatter::{PartReplies, Round, Scatter};
+use crate::mesh::routing::trip::{self, Claim, Grant, Wakeup};
 use crate::metrics::slowlog::SlowCommand;
-use crate::routes::client_move::messages::MoveMessage;
-use crate::routes::delegation::messages::Delegation;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse, Requester};
-use crate::routes::follower_read::messages::ReadPointMessage;
-use crate::routes::forward::messages as forward;
-use crate::routes::job::messages::JobUpdate;
-use crate::routes::scatter::messages::{PartReplies, Round, Scatter};
-use crate::routes::trip::messages::{self as trip, Claim, Grant, Wakeup};
 use base::placement::ShardSet;
 
 pub enum Message {
-    Cold(Box<crate::routes::cold::messages::ColdMessage>),
+    Cold(Box<ColdMessage>),
     /// Several messages of one turn, in order. None of them is a parcel.
     Parcel(Vec<Message>),
     ClientMove(MoveMessage),
@@ -180,7 +181,7 @@ pub enum Message {
     WaitEnded(Requester),
     Scripts(Box<ScriptMessage>),
     Jobs(Box<JobUpdate>),
-    Search(Box<crate::routes::search::messages::SearchMessage>),
+    Search(Box<crate::mesh::routing::search::SearchMessage>),
     System(Box<SystemMessage>),
     /// For the coordinator.
     Event(Box<super::events::ClusterEvent>),
@@ -192,6 +193,10 @@ pub enum Message {
 }
 
 impl Message {
+    pub(crate) fn internal(message: InternalMessage) -> Message {
+        Message::Cold(Box::new(ColdMessage(message)))
+    }
+
     /// The shards that it carries, for simulators.
     pub fn shards(&self) -> Vec<u16> {
         match self {

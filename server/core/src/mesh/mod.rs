@@ -1,7 +1,7 @@
 //! The mesh: messages between the cores of a node, as plain data, and the queue for sending them.
 //!
-//! - [`message`]: the enum, with [`lead`], [`members`], [`growth`] and [`notifications`]. The
-//!   messages of a route are in its folder.
+//! - [`message`]: the enum, with [`lead`], [`members`], [`growth`] and [`notifications`].
+//! - `routing`: the messages of routes. `internal`: those that the released enum cannot list.
 //! - [`outbox`]: batching and ordering.
 //! - [`kinds`]: type tags of the messages between nodes.
 
@@ -12,12 +12,14 @@ pub(crate) mod disk_usage;
 pub mod events;
 pub mod fitness;
 pub mod growth;
+pub(crate) mod internal;
 pub mod kinds;
 pub mod lead;
 pub mod members;
 pub mod message;
 pub mod notifications;
 pub mod outbox;
+pub(crate) mod routing;
 pub mod scripts;
 pub(crate) mod split;
 pub mod spread;

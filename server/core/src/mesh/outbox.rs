@@ -17,11 +17,11 @@ use replication::release::CommitReport;
 use super::message::GroupMessages;
 use super::message::Message;
 use crate::connection::publication::Publication;
-use crate::routes::delegation::messages::Delegation;
-use crate::routes::forward::messages::AnswerRef;
-use crate::routes::forward::messages::Answers;
-use crate::routes::forward::messages::ForwardedCommands;
-use crate::routes::forward::messages::ForwardedHead;
+use crate::mesh::routing::delegation::Delegation;
+use crate::mesh::routing::forward::AnswerRef;
+use crate::mesh::routing::forward::Answers;
+use crate::mesh::routing::forward::ForwardedCommands;
+use crate::mesh::routing::forward::ForwardedHead;
 
 pub struct Outbox {
     local_core: u16,

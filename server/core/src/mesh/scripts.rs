@@ -22,7 +22,7 @@ pub enum ScriptMessage {
         blocks: bool,
     },
     #[deprecated = "use `JobUpdate`"]
-    Occupied(crate::routes::job::messages::Occupation),
+    Occupied(crate::mesh::routing::job::Occupation),
     #[deprecated = "use `JobUpdate`"]
     Recalled(u16),
     #[deprecated = "use `JobUpdate`"]

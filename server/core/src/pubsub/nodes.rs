@@ -15,7 +15,7 @@ use crate::connection::publication::Publication;
 use crate::connection::subscriptions::{Kind, Name};
 use crate::context::Context;
 use crate::mesh::notifications::TrackingMessage;
-use crate::routes::fan_out::messages::CoreRequest;
+use crate::mesh::routing::fan_out::CoreRequest;
 
 impl Pubsub {
     /// Publishes a client's message. Returns the number of matching subscriptions on this node.

@@ -15,7 +15,7 @@ use crate::connection::Connection;
 use crate::connection::subscriptions::{Kind, Name, Subscriptions};
 use crate::connection::tunnel::words::{PUSH, SUBSCRIBED, UNSUBSCRIBED};
 use crate::context::Context;
-use crate::routes::fan_out::messages::{CoreRequest, SubscriptionChange};
+use crate::mesh::routing::fan_out::{CoreRequest, SubscriptionChange};
 
 pub fn refused_while_subscribed(full_name: &str) -> CommandError {
     CommandError::from_text(format!(

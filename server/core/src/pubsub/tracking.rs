@@ -13,8 +13,8 @@ use crate::connection::listener::{Mode, ObserverState, Tracking, client_at};
 use crate::connection::subscriptions::Name;
 use crate::connection::tunnel::words::TARGETED;
 use crate::context::Context;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse};
-use crate::routes::fan_out::state::{FanOuts, PendingFanOut, ReplyKind};
+use crate::fan_outs::{FanOuts, PendingFanOut, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 
 impl Pubsub {
     pub(crate) fn tracking_command(

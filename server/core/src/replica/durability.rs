@@ -18,8 +18,8 @@ use replication::log::LogWriter;
 use super::Replication;
 use super::replicas::Replicas;
 use crate::context::Context;
+use crate::mesh::routing::fan_out::{CoreResponse, Requester, WatchMode};
 use crate::replica::leadership::Mode;
-use crate::routes::fan_out::messages::{CoreResponse, Requester, WatchMode};
 use crate::store::Store;
 
 struct Watch {

@@ -7,6 +7,7 @@ use super::Replication;
 use super::alignment::on_floor_message;
 use crate::checkpoint::Checkpoints;
 use crate::context::{COORDINATOR, Context};
+use crate::mesh::internal::InternalMessage;
 use crate::mesh::kinds::{
     ADDRESS_CHANGED, ANNOUNCEMENT, CHECKPOINT_CHUNK, CLIENT_ENDPOINT, COMMIT_INDEX_QUERY,
     CORE_PORTS, CUT, DISK_FULL, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, READ_POINT, REMOVED,
@@ -15,8 +16,7 @@ use crate::mesh::kinds::{
     VALUE_BYTES,
 };
 use crate::mesh::message::Message;
-use crate::routes::cold::messages::{ColdMessage, Step};
-use crate::routes::follower_read::messages::decode;
+use crate::mesh::routing::follower_read::decode;
 use crate::store::Store;
 
 impl Replication {
@@ -57,7 +57,7 @@ impl Replication {
             crate::mesh::kinds::ONLINE_SPLIT => self.on_split_message(context, from, body),
             crate::mesh::kinds::COLD_VALUES => context.outbox.send(
                 context.id,
-                Message::Cold(Box::new(ColdMessage(Step::Peer { from, body: body.into() }))),
+                Message::internal(InternalMessage::Peer { from, body: body.into() }),
             ),
             SPLIT_VOTE => self.membership.on_split_vote(from, body),
             TLS_PORT | REPLICA_PORT => self.membership.on_port(context, from, kind, body),

@@ -19,8 +19,8 @@ use super::settings_exchange::SettingsExchange;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::SETTINGS;
+use crate::mesh::routing::fan_out::{CoreRequest, Requester};
 use crate::mesh::system::SettingsChange;
-use crate::routes::fan_out::messages::{CoreRequest, Requester};
 use crate::store::Store;
 
 /// Interval for comparing this node's report with the stored one, and for resending a request.

@@ -13,8 +13,8 @@ use replication::group::NodeId;
 use replication::link::join_protocol::{Capacity, JoinResponse, JoinerCapabilities};
 
 use crate::context::Context;
+use crate::mesh::routing::fan_out::Requester;
 use crate::mesh::system::SettingsChange;
-use crate::routes::fan_out::messages::Requester;
 
 /// A waiting machine asks several times within this period.
 const REFUSAL_SHOWN_NS: u64 = 2_000_000_000;

@@ -9,9 +9,9 @@ use super::source::parse_sha;
 use super::{NO_SCRIPT, Scripts};
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::mesh::scripts::{ScriptMessage, ScriptOrigin};
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
 
 impl Scripts {
     pub fn command(

@@ -15,8 +15,8 @@ use super::Scripts;
 use super::source::error_with_detail;
 use super::top_level::{TopLevelHost, check, split_head};
 use crate::context::Context;
-use crate::routes::fan_out::messages::{CoreRequest, CoreResponse};
-use crate::routes::fan_out::state::{FanOuts, ReplyKind};
+use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 
 /// How existing libraries are treated.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -33,11 +33,11 @@ use top_level::TopLevelHost;
 #[doc(hidden)]
 pub use crate::compat::script::*;
 use crate::context::Context;
+use crate::long_jobs::LongJobs;
+use crate::long_jobs::job::{Job, RunningScript};
 use crate::mesh::message::Message;
 use crate::mesh::scripts::{Flags, Script, ScriptLoad, ScriptMessage, ScriptOrigin};
 use crate::metrics::scripts::ScriptStats;
-use crate::routes::job::state::LongJobs;
-use crate::routes::job::state::job::{Job, RunningScript};
 
 /// In a smaller heap no table takes longer than about 30 ms to resize.
 const STALLING_HEAP_BYTES_MIN: usize = 16 << 20;

@@ -10,7 +10,7 @@ use lua::{Host, Pace, Registered, Sandbox};
 
 use super::log::Log;
 use crate::context::Context;
-use crate::routes::job::state::timer::Timer;
+use crate::long_jobs::timer::Timer;
 
 /// The sandbox host for the libraries that one command loads. They share one `script-stall-limit`.
 pub(super) struct TopLevelHost<'a> {

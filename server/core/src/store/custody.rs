@@ -15,8 +15,8 @@ use replication::ids::{Index, ShardId};
 use super::Store;
 use super::lent::ShardSummary;
 use crate::context::Context;
-use crate::routes::trip::messages::Gather;
-use crate::routes::trip::messages::Grant;
+use crate::mesh::routing::trip::Gather;
+use crate::mesh::routing::trip::Grant;
 
 /// Exclusive use of shards that are in no store. It ends in `run_trip` or `return_loan`.
 #[derive(Default)]

@@ -10,10 +10,10 @@ use base::machine::io::ConnId;
 use replication::fault::{Fault, is_injected};
 use replication::ids::Lsn;
 
+use crate::mesh::routing::forward::AnswerRef;
+use crate::mesh::routing::forward::Answers;
+use crate::mesh::routing::scatter::PartReplies;
 use crate::metrics::stages::BatchEvent;
-use crate::routes::forward::messages::AnswerRef;
-use crate::routes::forward::messages::Answers;
-use crate::routes::scatter::messages::PartReplies;
 
 /// A recipient to notify when entries are released.
 #[derive(Debug, PartialEq, Eq)]

@@ -13,10 +13,10 @@ use crate::admin::pause::is_paused;
 use crate::admin::permissions::{CheckSite, check_permissions};
 use crate::connection::Connection;
 use crate::core::Core;
-use crate::routes::delegation::messages::Delegation;
-use crate::routes::forward::messages::ForwardedHead;
-use crate::routes::job::state::job::LongJob;
-use crate::routes::scatter::messages::Scatter;
+use crate::long_jobs::job::LongJob;
+use crate::mesh::routing::delegation::Delegation;
+use crate::mesh::routing::forward::ForwardedHead;
+use crate::mesh::routing::scatter::Scatter;
 
 /// An operation, as its route knows it. All except the first have passed as the first before.
 #[derive(Clone, Copy)]

@@ -11,9 +11,9 @@ use super::Step;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::events::EventKind;
+use crate::mesh::routing::fan_out::{CheckpointUpload, CoreResponse};
 use crate::replica::Replication;
 use crate::replica::spread::balancing::list;
-use crate::routes::fan_out::messages::{CheckpointUpload, CoreResponse};
 
 impl Replication {
     pub(crate) fn handle_restore(

@@ -29,10 +29,10 @@ use crate::context::Context;
 use crate::mesh::growth::{GrowthStep, IdleReport};
 use crate::mesh::lead::Lead;
 use crate::mesh::message::Message;
+use crate::mesh::routing::fan_out::{CoreResponse, Requester};
 use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
 use crate::replica::replicas::Replicas;
-use crate::routes::fan_out::messages::{CoreResponse, Requester};
 use crate::store::Store;
 
 impl Growth {

@@ -29,12 +29,12 @@ use crate::context::{COORDINATOR, Context};
 use crate::mesh::kinds::HAND_OVER;
 use crate::mesh::lead::{CoordinatorMessage, Drained, FailoverRequest, HandoverStep};
 use crate::mesh::message::Message;
+use crate::mesh::routing::fan_out::CoreRequest;
 use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
-use crate::routes::fan_out::messages::CoreRequest;
 use crate::store::Store;
 
 impl Replication {

@@ -29,7 +29,7 @@ use replication::ids::{Index, Term};
 use self::barrier::{Barrier, Reason};
 use crate::mesh::growth::IdleReport;
 use crate::mesh::lead::{CoreStatus, Drained, LeaderEpoch};
-use crate::routes::fan_out::messages::Requester;
+use crate::mesh::routing::fan_out::Requester;
 
 /// What this node may do for clients at the moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -16,6 +16,7 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::lead::Lead;
 use crate::mesh::members::ExclusionReason;
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::mesh::spread::LocalLeadState;
 use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
@@ -24,7 +25,6 @@ use crate::replica::members::Membership;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::ReplicaState;
 use crate::replica::spread::admission::RoutingDecision;
-use crate::routes::forward::messages::ForwardedHead;
 
 pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 

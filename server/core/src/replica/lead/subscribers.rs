@@ -13,11 +13,11 @@ use replication::version::Version;
 use super::SubscriberWait;
 use super::barrier::Reason;
 use crate::context::{COORDINATOR, Context};
+use crate::mesh::internal::InternalMessage;
 use crate::mesh::kinds::SUBSCRIBERS;
 use crate::mesh::lead::{LeaderEpoch, SubscriberStep};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
-use crate::routes::cold::messages::{ColdMessage, Step};
 
 impl Replication {
     /// At the old leader's coordinator, just before the transfer.
@@ -159,5 +159,5 @@ fn send_to_all(context: &mut Context, epoch: LeaderEpoch, step: SubscriberStep) 
 }
 
 fn send(context: &mut Context, to: u16, epoch: LeaderEpoch, step: SubscriberStep) {
-    context.outbox.send(to, Message::Cold(Box::new(ColdMessage(Step::Subscribers(epoch, step)))));
+    context.outbox.send(to, Message::internal(InternalMessage::Subscribers(epoch, step)));
 }

@@ -5,19 +5,18 @@
 //! Invariant: nothing refers to a connection when it leaves, and no reply is owed to it.
 //! Invariant: a request about clients finds it at the source, or waits for it at the target.
 
-pub(crate) mod messages;
 pub(crate) mod state;
 
 use base::machine::io::{ConnId, MovedClient, Output};
 use base::placement::client_cores;
 use replication::fault::{Fault, is_injected};
 
-use self::messages::MoveMessage;
 use crate::admin::permissions::refresh_login;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::mesh::message::Message;
+use crate::mesh::routing::client_move::MoveMessage;
 use crate::replica::leadership::Admission;
 
 /// A core accepts clients up to almost twice its share plus this number. Otherwise one hot key

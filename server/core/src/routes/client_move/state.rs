@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::machine::io::ConnId;
 
 use crate::connection::Connection;
-use crate::routes::fan_out::messages::{CoreRequest, Requester};
+use crate::mesh::routing::fan_out::{CoreRequest, Requester};
 
 #[derive(Default)]
 pub(crate) struct ClientMoves {

@@ -4,7 +4,6 @@
 use base::directory::values::{Collection, ValueWork};
 use engine::tier::{Mode, Task};
 
-use super::messages::Step;
 use super::{peers, reads, reservations, snapshot};
 use crate::core::Core;
 
@@ -45,19 +44,6 @@ pub(crate) fn run(core: &mut Core) {
         () if awaits_memory => now_ns + reservations::POLL_NS,
         () => core.cold.next_tick_ns,
     });
-}
-
-pub(crate) fn on_message(core: &mut Core, step: Step) {
-    match step {
-        Step::Backfill(message) => crate::core::archive::on_backfill_message(core, message),
-        Step::Subscribers(epoch, step) => {
-            if core.replication.on_subscriber_step(&mut core.context, epoch, step) {
-                core.release_barrier(crate::replica::lead::barrier::Reason::Subscribers);
-            }
-        }
-        Step::Loaded(read) => reads::install(core, read),
-        Step::Peer { from, body } => peers::on_message(core, from, &body),
-    }
 }
 
 pub(crate) fn on_work_done(core: &mut Core, work: ValueWork) {

@@ -8,7 +8,6 @@
 //! - `drive`: offloading and upkeep. `peers`: hot keys and repairs.
 
 pub(crate) mod drive;
-pub(crate) mod messages;
 pub(crate) mod peers;
 pub(crate) mod reads;
 mod reservations;
@@ -34,7 +33,7 @@ use crate::connection::Transaction;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::dispatch::caller::{Caller, Outcome};
-use crate::routes::delegation::messages::Delegation;
+use crate::mesh::routing::delegation::Delegation;
 
 /// Under memory pressure some of a command's values may leave while the others load. After this
 /// many waits it runs on a thread, where none can.

@@ -4,10 +4,10 @@ use base::directory::values::{ValueRead, ValueWork};
 use base::machine::limits::VALUE_READS_MAX;
 use engine::tier::Read;
 
-use super::messages::{ColdMessage, Step};
 use super::snapshot;
 use super::state::Waiter;
 use crate::core::Core;
+use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::Message;
 
 /// A core starts no further read while this much is in flight.
@@ -72,10 +72,10 @@ pub(crate) fn install(core: &mut Core, read: Read) {
             core.replication.replicas.wake_if_pending(shard);
         }
         None if core.context.owns_shard(shard.into()) => core.cold.finished_reads.push(read),
-        None => core.context.outbox.send(
-            core.context.owner_of(shard),
-            Message::Cold(Box::new(ColdMessage(Step::Loaded(read)))),
-        ),
+        None => core
+            .context
+            .outbox
+            .send(core.context.owner_of(shard), Message::internal(InternalMessage::Loaded(read))),
     }
 }
 

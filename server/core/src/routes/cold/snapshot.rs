@@ -19,7 +19,7 @@ use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::core::lead::IN_DOUBT;
 use crate::dispatch::caller::Caller;
-use crate::routes::forward::messages::ForwardedHead;
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::store::keys::single_key_position;
 
 /// Whether a command may be forwarded although its values may be cold.

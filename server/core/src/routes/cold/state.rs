@@ -12,9 +12,9 @@ use engine::tier::{Read, RecordId, Reservation, Task};
 use replication::group::NodeId;
 use smallvec::SmallVec;
 
+use crate::mesh::routing::delegation::Delegation;
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::metrics::tiering::TieringStats;
-use crate::routes::delegation::messages::Delegation;
-use crate::routes::forward::messages::ForwardedHead;
 
 #[derive(Default)]
 pub(crate) struct ColdValues {

@@ -6,7 +6,6 @@
 //! That core makes one attempt. If it needs another shard, more time or the client's connection, it
 //! is undone, and takes a trip from the client's core. The client's next command waits until then.
 
-pub mod messages;
 pub(crate) mod pool;
 pub(crate) mod state;
 
@@ -20,7 +19,6 @@ use engine::command::spec::CommandSpec;
 use engine::reply::Reply;
 use replication::fault::{Fault, is_injected};
 
-use self::messages::{Delegation, DelegationResult};
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
 use crate::connection::replies::take_long_body;
@@ -32,9 +30,10 @@ use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, can_serve, check};
 use crate::dispatch::completion::HeldReply;
 use crate::dispatch::order::{is_writer, may_write};
-use crate::routes::forward::messages::ForwardedHead;
+use crate::long_jobs::job::Job;
+use crate::mesh::routing::delegation::{Delegation, DelegationResult};
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::routes::job::slice::{Halt, JobClient, JobSlice};
-use crate::routes::job::state::job::Job;
 
 pub(crate) fn can_delegate(
     core: &mut Core,

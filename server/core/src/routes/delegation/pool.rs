@@ -7,7 +7,7 @@ use base::placement::{ShardSet, add_shard};
 use super::state::Delegations;
 use super::{decline, run};
 use crate::core::Core;
-use crate::routes::trip::messages::Gather;
+use crate::mesh::routing::trip::Gather;
 use crate::routes::trip::state::Purpose;
 use crate::routes::trip::state::Trips;
 use crate::store::custody::Loan;

@@ -1,6 +1,6 @@
 //! The delegations that a core has sent, and those that it pools.
 
-use super::messages::Delegation;
+use crate::mesh::routing::delegation::Delegation;
 
 #[derive(Default)]
 pub(crate) struct Delegations {

@@ -2,9 +2,6 @@
 //!
 //! Gain: cores share no clients, settings or statistics, so requests need no lock.
 
-pub mod messages;
-pub mod state;
-
 use base::limits::IDLE_BUFFER_BYTES_MAX;
 use base::resp::write_reply;
 use engine::command::call::reply_too_long;
@@ -12,8 +9,6 @@ use engine::error::CommandResult;
 use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::Protocol;
 
-use self::messages::{CoreRequest, CoreResponse, Requester, total_count};
-use self::state::{PendingFanOut, ReplyKind};
 use crate::admin::acl_command::write_acl_log;
 use crate::admin::answers::{first_error, sum_snapshots, write_client_lines};
 use crate::admin::client::list_clients;
@@ -36,7 +31,9 @@ use crate::connection::replies::{Hold, take_long_body};
 use crate::connection::waiting::Waiting;
 use crate::core::{Core, settings};
 use crate::dispatch::kill;
+use crate::fan_outs::{PendingFanOut, ReplyKind};
 use crate::mesh::message::Message;
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester, total_count};
 use crate::metrics::measure::CommandMetrics;
 use crate::metrics::memory_stats::MemoryStats;
 use crate::metrics::probe::{Probe, ProbeRequest, ProbeResponse};

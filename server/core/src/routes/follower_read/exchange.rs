@@ -5,9 +5,9 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::version::Version;
 
-use super::messages::{Fallback, ReadPoint, Step, encode};
 use super::state::{Exchange, Phase, Preparation, broadcast};
 use crate::context::Context;
+use crate::mesh::routing::follower_read::{Fallback, ReadPoint, Step, encode};
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 

@@ -8,10 +8,10 @@ use std::collections::btree_map::Entry;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
-use super::messages::{Step, encode};
 use super::state::{Collection, ReadPoints, broadcast, send};
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::lead::LeaderEpoch;
+use crate::mesh::routing::follower_read::{Step, encode};
 use crate::replica::Replication;
 
 pub(super) fn on_query(

@@ -9,7 +9,6 @@
 
 mod exchange;
 mod leader;
-pub(crate) mod messages;
 pub(crate) mod shards;
 pub(crate) mod state;
 
@@ -19,11 +18,11 @@ use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::INDEX;
 use replication::fault::{Fault, is_injected};
 
-use self::messages::Fallback;
 use crate::connection::Connection;
 use crate::connection::order::Seen;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
+use crate::mesh::routing::follower_read::Fallback;
 
 const BEHIND_CLIENT: &str = "CLUSTERDOWN This node has lost its primary, and may be behind what \
     this connection has read. Connect again to read its copy";

@@ -6,11 +6,11 @@
 use replication::ids::Index;
 
 use super::leader;
-use super::messages::{ReadPoint, ReadPointMessage, Step};
 use super::state::send;
 use crate::clients::waiting_room::QueuedWork;
 use crate::context::COORDINATOR;
 use crate::core::Core;
+use crate::mesh::routing::follower_read::{ReadPoint, ReadPointMessage, Step};
 use crate::replica::apply_limit::NO_LIMIT;
 
 /// A follower stops asking for points this long after its last read.

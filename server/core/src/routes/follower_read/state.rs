@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use replication::group::NodeId;
 use replication::ids::Index;
 
-use super::messages::{Fallback, ReadPoint, ReadPointMessage, Step};
 use crate::context::Context;
 use crate::mesh::message::Message;
+use crate::mesh::routing::follower_read::{Fallback, ReadPoint, ReadPointMessage, Step};
 
 #[derive(Default)]
 pub(crate) struct ReadPoints {

@@ -2,9 +2,6 @@
 //!
 //! Gain: one message each way serves all such commands of a turn, and no shard moves (ADR 4).
 
-pub mod messages;
-pub mod state;
-
 use base::limits::COMMANDS_AHEAD_MAX;
 use base::placement::ShardSet;
 use base::resp::write_reply;
@@ -13,9 +10,6 @@ use engine::args::ArgsBatch;
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 
-use self::messages::Answers;
-use self::messages::ForwardedCommands;
-use self::messages::ForwardedHead;
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
 use crate::connection::replies::Hold;
@@ -24,6 +18,9 @@ use crate::dispatch::admission::checks::{Obstacle, Operation, check};
 use crate::dispatch::caller::{Outcome, Recipient};
 use crate::dispatch::order::is_writer;
 use crate::mesh::lead::LeaderEpoch;
+use crate::mesh::routing::forward::Answers;
+use crate::mesh::routing::forward::ForwardedCommands;
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::replica::lead::serving::READ_ONLY;
 use crate::routes::job::large;
 

@@ -22,7 +22,6 @@ use engine::settings::{NO_MEMORY, Settings};
 use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::ids::ShardId;
 
-use super::state::job::{COMMANDS_PER_MEASUREMENT, JobKind, LongJob, ShardHold};
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::listener::client_at;
 use crate::connection::replies::take_long_body;
@@ -34,8 +33,9 @@ use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
 use crate::dispatch::caller::Caller;
 use crate::dispatch::completion::HeldReply;
-use crate::routes::fan_out::messages::{CoreResponse, Requester};
-use crate::routes::forward::messages::ForwardedHead;
+use crate::long_jobs::job::{COMMANDS_PER_MEASUREMENT, JobKind, LongJob, ShardHold};
+use crate::mesh::routing::fan_out::{CoreResponse, Requester};
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::store::custody::{Holder, Loan};
 
 /// A large command with its caller.

@@ -12,18 +12,18 @@ use lua::Callee;
 
 use super::BUSY;
 use super::large;
-use super::messages::JobUpdate;
 use super::slice::{Halt, JobClient, JobSlice};
-use super::state::job::{LongJob, ShardHold};
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
-use crate::routes::fan_out::messages::CoreRequest;
+use crate::long_jobs::job::{LongJob, ShardHold};
+use crate::mesh::routing::fan_out::CoreRequest;
+use crate::mesh::routing::job::JobUpdate;
+use crate::mesh::routing::trip::Gather;
 use crate::routes::trip::alignment;
-use crate::routes::trip::messages::Gather;
 use crate::routes::trip::state::Purpose;
 use crate::store::custody::{Holder, Loan};
 

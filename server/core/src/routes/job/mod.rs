@@ -10,9 +10,7 @@
 
 pub(crate) mod large;
 mod long;
-pub mod messages;
 pub(crate) mod slice;
-pub mod state;
 
 use base::limits::SCRIPT_SLICE_NS_MAX;
 use base::machine::io::ConnId;
@@ -28,13 +26,13 @@ use engine::system::Section;
 use replication::fault::{Fault, is_injected};
 
 use self::slice::{Halt, JobClient, JobSlice};
-use self::state::job::{Job, JobKind, LongJob, ShardHold, WatchState};
 use crate::admin::hello::apply_login;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
 use crate::core::{Core, system};
 use crate::dispatch::completion::HeldReply;
+use crate::long_jobs::job::{Job, JobKind, LongJob, ShardHold, WatchState};
 
 pub(crate) const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";

@@ -30,8 +30,6 @@ use replication::buggify::{self, Point};
 pub(crate) use client::JobClient;
 
 use super::large::Invocation;
-use super::state::job::{Job, WatchState};
-use super::state::timer::Timer;
 use crate::admin::debug::check_debug_allowed;
 use crate::admin::permissions::CheckSite;
 use crate::connection::{CostClass, ReplyMode, Transaction};
@@ -39,6 +37,8 @@ use crate::context::Context;
 use crate::core::{Core, system};
 use crate::dispatch::admission::spread;
 use crate::eviction::OUT_OF_MEMORY;
+use crate::long_jobs::job::{Job, WatchState};
+use crate::long_jobs::timer::Timer;
 use crate::mesh::scripts::Flags;
 use crate::pubsub::monitor::Origin;
 use crate::replica::lead::serving::READ_ONLY;

@@ -10,7 +10,6 @@
 //! - `rounds`: at core 0. `parts`: at an owner.
 
 pub(super) mod batch;
-pub mod messages;
 mod parts;
 pub(super) mod rounds;
 pub mod split;
@@ -23,7 +22,6 @@ use base::limits::{
     READ_COLLECTION_NS_PER_CORE, READ_SCATTERS_SENT_MAX, SCATTER_BACKOFF_NS, SCATTERS_QUEUED_MAX,
 };
 
-use self::messages::{PartReplies, Refusal};
 use self::split::{Batch, Merge, ReplyCursors};
 use self::state::{Scatters, SentScatter};
 use crate::connection::Connection;
@@ -35,6 +33,7 @@ use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
+use crate::mesh::routing::scatter::{PartReplies, Refusal};
 use crate::metrics::measure::Timing;
 
 /// Sends this turn's scatters. Writes accumulate while earlier ones wait for a round. Reads do so

@@ -17,12 +17,12 @@ use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 
-use super::messages::{PartReplies, Refusal, Round, Scatter};
 use crate::connection::listener::client_at;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
 use crate::dispatch::caller::{Caller, Outcome};
 use crate::mesh::message::Message;
+use crate::mesh::routing::scatter::{PartReplies, Refusal, Round, Scatter};
 use crate::store::gate::Waiter;
 
 /// Parts are of clients that neither track keys nor get pushes, so any connection ID will do.

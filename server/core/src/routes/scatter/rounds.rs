@@ -13,14 +13,14 @@ use replication::fault::{Fault, is_injected};
 use replication::ids::{Index, ShardId};
 use replication::release::{Participant, Transaction};
 
-use super::messages::{Round, Scatter};
 use super::state::OpenRound;
 use super::state::Scatters;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
 use crate::mesh::message::Message;
+use crate::mesh::routing::scatter::{Round, Scatter};
+use crate::mesh::routing::trip::{Claim, ClaimKind, Grant};
 use crate::routes::trip::claims::send_claims;
-use crate::routes::trip::messages::{Claim, ClaimKind, Grant};
 
 pub(crate) fn on_grant(scatters: &mut Scatters, id: u64, grant: &Grant) {
     let round = scatters.round.as_mut().filter(|round| round.id == id);

@@ -11,11 +11,11 @@ use engine::command::spec::CommandSpec;
 use engine::keyspace::Shards;
 use replication::release::Participant;
 
-use super::messages::{Part, PartReplies, Scatter};
 use super::split::{Batch, Merge, Step};
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::lead::LeaderEpoch;
+use crate::mesh::routing::scatter::{Part, PartReplies, Scatter};
 
 #[derive(Default)]
 pub struct Scatters {

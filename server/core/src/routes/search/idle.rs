@@ -7,7 +7,7 @@ use engine::keyspace::Space;
 use engine::search::IdleTimers;
 
 use crate::core::Core;
-use crate::routes::trip::messages::Gather;
+use crate::mesh::routing::trip::Gather;
 use crate::routes::trip::state::Purpose;
 use crate::store::custody::Loan;
 

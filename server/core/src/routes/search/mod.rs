@@ -9,7 +9,6 @@
 
 pub(crate) mod idle;
 mod libraries;
-pub mod messages;
 mod origin;
 mod remote;
 pub(crate) mod state;
@@ -32,10 +31,10 @@ use search::request::Command;
 
 pub(crate) use origin::on_merged;
 
-use self::messages::SearchMessage;
 use self::state::{OVERSHOOT_DIVISOR, Requester, SLICE_NS, TICK_NS, Task};
 use crate::connection::Connection;
 use crate::core::{Core, system};
+use crate::mesh::routing::search::SearchMessage;
 
 impl Core {
     /// Runs one turn's (event loop iteration's) share of indexing, backfills and queries.

@@ -20,7 +20,6 @@ use search::request::Command;
 use search::rows::Partial;
 
 use super::libraries::{explain_missing, reply_protocol};
-use super::messages::{CursorRequest, Failure, Query, SearchMessage};
 use super::state::{PendingQuery, QUERIES_MAX, SLICE_NS, cursors, too_many_queries_error};
 use crate::admin::permissions::log_denial;
 use crate::connection::Connection;
@@ -29,6 +28,7 @@ use crate::connection::waiting::Waiting;
 use crate::context::COORDINATOR;
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
+use crate::mesh::routing::search::{CursorRequest, Failure, Query, SearchMessage};
 
 /// Larger results are merged on a thread.
 const INLINE_MERGE_BYTES_MAX: usize = 512 << 10;

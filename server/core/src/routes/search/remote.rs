@@ -21,12 +21,12 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use search::rows::{Cell, Cells, Partial};
 
-use super::messages::{Failure, Query, RETRY_ERROR, error_message};
 use super::state::{Call, QUERIES_MAX, Requester, TICK_NS, Task, too_many_queries_error};
 use crate::context::Context;
 use crate::core::Core;
 use crate::mesh::kinds::{SEARCH_REQUEST, SEARCH_RESULT};
 use crate::mesh::lead::LeaderEpoch;
+use crate::mesh::routing::search::{Failure, Query, RETRY_ERROR, error_message};
 use crate::replica::Replication;
 
 /// The minimum and maximum of the backoff between polls.

@@ -14,10 +14,10 @@ use search::limits::MEMORY_CHECK_BYTES;
 use search::rows::Partial;
 use search::scan::Cutoff;
 
-use super::messages::{Failure, Query, SearchMessage};
 use super::remote;
 use super::state::{Requester, Task};
 use crate::core::Core;
+use crate::mesh::routing::search::{Failure, Query, SearchMessage};
 use crate::replica::spread::admission::RoutingDecision;
 use crate::routes::tunnel::redirect::SHARD_DOWN;
 

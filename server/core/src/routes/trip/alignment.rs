@@ -10,10 +10,10 @@ use engine::command::spec::flag::{ADMIN, SHARD_CURSOR};
 use engine::error::CommandError;
 use replication::ids::{Index, ShardId};
 
-use super::messages::Gather;
 use crate::core::Core;
 use crate::mesh::alignment::{Alignment, AlignmentState};
 use crate::mesh::message::Message;
+use crate::mesh::routing::trip::Gather;
 use crate::replica::lead::Serving;
 use crate::store::custody::Loan;
 

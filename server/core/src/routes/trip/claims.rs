@@ -12,8 +12,6 @@ use engine::system::SYSTEM_SHARD;
 use replication::fault::{Fault, is_injected};
 
 use super::alignment;
-use super::messages::Gather;
-use super::messages::{Claim, ClaimKind, Grant};
 use crate::clients::waiting_room::QueuedWork;
 use crate::context::Context;
 use crate::core::Core;
@@ -21,6 +19,8 @@ use crate::dispatch::admission::spread;
 use crate::mesh::alignment::Alignment;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
+use crate::mesh::routing::trip::Gather;
+use crate::mesh::routing::trip::{Claim, ClaimKind, Grant};
 use crate::store::custody::{Collected, Holder};
 
 impl Core {

@@ -12,11 +12,11 @@ use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 use replication::release::Transaction;
 
-use super::messages::Gather;
 use super::state::{Purpose, UnreleasedTrip};
 use crate::clients::waiting_room::QueuedWork;
 use crate::core::Core;
 use crate::mesh::message::Message;
+use crate::mesh::routing::trip::Gather;
 use crate::mesh::spread::SpreadMessage;
 use crate::replica::members::versions::apply_cluster_version;
 use crate::store::custody::Loan;

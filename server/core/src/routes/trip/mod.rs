@@ -12,7 +12,6 @@
 pub(crate) mod alignment;
 pub(super) mod claims;
 mod loans;
-pub mod messages;
 pub mod state;
 mod wakeup;
 
@@ -24,7 +23,6 @@ use engine::args::Args;
 use engine::command::table::find_command;
 use replication::buggify::{self, Point};
 
-use self::messages::Gather;
 use self::state::Purpose;
 use crate::clients::read_ahead::{Next, read_ahead, with_inline_args};
 use crate::connection::Connection;
@@ -32,6 +30,7 @@ use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::dispatch::admission::spread;
 use crate::dispatch::order::may_write;
+use crate::mesh::routing::trip::Gather;
 use crate::routes::choice::{has_inline_writes, may_share_trip, pipelined_operations};
 use crate::routes::follower_read::has_read_points;
 use crate::store::custody::Loan;

@@ -14,7 +14,7 @@ use crate::clients::Clients;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::message::Message;
-use crate::routes::forward::messages::Answers;
+use crate::mesh::routing::forward::Answers;
 
 /// The trips that this core started.
 #[derive(Default)]

@@ -9,14 +9,14 @@ use base::placement::ShardSet;
 use engine::command::table::find_command;
 use engine::keyspace::waiters::Waiter;
 
-use super::messages::Gather;
-use super::messages::Wakeup;
 use super::state::Purpose;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
 use crate::dispatch::caller::{Outcome, Recipient};
 use crate::mesh::message::Message;
+use crate::mesh::routing::trip::Gather;
+use crate::mesh::routing::trip::Wakeup;
 use crate::store::custody::{Holder, Loan};
 
 /// Bounds the recursion through clients that wait for each other's keys.

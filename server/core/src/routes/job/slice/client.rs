@@ -20,8 +20,8 @@ use crate::context::Context;
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::dispatch::caller::{Caller, Recipient};
-use crate::routes::delegation::messages::Delegation;
-use crate::routes::forward::messages::ForwardedHead;
+use crate::mesh::routing::delegation::Delegation;
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::routes::job::large::Invocation;
 
 pub(crate) enum JobClient<'a> {

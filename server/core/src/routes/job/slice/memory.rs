@@ -8,7 +8,7 @@ use engine::settings::NO_MEMORY;
 
 use super::Halt;
 use super::JobSlice;
-use crate::routes::job::state::job::COMMANDS_PER_MEASUREMENT;
+use crate::long_jobs::job::COMMANDS_PER_MEASUREMENT;
 
 /// A script or transaction may take this multiple of `maxmemory`, and at least the bytes below. New
 /// data counts twice, since the log entry has a copy.

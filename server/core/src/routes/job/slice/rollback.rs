@@ -7,7 +7,7 @@ use engine::reply::Reply;
 use replication::fault::{Fault, is_injected};
 
 use super::{Halt, JobSlice};
-use crate::routes::job::state::job::Rollback;
+use crate::long_jobs::job::Rollback;
 
 const ROLLED_BACK: &str = "EXECABORT Transaction rolled back because command";
 

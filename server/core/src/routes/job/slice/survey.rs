@@ -7,8 +7,8 @@ use super::Halt;
 use super::JobSlice;
 use crate::admin::info::requested_sections;
 use crate::connection::Connection;
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::job::state::job::CoreStatsRequest;
+use crate::long_jobs::job::CoreStatsRequest;
+use crate::mesh::routing::fan_out::CoreRequest;
 
 /// Sections that every core can write alone.
 const LOCAL_SECTIONS: [&str; 5] = ["server", "tls", "cpu", "modules", "cluster"];

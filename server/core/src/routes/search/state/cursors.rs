@@ -11,7 +11,7 @@ use search::rows::Partial;
 use search::schema::Schema;
 
 use crate::context::Context;
-use crate::routes::search::messages::{CursorRequest, Failure};
+use crate::mesh::routing::search::{CursorRequest, Failure};
 
 /// The limit on the open cursors of one index, for each core.
 const CURSORS_MAX: usize = 128;

@@ -15,10 +15,10 @@ use replication::group::NodeId;
 use search::rows::Partial;
 use search::scan::Cutoff;
 
-use super::messages::{Query, SearchMessage};
 use crate::context::Context;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
+use crate::mesh::routing::search::{Query, SearchMessage};
 use crate::replica::shard::ReplicaState;
 
 /// The estimated time that a turn (event loop iteration) gives to indexing changed keys, and again

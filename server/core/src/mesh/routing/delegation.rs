@@ -10,7 +10,7 @@ use engine::args::OwnedArgs;
 
 use crate::connection::Transaction;
 use crate::connection::publication::Publication;
-use crate::routes::forward::messages::ForwardedHead;
+use crate::mesh::routing::forward::ForwardedHead;
 
 /// Sent to the executing core and back. The reply follows separately, once its writes are
 /// committed.

@@ -17,13 +17,13 @@ use engine::command::spec::flag::WRITE;
 use job::{JobKind, LongJob, ShardHold};
 use replication::buggify::{self, Point};
 
-use super::messages::JobUpdate;
-use super::messages::Occupation;
 use crate::context::Context;
 use crate::mesh::message::Message;
+use crate::mesh::routing::fan_out::CoreRequest;
+use crate::mesh::routing::fan_out::{CoreResponse, Requester};
+use crate::mesh::routing::job::JobUpdate;
+use crate::mesh::routing::job::Occupation;
 use crate::mesh::scripts::RunningFunction;
-use crate::routes::fan_out::messages::CoreRequest;
-use crate::routes::fan_out::messages::{CoreResponse, Requester};
 
 /// The long jobs of this core, and the shards that jobs of any core occupy.
 #[derive(Default)]

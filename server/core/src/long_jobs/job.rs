@@ -13,9 +13,9 @@ use crate::connection::publication::Publication;
 use crate::context::Context;
 use crate::context::counting::LoggedClient;
 use crate::mesh::lead::LeaderEpoch;
+use crate::mesh::routing::fan_out::CoreResponse;
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::mesh::scripts::Flags;
-use crate::routes::fan_out::messages::CoreResponse;
-use crate::routes::forward::messages::ForwardedHead;
 
 /// Small commands of a job between two measurements of its memory.
 pub(crate) const COMMANDS_PER_MEASUREMENT: usize = 8;

@@ -1,26 +1,28 @@
-//! Messages about cold values, for the core that owns their shard.
+//! Messages between cores that are private to this crate. `Message` is released and cannot grow,
+//! so they travel in its variant `Cold`: see `Message::internal`.
 
 use engine::tier::Read;
 use replication::group::NodeId;
 
 use crate::mesh::lead::{LeaderEpoch, SubscriberStep};
 
-pub struct ColdMessage(pub(crate) Step);
+pub struct ColdMessage(pub(crate) InternalMessage);
 
 impl ColdMessage {
     /// Commands must not resume before the subscriptions that other cores have sent are known.
     pub(crate) fn stays_behind_commands(&self) -> bool {
-        matches!(self.0, Step::Subscribers(_, SubscriberStep::Resume))
+        matches!(self.0, InternalMessage::Subscribers(_, SubscriberStep::Resume))
     }
 }
 
-pub(crate) enum Step {
-    /// For the archive, whose own message type is closed.
+pub(crate) enum InternalMessage {
     Backfill(crate::mesh::archive::BackfillMessage),
-    /// For a hand-over, likewise.
     Subscribers(LeaderEpoch, SubscriberStep),
     /// Another core has read a value for its client.
     Loaded(Read),
-    /// A message from another node; see `super::peers`.
-    Peer { from: NodeId, body: Vec<u8> },
+    /// A message about cold values from another node.
+    Peer {
+        from: NodeId,
+        body: Vec<u8>,
+    },
 }

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use base::limits::FORWARDED_BYTES_MAX;
 use engine::args::ArgRange;
 
-use super::messages::ForwardedCommands;
 use crate::mesh::message::Message;
+use crate::mesh::routing::forward::ForwardedCommands;
 
 /// Commands of other cores that run here.
 #[derive(Default)]

@@ -5,12 +5,12 @@ use std::collections::HashMap;
 
 use base::machine::io::ConnId;
 
-use super::messages::{CoreRequest, CoreResponse};
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::listener::Tracking;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 
 /// How the cores' answers become the client's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
