@@ -40,6 +40,7 @@ mod move_many;
 mod overlay;
 pub mod parse;
 pub mod place;
+pub mod property;
 pub mod random;
 pub mod scan;
 pub mod set;

@@ -302,6 +302,10 @@ impl CommandSpec {
         self.has(flag::ALL_SHARDS | flag::SHARD_CURSOR) && !self.has(flag::ADMIN | flag::STALE)
     }
 
+    pub fn is_subcommand(&self) -> bool {
+        self.name.len() != self.full_name.len()
+    }
+
     pub fn is_script(&self) -> bool {
         matches!(self.run, Run::Server(ServerCommand::Eval))
     }

@@ -13,7 +13,7 @@ mod info;
 mod lexicon;
 mod profile;
 mod replies;
-mod rows;
+pub(crate) mod rows;
 mod temporary;
 #[cfg(test)]
 mod tests;

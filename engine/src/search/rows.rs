@@ -13,6 +13,7 @@ commands! {
         summary: "Creates an index over hashes or JSON documents.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -5, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
+        properties: [CreatesIndex],
         run: Server(Search), place: Primary,
     }
     "ft.alter" "index (SCHEMA) (ADD) field type [option...]" {
@@ -25,12 +26,14 @@ commands! {
         summary: "Deletes an index, and with DD its documents.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -2, flags: [WRITE NOSCRIPT SYSTEM INDEX], acl: [DANGEROUS], keys: [],
+        properties: [DropsIndex],
         run: Server(Search), place: Primary, frees: Something,
     }
     "ft.drop" "index [KEEPDOCS]" {
         summary: "Deletes an index and its documents.",
         group: "search", since: "2.0.0", cost: "O(N) for N matching documents",
         arity: -2, flags: [WRITE NOSCRIPT ALL_SHARDS INDEX], acl: [DANGEROUS], keys: [],
+        properties: [UnboundedWork],
         run: Engine(drop_with_documents), place: Primary, frees: Something,
     }
     "ft.aliasadd" "alias index" {
@@ -55,6 +58,7 @@ commands! {
         summary: "Returns the names of all indexes.",
         group: "search", since: "2.0.0", cost: "O(N) for N indexes",
         arity: 1, flags: [READONLY INDEX], acl: [], keys: [],
+        properties: [ListsIndexes],
         run: Engine(list), place: Read,
     }
     "ft._aliaslist" "" {

@@ -4,6 +4,7 @@ use super::read::Read;
 use super::reference::Flag;
 use crate::args::Args;
 use crate::command::keys::key_positions;
+use crate::command::property::Property;
 use crate::command::spec::CommandSpec;
 use crate::effect::decode::{Change, Decoder, Effect};
 use crate::keyspace::{Entry, Shard, Shards};
@@ -21,28 +22,20 @@ pub enum Residency {
     Unreadable,
 }
 
-/// Whether a command may use the values of its keys. That is assumed unless it is listed here.
+/// Whether a command may use the values of its keys. That is assumed unless its row denies it.
 pub fn needs_values(spec: &CommandSpec, args: Args<'_>) -> bool {
-    match spec.full_name {
-        "get" => true,
-        "set" => args
-            .iter_from(3)
-            .any(|option| matches!(option.first(), Some(b'g' | b'G' | b'i' | b'I'))),
-        "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "msetex" | "del" | "unlink"
-        | "exists" | "touch" | "type" => false,
-        "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" | "restore" | "watch" => false,
-        "ttl" | "pttl" | "expiretime" | "pexpiretime" | "memory|usage" | "object|idletime"
-        | "object|freq" => false,
-        _ => spec.names_keys(),
+    let properties = spec.properties();
+    if properties.has(Property::ReadsValueByOption) {
+        return args.iter_from(3).any(|it| matches!(it.first(), Some(b'g' | b'G' | b'i' | b'I')));
     }
+    !properties.has(Property::IgnoresValues) && spec.names_keys()
 }
 
 /// The position of a key whose value the command replaces without reading it.
 fn destination_of(spec: &CommandSpec) -> Option<u32> {
-    match spec.full_name {
-        "rename" | "renamenx" | "copy" | "bitop" => Some(2),
-        "sunionstore" | "sinterstore" | "sdiffstore" | "geosearchstore" => Some(1),
-        "zunionstore" | "zinterstore" | "zdiffstore" | "zrangestore" => Some(1),
+    match spec.properties() {
+        properties if properties.has(Property::ReplacesFirstArgument) => Some(1),
+        properties if properties.has(Property::ReplacesSecondArgument) => Some(2),
         _ => None,
     }
 }

@@ -24,8 +24,10 @@ pub use editor::Editor;
 pub use editor::UNLOGGED_TYPE;
 pub use extension::{Extension, Object};
 
+use crate::args::Args;
 use crate::classes::Classes;
 use crate::command::spec::CommandSpec;
+use crate::command::spec::flag::FAST;
 use crate::rdb;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 
@@ -92,5 +94,15 @@ impl ValueType {
     /// The type that provides a command or subcommand.
     pub fn of_command(spec: &CommandSpec) -> Option<&'static ValueType> {
         TYPES.iter().copied().find(|kind| kind.commands[0].group == spec.group)
+    }
+}
+
+/// Whether this is a command of an extension type that may take long even on small values.
+#[inline]
+pub fn may_take_long(spec: &CommandSpec, args: Args<'_>) -> bool {
+    match spec.group {
+        "timeseries" => !spec.has(FAST),
+        "json" => json::may_be_large(spec, args),
+        _ => false,
     }
 }

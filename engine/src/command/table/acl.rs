@@ -21,6 +21,7 @@ commands! {
                 summary: "Deletes users and disconnects their clients.",
                 group: "server", since: "6.0.0", cost: "O(N), N the number of users",
                 arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE SYSTEM], acl: [], keys: [],
+                properties: [SecretArguments],
                 run: Server(Acl), place: Primary,
                 help: [
                     "DELUSER <username> [<username> ...]",
@@ -31,6 +32,7 @@ commands! {
                 summary: "Tells whether a user may run a command.",
                 group: "server", since: "7.0.0", cost: "O(1)",
                 arity: -4, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                properties: [SecretCommand],
                 run: Server(Acl), place: Node,
                 help: [
                     "DRYRUN <username> <command> [<arg> ...]",
@@ -51,6 +53,7 @@ commands! {
                 summary: "Returns the rules of a user.",
                 group: "server", since: "6.0.0", cost: "O(N), N the number of rules",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                properties: [SecretArguments],
                 run: Server(Acl), place: Node,
                 help: ["GETUSER <username>", "    Returns the rules of a user."],
             }
@@ -93,6 +96,7 @@ commands! {
                 summary: "Creates or changes a user.",
                 group: "server", since: "6.0.0", cost: "O(N), N the number of users",
                 arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE SYSTEM], acl: [], keys: [],
+                properties: [SecretArguments],
                 run: Server(Acl), place: Primary,
                 help: ["SETUSER <username> [<rule> ...]", "    Creates or changes a user."],
             }

@@ -184,6 +184,7 @@ commands! {
                 summary: "Returns how many bytes a key and its value take.",
                 group: "server", since: "4.0.0", cost: "O(N), N the parts of the value",
                 arity: -3, flags: [READONLY], acl: [], keys: [one(2) [RO]],
+                properties: [IgnoresValues],
                 run: Engine(memory::usage), place: Read,
                 help: [
                     "USAGE <key> [SAMPLES <count>]",

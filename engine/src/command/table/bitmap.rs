@@ -22,6 +22,7 @@ commands! {
                 .note("This command allows both access and modification of the key")
                 .flags_by(bitfield::key_flags),
         ],
+        properties: [PadsToBit],
         run: Engine(bitfield::bitfield), place: Primary,
     }
     "bitfield_ro" "key [(GET (encoding offset:int):get-block)...]" {
@@ -35,6 +36,7 @@ commands! {
         group: "bitmap", since: "2.6.0", cost: "O(N*K), N the longest of K strings",
         arity: -4, flags: [WRITE DENYOOM], acl: [BITMAP],
         keys: [one(2) [OW UPDATE], rest(3) [RO ACCESS]],
+        properties: [ReplacesSecondArgument],
         run: Engine(bitmap::bitop), place: Primary,
     }
     "bitpos" "key bit:int [start:int [end:int [BYTE | BIT]:unit]:end-unit-block]:range" {
@@ -53,6 +55,7 @@ commands! {
         summary: "Sets or clears one bit.",
         group: "bitmap", since: "2.2.0", cost: "O(1)",
         arity: 4, flags: [WRITE DENYOOM BRIEF], acl: [BITMAP], keys: [one(1) [RW ACCESS UPDATE]],
+        properties: [PadsToBit],
         run: Engine(bitmap::setbit), place: Primary,
     }
 }

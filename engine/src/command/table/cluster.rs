@@ -90,6 +90,7 @@ commands! {
                 summary: "Describes each node in a line.",
                 group: "cluster", since: "3.0.0", cost: "O(N), N the number of nodes",
                 arity: 2, flags: [STALE], acl: [], keys: [],
+                properties: [MapsSlots],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
                 help: ["NODES", "    Describes each node in a line."],
             }
@@ -111,6 +112,7 @@ commands! {
                 summary: "Returns the nodes with their slots and health.",
                 group: "cluster", since: "7.0.0", cost: "O(N), N the number of nodes",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                properties: [MapsSlots],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
                 help: ["SHARDS", "    Returns the nodes with their slots and health."],
             }
@@ -136,6 +138,7 @@ commands! {
                 summary: "Returns the slots with their nodes.",
                 group: "cluster", since: "3.0.0", cost: "O(N), N the number of nodes",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                properties: [MapsSlots],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
                 help: ["SLOTS", "    Returns the slots with their nodes."],
             }
@@ -230,6 +233,7 @@ commands! {
         summary: "Walks over the keys of all slots; clients route it by its cursor.",
         group: "cluster", since: "9.1.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -2, flags: [READONLY], acl: [KEYSPACE], keys: [one(1) [NOT_KEY]],
+        properties: [RoutedByCursor NodeCursor],
         run: Engine(cluster_scan::clusterscan), place: Read,
         tips: ["nondeterministic_output", "request_policy:special", "response_policy:special"],
     }

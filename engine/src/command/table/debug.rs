@@ -53,6 +53,7 @@ commands! {
                 group: "server", since: "1.0.0", cost: "",
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED ALL_SHARDS], acl: [],
                 keys: [],
+                properties: [ReloadsData],
                 run: Engine(debug::reload), place: Node,
                 help: ["LOADAOF", "    The same as RELOAD."],
             }
@@ -108,6 +109,7 @@ commands! {
                 group: "server", since: "1.0.0", cost: "",
                 arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED ALL_SHARDS], acl: [],
                 keys: [],
+                properties: [ReloadsData],
                 run: Engine(debug::reload), place: Node,
                 help: [
                     "RELOAD [NOSAVE] [NOFLUSH] [MERGE]",

@@ -14,12 +14,14 @@ commands! {
         group: "generic", since: "6.2.0", cost: "O(N), N the number of elements copied",
         arity: -3, flags: [WRITE DENYOOM], acl: [KEYSPACE],
         keys: [one(1) [RO ACCESS], one(2) [OW UPDATE]],
+        properties: [ReplacesSecondArgument],
         run: Engine(generic::copy), place: Primary,
     }
     "del" "key..." {
         summary: "Deletes keys.",
         group: "generic", since: "1.0.0", cost: "O(N), N the number of keys",
         arity: -2, flags: [WRITE BRIEF], acl: [KEYSPACE], keys: [rest(1) [RM DELETE]],
+        properties: [ConstantWork IgnoresValues SplitsIntoSum],
         run: Engine(generic::del), place: Primary, frees: Something,
         tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
     }
@@ -33,6 +35,7 @@ commands! {
         summary: "Counts which of the keys exist.",
         group: "generic", since: "1.0.0", cost: "O(N), N the number of keys",
         arity: -2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [rest(1) [RO]],
+        properties: [IgnoresValues SplitsIntoSum],
         run: Engine(generic::exists), place: Read,
         tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
     }
@@ -40,24 +43,28 @@ commands! {
         summary: "Sets the expiry of a key in seconds from now.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: -3, flags: [WRITE FAST BRIEF], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        properties: [IgnoresValues],
         run: Engine(expiry::expire), place: Primary, frees: Nothing,
     }
     "expireat" "key unix-time-seconds:unix-time [NX | XX | GT | LT]:condition" {
         summary: "Sets the expiry of a key to a second since 1970.",
         group: "generic", since: "1.2.0", cost: "O(1)",
         arity: -3, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        properties: [IgnoresValues],
         run: Engine(expiry::expireat), place: Primary, frees: Nothing,
     }
     "expiretime" "key" {
         summary: "Returns the expiry of a key as a second since 1970.",
         group: "generic", since: "7.0.0", cost: "O(1)",
         arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
+        properties: [IgnoresValues],
         run: Engine(expiry::expiretime), place: Read,
     }
     "keys" "pattern" {
         summary: "Returns all keys that match a pattern.",
         group: "generic", since: "1.0.0", cost: "O(N), N the number of keys of the database",
         arity: 2, flags: [READONLY ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
+        properties: [ListsKeys],
         run: Engine(scan::keys), place: Read,
         tips: ["request_policy:all_shards", "nondeterministic_output_order"],
     }
@@ -65,6 +72,7 @@ commands! {
         summary: "Moves a key to another database.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW ACCESS UPDATE]],
+        properties: [UnboundedWork],
         run: Engine(generic::move_), place: Primary, frees: Nothing,
     }
     "object" "" {
@@ -89,6 +97,7 @@ commands! {
                 summary: "Returns how often a key is used.",
                 group: "generic", since: "4.0.0", cost: "O(1)",
                 arity: 3, flags: [READONLY], acl: [KEYSPACE], keys: [one(2) [RO]],
+                properties: [IgnoresValues],
                 run: Engine(generic::object_freq), place: Read, tips: ["nondeterministic_output"],
                 help: [
                     "FREQ <key>",
@@ -106,6 +115,7 @@ commands! {
                 summary: "Returns the seconds since a key was last used.",
                 group: "generic", since: "2.2.3", cost: "O(1)",
                 arity: 3, flags: [READONLY], acl: [KEYSPACE], keys: [one(2) [RO]],
+                properties: [IgnoresValues],
                 run: Engine(generic::object_idletime), place: Read,
                 tips: ["nondeterministic_output"],
                 help: [
@@ -132,36 +142,42 @@ commands! {
         summary: "Takes the expiry of a key away.",
         group: "generic", since: "2.2.0", cost: "O(1)",
         arity: 2, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        properties: [IgnoresValues],
         run: Engine(expiry::persist), place: Primary, frees: Nothing,
     }
     "pexpire" "key milliseconds:int [NX | XX | GT | LT]:condition" {
         summary: "Sets the expiry of a key in milliseconds from now.",
         group: "generic", since: "2.6.0", cost: "O(1)",
         arity: -3, flags: [WRITE FAST BRIEF], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        properties: [IgnoresValues],
         run: Engine(expiry::pexpire), place: Primary, frees: Nothing,
     }
     "pexpireat" "key unix-time-milliseconds:unix-time [NX | XX | GT | LT]:condition" {
         summary: "Sets the expiry of a key to a millisecond since 1970.",
         group: "generic", since: "2.6.0", cost: "O(1)",
         arity: -3, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        properties: [IgnoresValues],
         run: Engine(expiry::pexpireat), place: Primary, frees: Nothing,
     }
     "pexpiretime" "key" {
         summary: "Returns the expiry of a key as a millisecond since 1970.",
         group: "generic", since: "7.0.0", cost: "O(1)",
         arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
+        properties: [IgnoresValues],
         run: Engine(expiry::pexpiretime), place: Read,
     }
     "pttl" "key" {
         summary: "Returns the milliseconds a key has left.",
         group: "generic", since: "2.6.0", cost: "O(1)",
         arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
+        properties: [IgnoresValues],
         run: Engine(expiry::pttl), place: Read, tips: ["nondeterministic_output"],
     }
     "randomkey" "" {
         summary: "Returns some key.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [READONLY ALL_SHARDS], acl: [KEYSPACE], keys: [],
+        properties: [Approximate],
         run: Engine(scan::randomkey), place: Read,
         tips: ["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
     }
@@ -170,6 +186,7 @@ commands! {
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE LINKED_KEYS], acl: [KEYSPACE],
         keys: [one(1) [RW ACCESS DELETE], one(2) [OW UPDATE]],
+        properties: [ReplacesSecondArgument],
         run: Engine(generic::rename), place: Primary, frees: Nothing,
     }
     "renamenx" "key newkey:key@1" {
@@ -177,6 +194,7 @@ commands! {
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE FAST LINKED_KEYS], acl: [KEYSPACE],
         keys: [one(1) [RW ACCESS DELETE], one(2) [OW INSERT]],
+        properties: [ReplacesSecondArgument],
         run: Engine(generic::renamenx), place: Primary, frees: Nothing,
     }
     "restore" "key ttl:int serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:int] [FREQ \
@@ -185,12 +203,14 @@ commands! {
         group: "generic", since: "2.6.0", cost: "O(N), N the size of the value",
         arity: -4, flags: [WRITE DENYOOM BRIEF], acl: [KEYSPACE DANGEROUS],
         keys: [one(1) [OW UPDATE]],
+        properties: [UnboundedWork IgnoresValues],
         run: Engine(dump::restore), place: Primary,
     }
     "scan" "cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]" {
         summary: "Walks over the keys in slices.",
         group: "generic", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -2, flags: [READONLY SHARD_CURSOR], acl: [KEYSPACE], keys: [],
+        properties: [NodeCursor],
         run: Engine(scan::scan), place: Read,
         tips: ["nondeterministic_output", "request_policy:special", "response_policy:special"],
     }
@@ -219,6 +239,7 @@ commands! {
         summary: "Counts which keys exist and notes their use.",
         group: "generic", since: "3.2.1", cost: "O(N), N the number of keys",
         arity: -2, flags: [READONLY FAST TOUCHES], acl: [KEYSPACE], keys: [rest(1) [RO]],
+        properties: [IgnoresValues SplitsIntoSum],
         run: Engine(generic::touch), place: Read,
         tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
     }
@@ -226,18 +247,21 @@ commands! {
         summary: "Returns the seconds a key has left.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
+        properties: [IgnoresValues],
         run: Engine(expiry::ttl), place: Read, tips: ["nondeterministic_output"],
     }
     "type" "key" {
         summary: "Returns the type of a value.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO]],
+        properties: [IgnoresValues],
         run: Engine(generic::type_), place: Read,
     }
     "unlink" "key..." {
         summary: "Deletes keys, freeing them in the background.",
         group: "generic", since: "4.0.0", cost: "O(N), N the number of keys",
         arity: -2, flags: [WRITE FAST BRIEF], acl: [KEYSPACE], keys: [rest(1) [RM DELETE]],
+        properties: [IgnoresValues SplitsIntoSum],
         run: Engine(generic::unlink), place: Primary, frees: Something,
         tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
     }
@@ -245,6 +269,7 @@ commands! {
         summary: "Counts the keys of the database.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [READONLY FAST ALL_SHARDS], acl: [KEYSPACE], keys: [],
+        properties: [Approximate],
         run: Engine(generic::dbsize), place: Read,
         tips: ["request_policy:all_shards", "response_policy:agg_sum"],
     }

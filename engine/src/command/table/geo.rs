@@ -100,6 +100,7 @@ commands! {
         cost: "O(log(N)+M), N the members, M those in or near the area",
         arity: -8, flags: [WRITE DENYOOM], acl: [GEO],
         keys: [one(1) [OW UPDATE], one(2) [RO ACCESS]],
+        properties: [ReplacesFirstArgument],
         run: Engine(search::geosearchstore), place: Primary,
     }
 }

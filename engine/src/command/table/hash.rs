@@ -92,12 +92,14 @@ commands! {
         summary: "Returns fields of a hash by chance.",
         group: "hash", since: "6.2.0", cost: "O(N), N the number of elements returned",
         arity: -2, flags: [READONLY], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        properties: [UnboundedWork],
         run: Engine(hash::hrandfield), place: Read, tips: ["nondeterministic_output"],
     }
     "hscan" "key cursor:int [MATCH pattern] [COUNT count:int] [NOVALUES]" {
         summary: "Walks over the fields of a hash in slices.",
         group: "hash", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -3, flags: [READONLY], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        properties: [NodeCursor],
         run: Engine(hash::hscan), place: Read, tips: ["nondeterministic_output"],
     }
 }

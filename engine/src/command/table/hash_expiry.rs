@@ -73,6 +73,7 @@ commands! {
         summary: "Returns fields of a hash and deletes them.",
         group: "hash", since: "8.0.0", cost: "O(N), N the number of fields named",
         arity: -5, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW ACCESS DELETE]],
+        properties: [ProportionalWork],
         run: Engine(hash_expiry::hgetdel), place: Primary,
         frees: Something,
     }
@@ -82,6 +83,7 @@ commands! {
         summary: "Returns fields of a hash and changes their deadlines.",
         group: "hash", since: "8.0.0", cost: "O(N), N the number of fields named",
         arity: -5, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW ACCESS UPDATE]],
+        properties: [ProportionalWork],
         run: Engine(hash_expiry::hgetex), place: Primary,
         frees: Nothing,
     }

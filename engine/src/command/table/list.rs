@@ -11,6 +11,7 @@ commands! {
         group: "list", since: "6.2.0", cost: "O(1)",
         arity: 6, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        properties: [MovesWhenWoken],
         run: Engine(list_move::blmove), place: Primary, timeout: Seconds(last_word),
     }
     "blmovem" "source:key destination:key@1 (LEFT | RIGHT):wherefrom (LEFT | RIGHT):whereto \
@@ -20,6 +21,7 @@ commands! {
         group: "list", since: "8.10.0", cost: "O(N), N the elements moved",
         arity: -6, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        properties: [MovesWhenWoken],
         run: Engine(move_many::blmovem), place: Primary, timeout: Seconds(|_| Some(5)),
     }
     "blmpop" "timeout:double numkeys:int key... (LEFT | RIGHT):where [COUNT count:int]" {
@@ -49,6 +51,7 @@ commands! {
         group: "list", since: "2.2.0", cost: "O(1)",
         arity: 4, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        properties: [MovesWhenWoken],
         run: Engine(list_move::brpoplpush), place: Primary, timeout: Seconds(last_word),
     }
     "lindex" "key index:int" {
@@ -95,6 +98,7 @@ commands! {
         summary: "Takes elements off the front of a list.",
         group: "list", since: "1.0.0", cost: "O(1)",
         arity: -2, flags: [WRITE FAST], acl: [LIST], keys: [one(1) [RW ACCESS DELETE]],
+        properties: [WorkByArgument],
         run: Engine(list::lpop), place: Primary, frees: Something,
     }
     "lpos" "key element [RANK rank:int] [COUNT num-matches:int] [MAXLEN len:int]" {
@@ -138,12 +142,14 @@ commands! {
         summary: "Keeps a range of a list only.",
         group: "list", since: "1.0.0", cost: "O(N), N the elements walked over",
         arity: 4, flags: [WRITE], acl: [LIST], keys: [one(1) [RW DELETE]],
+        properties: [ConstantWork],
         run: Engine(list::ltrim), place: Primary, frees: Something,
     }
     "rpop" "key [count:int]" {
         summary: "Takes elements off the back of a list.",
         group: "list", since: "1.0.0", cost: "O(1)",
         arity: -2, flags: [WRITE FAST], acl: [LIST], keys: [one(1) [RW ACCESS DELETE]],
+        properties: [WorkByArgument],
         run: Engine(list::rpop), place: Primary, frees: Something,
     }
     "rpoplpush" "source:key destination:key@1" {

@@ -8,12 +8,14 @@ commands! {
         summary: "Shows the commands of all clients as they come.",
         group: "server", since: "1.0.0", cost: "",
         arity: 1, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+        properties: [Monitors IrregularReplies],
         run: Server(Monitor), place: Primary,
     }
     "psubscribe" "pattern..." {
         summary: "Listens to the channels that match patterns.",
         group: "pubsub", since: "2.0.0", cost: "O(N), N the number of channels or patterns named",
         arity: -2, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
+        properties: [Subscribes ChannelPatterns],
         run: Server(Subscribe), place: Primary,
     }
     "publish" "channel message" {
@@ -89,6 +91,7 @@ commands! {
         group: "pubsub", since: "2.0.0",
         cost: "O(N), N the number of channels or patterns named, or subscribed to where none is",
         arity: -1, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
+        properties: [ChannelPatterns],
         run: Server(Subscribe), place: Primary,
     }
     "spublish" "shardchannel message" {
@@ -96,6 +99,7 @@ commands! {
         group: "pubsub", since: "7.0.0", cost: "O(N), N the subscribers of the channel",
         arity: 3, flags: [PUBSUB LOADING STALE FAST MAY_REPLICATE], acl: [],
         keys: [one(1) [NOT_KEY]],
+        properties: [ShardChannels],
         run: Server(Publish), place: Primary,
     }
     "ssubscribe" "shardchannel..." {
@@ -103,12 +107,14 @@ commands! {
         group: "pubsub", since: "7.0.0", cost: "O(N), N the number of channels or patterns named",
         arity: -2, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [],
         keys: [rest(1) [NOT_KEY]],
+        properties: [ShardChannels Subscribes],
         run: Server(Subscribe), place: Primary,
     }
     "subscribe" "channel..." {
         summary: "Listens to channels.",
         group: "pubsub", since: "2.0.0", cost: "O(N), N the number of channels or patterns named",
         arity: -2, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
+        properties: [Subscribes],
         run: Server(Subscribe), place: Primary,
     }
     "sunsubscribe" "[shardchannel...]" {
@@ -117,6 +123,7 @@ commands! {
         cost: "O(N), N the number of channels or patterns named, or subscribed to where none is",
         arity: -1, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [],
         keys: [rest(1) [NOT_KEY]],
+        properties: [ShardChannels],
         run: Server(Subscribe), place: Primary,
     }
     "unsubscribe" "[channel...]" {

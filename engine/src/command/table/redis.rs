@@ -71,18 +71,21 @@ commands! {
         summary: "Says that there is no replication stream.",
         group: "server", since: "2.8.0", cost: "O(1)",
         arity: -3, flags: [NO_ASYNC_LOADING ADMIN NO_MULTI NOSCRIPT], acl: [], keys: [],
+        properties: [IrregularReplies],
         run: Server(Sync), place: Node,
     }
     "replconf" "[argument...]" {
         summary: "Sets the options of SYNC.",
         group: "server", since: "3.0.0", cost: "O(1)",
         arity: -1, flags: [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY], acl: [], keys: [],
+        properties: [IrregularReplies],
         run: Server(Sync), place: Node,
     }
     "sync" "" {
         summary: "Sends a snapshot as an RDB file.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [NO_ASYNC_LOADING ADMIN NO_MULTI NOSCRIPT], acl: [], keys: [],
+        properties: [IrregularReplies],
         run: Server(Sync), place: Node,
     }
 }

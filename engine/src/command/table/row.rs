@@ -5,6 +5,7 @@
 //!     summary: "One sentence.",
 //!     group: "list", since: "2.0.0", cost: "O(1)",
 //!     arity: -3, flags: [WRITE BLOCKING], acl: [LIST], keys: [rest(1) [RW ACCESS DELETE]],
+//!     properties: [MovesWhenWoken],  where a `Property` applies
 //!     run: Engine(list::blpop), place: Primary,
 //!     frees: Something,              exactly for writes without DENYOOM
 //!     timeout: Seconds(last_word),   exactly for BLOCKING commands
@@ -21,17 +22,20 @@ use crate::command::place::Placement;
 use crate::command::spec::CommandSpec;
 use crate::command::spec::flag::{BLOCKING, DENYOOM, READONLY, WRITE};
 
-/// Defines `COMMANDS`, the rows of one family.
+/// Defines `COMMANDS`, the rows of one family, and their `PROPERTIES`.
 macro_rules! commands {
     (@option) => { None };
     (@option $value:expr) => { Some($value) };
-    (@rows $prefix:expr; $($name:literal $syntax:literal {
+    (@pick specs $spec:expr, $properties:expr) => { $spec };
+    (@pick properties $spec:expr, $properties:expr) => { $properties };
+    (@rows $table:ident $prefix:expr; $($name:literal $syntax:literal {
         summary: $summary:literal,
         group: $group:literal, since: $since:literal, cost: $cost:literal,
         arity: $arity:literal, flags: [$($flag:ident)*], acl: [$($category:ident)*],
         keys: [$(
             $find:ident($($at:expr),*) [$($key_flag:ident)*] $(.$with:ident($detail:expr))*
         ),* $(,)?],
+        $(properties: [$($property:ident)*],)?
         run: $runner:ident $(($handler:expr))?, place: $place:ident,
         $(frees: $frees:ident,)?
         $(timeout: $unit:ident($timeout_at:expr),)?
@@ -39,7 +43,7 @@ macro_rules! commands {
         $(help: [$($help:literal),* $(,)?],)?
         $(subcommands: {$($subcommands:tt)*},)?
     })*) => {
-        &[$($crate::command::table::row::checked($crate::command::spec::CommandSpec {
+        &[$(commands!(@pick $table checked(CommandSpec {
             name: $name,
             full_name: concat!($prefix, $name),
             syntax: $syntax,
@@ -60,12 +64,22 @@ macro_rules! commands {
             timeout: commands!(@option $($crate::command::spec::Timeout::$unit($timeout_at))?),
             tips: &[$($($tip),*)?],
             help: &[$($($help),*)?],
-            subcommands: commands!(@rows concat!($name, "|"); $($($subcommands)*)?),
+            subcommands: commands!(@rows specs concat!($name, "|"); $($($subcommands)*)?),
+        }), RowProperties {
+            name: $name,
+            bits: 0 $($(| 1 << $crate::command::property::Property::$property as u32)*)?,
+            subcommands: commands!(@rows properties ""; $($($subcommands)*)?),
         })),*]
     };
     ($($name:literal $syntax:literal $columns:tt)*) => {
-        pub static COMMANDS: &[$crate::command::spec::CommandSpec] =
-            commands!(@rows ""; $($name $syntax $columns)*);
+        pub static COMMANDS: &[$crate::command::spec::CommandSpec] = {
+            use $crate::command::{spec::CommandSpec, table::row::checked};
+            commands!(@rows specs ""; $($name $syntax $columns)*)
+        };
+        pub(crate) static PROPERTIES: &[$crate::command::property::RowProperties] = {
+            use $crate::command::property::RowProperties;
+            commands!(@rows properties ""; $($name $syntax $columns)*)
+        };
     };
 }
 pub(crate) use commands;

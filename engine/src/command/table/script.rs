@@ -23,6 +23,7 @@ commands! {
         group: "scripting", since: "2.6.0", cost: "The sum of what the script does",
         arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE],
         acl: [SCRIPTING], keys: [counted(2, 1) [RW ACCESS UPDATE]],
+        properties: [CallsBySha],
         run: Server(Eval), place: Primary,
     }
     "evalsha_ro" "sha1 numkeys:int [key...] [arg...]" {
@@ -30,6 +31,7 @@ commands! {
         group: "scripting", since: "7.0.0", cost: "The sum of what the script does",
         arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS READONLY],
         acl: [SCRIPTING], keys: [counted(2, 1) [RO ACCESS]],
+        properties: [CallsBySha],
         run: Server(Eval), place: Read,
     }
     "fcall" "function numkeys:int [key...] [arg...]" {
@@ -37,6 +39,7 @@ commands! {
         group: "scripting", since: "7.0.0", cost: "The sum of what the function does",
         arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE],
         acl: [SCRIPTING], keys: [counted(2, 1) [RW ACCESS UPDATE]],
+        properties: [CallsFunction],
         run: Server(Eval), place: Primary,
     }
     "fcall_ro" "function numkeys:int [key...] [arg...]" {
@@ -44,6 +47,7 @@ commands! {
         group: "scripting", since: "7.0.0", cost: "The sum of what the function does",
         arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS READONLY],
         acl: [SCRIPTING], keys: [counted(2, 1) [RO ACCESS]],
+        properties: [CallsFunction],
         run: Server(Eval), place: Read,
     }
     "function" "" {
@@ -64,6 +68,7 @@ commands! {
                 summary: "Returns all libraries as one payload.",
                 group: "scripting", since: "7.0.0", cost: "O(N), N the length of the sources",
                 arity: 2, flags: [NOSCRIPT], acl: [SCRIPTING], keys: [],
+                properties: [LargeReply Repeatable],
                 run: Server(Function), place: Read,
                 help: ["DUMP", "    A payload for FUNCTION RESTORE."],
             }
@@ -85,6 +90,7 @@ commands! {
                 summary: "Ends and undoes long functions.",
                 group: "scripting", since: "7.0.0", cost: "O(N), N the changes of the functions",
                 arity: 2, flags: [NOSCRIPT ALLOW_BUSY], acl: [SCRIPTING], keys: [],
+                properties: [KillsScript],
                 run: Server(Function), place: Read,
                 tips: ["request_policy:all_shards", "response_policy:one_succeeded"],
                 help: ["KILL", "    Ends the calls that have run for long, and undoes them."],
@@ -93,6 +99,7 @@ commands! {
                 summary: "Describes the libraries.",
                 group: "scripting", since: "7.0.0", cost: "O(N), N the number of functions",
                 arity: -2, flags: [NOSCRIPT], acl: [SCRIPTING], keys: [],
+                properties: [LargeReply Repeatable],
                 run: Server(Function), place: Read,
                 tips: ["nondeterministic_output_order"],
                 help: ["LIST [LIBRARYNAME <pattern>] [WITHCODE]", "    Libraries and functions."],
@@ -117,6 +124,7 @@ commands! {
                 summary: "Tells of the function that has run longest.",
                 group: "scripting", since: "7.0.0", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT ALLOW_BUSY], acl: [SCRIPTING], keys: [],
+                properties: [Repeatable],
                 run: Server(Function), place: Read,
                 tips: [
                     "nondeterministic_output", "request_policy:all_shards",
@@ -143,6 +151,7 @@ commands! {
                 summary: "Tells which scripts are cached.",
                 group: "scripting", since: "2.6.0", cost: "O(N), N the number of names",
                 arity: -3, flags: [NOSCRIPT STALE], acl: [SCRIPTING], keys: [],
+                properties: [Repeatable],
                 run: Server(Script), place: Primary,
                 tips: ["request_policy:all_shards", "response_policy:agg_logical_and"],
                 help: ["EXISTS <sha1> [<sha1> ...]", "    1 for each script in the cache, else 0."],
@@ -165,6 +174,7 @@ commands! {
                 summary: "Ends and undoes long scripts.",
                 group: "scripting", since: "2.6.0", cost: "O(N), N the changes of the scripts",
                 arity: 2, flags: [NOSCRIPT ALLOW_BUSY], acl: [SCRIPTING], keys: [],
+                properties: [KillsScript],
                 run: Server(Script), place: Read,
                 tips: ["request_policy:all_shards", "response_policy:one_succeeded"],
                 help: ["KILL", "    Ends the scripts that have run for long, and undoes them."],
@@ -173,6 +183,7 @@ commands! {
                 summary: "Puts a script into the cache.",
                 group: "scripting", since: "2.6.0", cost: "O(N), N the length of the script",
                 arity: 3, flags: [NOSCRIPT STALE], acl: [SCRIPTING], keys: [],
+                properties: [Repeatable],
                 run: Server(Script), place: Primary,
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
                 help: ["LOAD <script>", "    Caches a script and returns its SHA-1."],

@@ -12,6 +12,7 @@ commands! {
         group: "connection", since: "1.0.0", cost: "O(1)",
         arity: -2, flags: [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY], acl: [CONNECTION],
         keys: [],
+        properties: [ForOperators],
         run: Server(Auth), place: SessionChange,
     }
     "client" "" {
@@ -24,6 +25,7 @@ commands! {
                 summary: "Says whether the keys of the next command are tracked.",
                 group: "connection", since: "6.0.0", cost: "O(1)",
                 arity: 3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                properties: [SetsCaching],
                 run: Server(Tracking), place: PrimaryIfSubscribed,
                 help: ["CACHING (YES|NO)", "    Tracks the next command, or not: OPTIN, OPTOUT."],
             }
@@ -38,6 +40,7 @@ commands! {
                 summary: "Returns the name of the connection.",
                 group: "connection", since: "2.6.9", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                properties: [SharesTrip Repeatable],
                 run: Server(ClientCommand), place: Session,
                 help: ["GETNAME", "    The name that SETNAME gave this connection."],
             }
@@ -61,6 +64,7 @@ commands! {
                 summary: "Returns the id of the connection.",
                 group: "connection", since: "5.0.0", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                properties: [Repeatable RevealsClientId],
                 run: Server(ClientCommand), place: Session,
                 help: ["ID", "    The number of this connection."],
             }
@@ -68,6 +72,7 @@ commands! {
                 summary: "Describes the connection.",
                 group: "connection", since: "6.2.0", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                properties: [Repeatable],
                 run: Server(ClientCommand), place: PrimaryIfSubscribed,
                 tips: ["nondeterministic_output"],
                 help: ["INFO", "    This connection's line of LIST."],
@@ -86,6 +91,7 @@ commands! {
                 group: "connection", since: "2.4.0",
                 cost: "O(1), and O(N) for N clients where one is looked for",
                 arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                properties: [KillsClients],
                 run: Server(ClientCommand), place: Read,
                 help: [
                     "KILL <ip:port>",
@@ -107,6 +113,7 @@ commands! {
                 summary: "Describes all connections.",
                 group: "connection", since: "2.4.0", cost: "O(N), N the number of clients",
                 arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                properties: [Repeatable],
                 run: Server(ClientCommand), place: Read, tips: ["nondeterministic_output"],
                 help: [
                     "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)] [ID <id> [<id> ...]]",
@@ -158,6 +165,7 @@ commands! {
                 group: "connection", since: "3.2.0", cost: "O(1)",
                 arity: 3, flags: [NOSCRIPT LOADING STALE SETS_REPLY_MODE], acl: [CONNECTION],
                 keys: [],
+                properties: [SharesTrip IrregularReplies],
                 run: Server(ClientCommand), place: Session,
                 help: ["REPLY (ON|OFF|SKIP)", "    Whether this connection gets replies."],
             }
@@ -186,6 +194,7 @@ commands! {
                 summary: "Names the connection.",
                 group: "connection", since: "2.6.9", cost: "O(1)",
                 arity: 3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                properties: [SharesTrip],
                 run: Server(ClientCommand), place: SessionChange,
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
                 help: ["SETNAME <name>", "    Gives this connection a name."],
@@ -195,6 +204,7 @@ commands! {
                 summary: "Switches invalidations for a client-side cache on or off.",
                 group: "connection", since: "6.0.0", cost: "O(1); O(N^2) for N prefixes",
                 arity: -3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                properties: [SetsTracking],
                 run: Server(Tracking), place: Primary,
                 help: [
                     "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...]",
@@ -347,6 +357,7 @@ commands! {
                 summary: "Changes settings.",
                 group: "server", since: "2.0.0", cost: "O(N), N the number of settings named",
                 arity: -4, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                properties: [SecretSettings],
                 run: Server(Config), place: Node,
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
                 help: [
@@ -376,6 +387,7 @@ commands! {
         summary: "Shows or changes the nodes of the cluster, or makes a lone server the first.",
         group: "server", since: "7.2.4", cost: "",
         arity: -1, flags: [ADMIN NOSCRIPT STALE], acl: [], keys: [],
+        properties: [ForOperators],
         run: Server(Nodes), place: Read, tips: ["nondeterministic_output"],
     }
     "hello" "[protover:int [AUTH (username password):auth] [SETNAME clientname]]:arguments" {
@@ -389,6 +401,7 @@ commands! {
         summary: "Tells about the server.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: -1, flags: [LOADING STALE], acl: [DANGEROUS], keys: [],
+        properties: [ForOperators],
         run: Server(Info), place: Node,
         tips: ["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
     }
@@ -424,6 +437,7 @@ commands! {
         summary: "Stops the server.",
         group: "server", since: "1.0.0", cost: "O(N), N what is left to write",
         arity: -1, flags: [ADMIN NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY], acl: [], keys: [],
+        properties: [IrregularReplies],
         run: Server(Shutdown), place: Node,
     }
     "time" "" {

@@ -51,18 +51,21 @@ commands! {
         summary: "Takes members out of a set by chance.",
         group: "set", since: "1.0.0", cost: "O(N), N the number of elements returned",
         arity: -2, flags: [WRITE FAST], acl: [SET], keys: [one(1) [RW ACCESS DELETE]],
+        properties: [WorkByArgument],
         run: Engine(set::spop), place: Primary, frees: Something, tips: ["nondeterministic_output"],
     }
     "srandmember" "key [count:int]" {
         summary: "Returns members of a set by chance.",
         group: "set", since: "1.0.0", cost: "O(N), N the number of elements returned",
         arity: -2, flags: [READONLY], acl: [SET], keys: [one(1) [RO ACCESS]],
+        properties: [UnboundedWork],
         run: Engine(set::srandmember), place: Read, tips: ["nondeterministic_output"],
     }
     "sscan" "key cursor:int [MATCH pattern] [COUNT count:int]" {
         summary: "Walks over the members of a set in slices.",
         group: "set", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -3, flags: [READONLY], acl: [SET], keys: [one(1) [RO ACCESS]],
+        properties: [NodeCursor],
         run: Engine(set::sscan), place: Read, tips: ["nondeterministic_output"],
     }
     "sinter" "key..." {
@@ -85,6 +88,7 @@ commands! {
         cost: "O(N*M), N the smallest set's members, M the number of sets",
         arity: -3, flags: [WRITE DENYOOM], acl: [SET],
         keys: [one(1) [OW UPDATE], rest(2) [RO ACCESS]],
+        properties: [ReplacesFirstArgument],
         run: Engine(set_store::sinterstore), place: Primary,
     }
     "sunion" "key..." {
@@ -105,6 +109,7 @@ commands! {
         group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
         arity: -3, flags: [WRITE DENYOOM], acl: [SET],
         keys: [one(1) [OW UPDATE], rest(2) [RO ACCESS]],
+        properties: [ReplacesFirstArgument],
         run: Engine(set_store::sunionstore), place: Primary,
     }
     "sdiff" "key..." {
@@ -125,6 +130,7 @@ commands! {
         group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
         arity: -3, flags: [WRITE DENYOOM], acl: [SET],
         keys: [one(1) [OW UPDATE], rest(2) [RO ACCESS]],
+        properties: [ReplacesFirstArgument],
         run: Engine(set_store::sdiffstore), place: Primary,
     }
 }

@@ -22,6 +22,7 @@ commands! {
         group: "stream", since: "5.0.0", cost: "O(1), and O(N) for N trimmed entries",
         arity: -5, flags: [WRITE DENYOOM FAST BRIEF], acl: [STREAM],
         keys: [one(1) [RW UPDATE].note("UPDATE, because the command may trim the stream")],
+        properties: [TrimsByGroups],
         run: Engine(add::xadd), place: Primary,
         tips: ["nondeterministic_output"],
     }
@@ -133,6 +134,7 @@ commands! {
         summary: "Passes pending entries to a consumer.",
         group: "stream", since: "5.0.0", cost: "O(N), N the number of ids",
         arity: -6, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW UPDATE]],
+        properties: [ProportionalWork],
         run: Engine(claim::xclaim), place: Primary,
         frees: Nothing,
         tips: ["nondeterministic_output"],
@@ -141,6 +143,7 @@ commands! {
         summary: "Passes idle pending entries to a consumer, from a cursor on.",
         group: "stream", since: "6.2.0", cost: "O(N), N the count",
         arity: -6, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW DELETE]],
+        properties: [ProportionalWork],
         run: Engine(claim::xautoclaim), place: Primary,
         frees: Nothing,
         tips: ["nondeterministic_output"],

@@ -9,6 +9,7 @@ commands! {
         summary: "Appends text to a string, creating it where absent.",
         group: "string", since: "2.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING], keys: [one(1) [RW INSERT]],
+        properties: [WorkByArgument],
         run: Engine(string::append), place: Primary,
     }
     "decr" "key" {
@@ -63,6 +64,7 @@ commands! {
         group: "string", since: "6.2.0", cost: "O(1)",
         arity: -2, flags: [WRITE FAST], acl: [STRING],
         keys: [one(1) [RW ACCESS UPDATE].note("RW and UPDATE because it changes the TTL")],
+        properties: [ProportionalWork],
         run: Engine(string::getex), place: Primary, frees: Nothing,
     }
     "getrange" "key start:int end:int" {
@@ -96,12 +98,14 @@ commands! {
         summary: "Returns the strings of several keys at one moment.",
         group: "string", since: "1.0.0", cost: "O(N), N the number of keys",
         arity: -2, flags: [READONLY FAST], acl: [STRING], keys: [rest(1) [RO ACCESS]],
+        properties: [SplitsIntoArray],
         run: Engine(string::mget), place: Read, tips: ["request_policy:multi_shard"],
     }
     "mset" "(key value):data..." {
         summary: "Sets several strings at once.",
         group: "string", since: "1.0.1", cost: "O(N), N the number of keys",
         arity: -3, flags: [WRITE DENYOOM], acl: [STRING], keys: [range(1, -1, 2) [OW UPDATE]],
+        properties: [ConstantWork IgnoresValues SplitsIntoPairs],
         run: Engine(string::mset), place: Primary,
         tips: ["request_policy:multi_shard", "response_policy:all_succeeded"],
     }
@@ -111,6 +115,7 @@ commands! {
         summary: "Sets several strings with one condition and expiry.",
         group: "string", since: "8.4.0", cost: "O(N), N the number of keys",
         arity: -4, flags: [WRITE DENYOOM], acl: [STRING], keys: [counted(1, 2) [OW UPDATE]],
+        properties: [IgnoresValues],
         run: Engine(string::msetex), place: Primary,
         tips: ["request_policy:multi_shard", "response_policy:all_succeeded"],
     }
@@ -118,12 +123,14 @@ commands! {
         summary: "Sets several strings at once if none of the keys exists.",
         group: "string", since: "1.0.1", cost: "O(N), N the number of keys",
         arity: -3, flags: [WRITE DENYOOM], acl: [STRING], keys: [range(1, -1, 2) [OW INSERT]],
+        properties: [IgnoresValues],
         run: Engine(string::msetnx), place: Primary,
     }
     "psetex" "key milliseconds:int value" {
         summary: "Sets a string with an expiry in milliseconds.",
         group: "string", since: "2.6.0", cost: "O(1)",
         arity: 4, flags: [WRITE DENYOOM BRIEF], acl: [STRING], keys: [one(1) [OW UPDATE]],
+        properties: [ConstantWork IgnoresValues],
         run: Engine(string::psetex), place: Primary,
     }
     "set" "key value [NX | XX | IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE \
@@ -138,18 +145,21 @@ commands! {
                 .note("RW and ACCESS due to the optional `GET` argument")
                 .flags_by(string::set_key_flags),
         ],
+        properties: [ConstantWork ReadsValueByOption],
         run: Engine(string::set), place: Primary,
     }
     "setex" "key seconds:int value" {
         summary: "Sets a string with an expiry in seconds.",
         group: "string", since: "2.0.0", cost: "O(1)",
         arity: 4, flags: [WRITE DENYOOM BRIEF], acl: [STRING], keys: [one(1) [OW UPDATE]],
+        properties: [ConstantWork IgnoresValues],
         run: Engine(string::setex), place: Primary,
     }
     "setnx" "key value" {
         summary: "Sets a string if the key is absent.",
         group: "string", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING], keys: [one(1) [OW INSERT]],
+        properties: [IgnoresValues],
         run: Engine(string::setnx), place: Primary,
     }
     "setrange" "key offset:int value" {
@@ -157,6 +167,7 @@ commands! {
         group: "string", since: "2.2.0",
         cost: "O(N), N the length of the string returned or changed",
         arity: 4, flags: [WRITE DENYOOM], acl: [STRING], keys: [one(1) [RW UPDATE]],
+        properties: [PadsToByte],
         run: Engine(string::setrange), place: Primary,
     }
     "strlen" "key" {
@@ -191,6 +202,7 @@ commands! {
         summary: "Finds the longest common subsequence of two strings.",
         group: "string", since: "7.0.0", cost: "O(N*M), N and M the lengths of the strings",
         arity: -3, flags: [READONLY], acl: [STRING], keys: [range(1, 1, 1) [RO ACCESS]],
+        properties: [UnboundedWork],
         run: Engine(lcs::lcs), place: Read,
     }
 }

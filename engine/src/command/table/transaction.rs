@@ -36,6 +36,7 @@ commands! {
         group: "transactions", since: "2.2.0", cost: "O(N), N the number of keys",
         arity: -2, flags: [NOSCRIPT LOADING STALE FAST ALLOW_BUSY UNQUEUED], acl: [TRANSACTION],
         keys: [rest(1) [RO]],
+        properties: [IgnoresValues],
         run: Server(Watch), place: PrimaryOutsideMulti,
     }
 }

@@ -108,12 +108,14 @@ commands! {
         summary: "Fixes the instant of an export.",
         group: "server", since: "7.2.4", cost: "O(N), N the number of shards",
         arity: 1, flags: [READONLY ADMIN NOSCRIPT NO_MULTI ALL_SHARDS], acl: [], keys: [],
+        properties: [ExportsShards],
         run: Engine(export::begin), place: Primary,
     }
     "exportread" "shard:int id:int reads:int" {
         summary: "Returns the next bytes of a shard's export.",
         group: "server", since: "7.2.4", cost: "O(1)",
         arity: 4, flags: [READONLY ADMIN NOSCRIPT NO_MULTI SHARD_CURSOR], acl: [], keys: [],
+        properties: [ExportsShards],
         run: Engine(export::read), place: Primary,
     }
     "migrate" "host port:int key destination-db:int timeout:int [COPY] [REPLACE] [AUTH \
@@ -129,6 +131,7 @@ commands! {
         summary: "Shows and changes whether the database is a standby.",
         group: "server", since: "7.2.4", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
+        properties: [ForOperators],
         run: Container, place: Primary,
         subcommands: {
             "help" "" {

@@ -57,6 +57,7 @@ commands! {
         cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
         arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
         keys: [one(1) [OW UPDATE], counted(2, 1) [RO ACCESS]],
+        properties: [ReplacesFirstArgument],
         run: Engine(zset_store::zdiffstore), place: Primary,
     }
     "zincrby" "key increment:double member" {
@@ -88,6 +89,7 @@ commands! {
         cost: "O(N*K+M*log(M)), N the smallest set's members, K the number of sets, M those of the result",
         arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
         keys: [one(1) [OW UPDATE], counted(2, 1) [RO ACCESS]],
+        properties: [ReplacesFirstArgument],
         run: Engine(zset_store::zinterstore), place: Primary,
     }
     "zmove" "source:key destination:key@1 \
@@ -127,6 +129,7 @@ commands! {
         group: "sorted-set", since: "5.0.0",
         cost: "O(M*log(N)), N the members of the set, M those removed",
         arity: -2, flags: [WRITE FAST], acl: [SORTEDSET], keys: [one(1) [RW ACCESS DELETE]],
+        properties: [WorkByArgument],
         run: Engine(zset_pop::zpopmax), place: Primary, frees: Something,
     }
     "zpopmin" "key [count:int]" {
@@ -134,12 +137,14 @@ commands! {
         group: "sorted-set", since: "5.0.0",
         cost: "O(M*log(N)), N the members of the set, M those removed",
         arity: -2, flags: [WRITE FAST], acl: [SORTEDSET], keys: [one(1) [RW ACCESS DELETE]],
+        properties: [WorkByArgument],
         run: Engine(zset_pop::zpopmin), place: Primary, frees: Something,
     }
     "zrandmember" "key [count:int [WITHSCORES]]:options" {
         summary: "Returns members of a sorted set by chance.",
         group: "sorted-set", since: "6.2.0", cost: "O(N), N the number of elements returned",
         arity: -2, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        properties: [UnboundedWork],
         run: Engine(zset::zrandmember), place: Read, tips: ["nondeterministic_output"],
     }
     "zrank" "key member [WITHSCORE]" {
@@ -165,6 +170,7 @@ commands! {
         summary: "Walks over the members of a sorted set in slices.",
         group: "sorted-set", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        properties: [NodeCursor],
         run: Engine(zset::zscan), place: Read, tips: ["nondeterministic_output"],
     }
     "zscore" "key member" {
@@ -188,6 +194,7 @@ commands! {
         cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
         arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
         keys: [one(1) [OW UPDATE], counted(2, 1) [RO ACCESS]],
+        properties: [ReplacesFirstArgument],
         run: Engine(zset_store::zunionstore), place: Primary,
     }
 }

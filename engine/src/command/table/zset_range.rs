@@ -45,6 +45,7 @@ commands! {
         cost: "O(log(N)+M), N the members of the set, M those moved or removed",
         arity: -5, flags: [WRITE DENYOOM], acl: [SORTEDSET],
         keys: [one(1) [OW UPDATE], one(2) [RO ACCESS]],
+        properties: [ReplacesFirstArgument],
         run: Engine(zset_range::zrangestore), place: Primary,
     }
     "zremrangebylex" "key min max" {

@@ -6,7 +6,7 @@
 mod commands;
 mod encoding;
 mod filter;
-mod rows;
+pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
 

@@ -9,7 +9,7 @@ mod change;
 mod rdb;
 mod read;
 mod replies;
-mod rows;
+pub(crate) mod rows;
 mod stored;
 #[cfg(test)]
 mod tests;

@@ -24,7 +24,7 @@ pub mod query;
 mod rdb;
 mod read;
 mod replay;
-mod rows;
+pub(crate) mod rows;
 mod rule;
 mod scan;
 mod stats;

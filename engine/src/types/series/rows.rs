@@ -60,6 +60,7 @@ commands! {
         group: "timeseries", since: "1.0.0", cost: "O(R), R the number of rules",
         arity: 3, flags: [WRITE FAST BRIEF LINKED_KEYS], acl: [],
         keys: [one(1) [RW ACCESS UPDATE], one(2) [RW UPDATE]],
+        properties: [RoutedByFirstKey],
         run: Engine(compaction::delete_rule), place: Primary,
         frees: Nothing,
     }
@@ -98,6 +99,7 @@ commands! {
         group: "timeseries", since: "1.0.0", cost: "O(N), N the number of matching series",
         arity: -3, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
+        properties: [QueriesLabels],
         run: Engine(query::run), place: Read,
     }
     "ts.mrange" "from to [LATEST] [FILTER_BY_TS timestamp:int...] [FILTER_BY_VALUE \
@@ -109,6 +111,7 @@ commands! {
         group: "timeseries", since: "1.0.0", cost: "O(N), N the number of samples",
         arity: -5, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
+        properties: [QueriesLabels],
         run: Engine(query::run), place: Read,
     }
     "ts.mrevrange" "from to [LATEST] [FILTER_BY_TS timestamp:int...] [FILTER_BY_VALUE \
@@ -120,6 +123,7 @@ commands! {
         group: "timeseries", since: "1.4.0", cost: "O(N), N the number of samples",
         arity: -5, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
+        properties: [QueriesLabels],
         run: Engine(query::run), place: Read,
     }
     "ts.nrange" "numkeys:int key... from to [LATEST] [FILTER_BY_TS timestamp:int...] \
@@ -145,6 +149,7 @@ commands! {
         group: "timeseries", since: "1.0.0", cost: "O(N), N the number of matching series",
         arity: -2, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
+        properties: [QueriesLabels],
         run: Engine(query::run), place: Read,
     }
     "ts.querylabels" "(LABELS | VALUES label):subject [FILTER expression...]" {
@@ -152,6 +157,7 @@ commands! {
         group: "timeseries", since: "8.10.0", cost: "O(N), N the number of matching series",
         arity: -2, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
+        properties: [QueriesLabels],
         run: Engine(query::run), place: Read,
     }
     "ts.range" "key from to [LATEST] [FILTER_BY_TS timestamp:int...] [FILTER_BY_VALUE \

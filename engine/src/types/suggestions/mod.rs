@@ -6,7 +6,7 @@
 mod commands;
 mod completion;
 mod encoding;
-mod rows;
+pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
 mod tree;

@@ -3,6 +3,7 @@
 
 use engine::args::OwnedArgs;
 use engine::command::call::Block;
+use engine::command::property::Property;
 use engine::command::spec::category::{SORTEDSET, STREAM};
 use engine::command::table::find_command;
 use engine::keyspace::waiters::{Awaited, Reading, Waiter};
@@ -55,7 +56,7 @@ impl WaitingRoom {
                 );
             }
         }
-        if matches!(spec.name, "blmove" | "blmovem" | "brpoplpush")
+        if spec.is(Property::MovesWhenWoken)
             && context.settings.tiering.mode != engine::tier::Mode::No
             && let (key, pin) = destination_pin(&command, waiter)
             && let Some(shard_data) = store.shards.get_mut(store.shards.shard_of(key))

@@ -4,8 +4,9 @@
 //! the server, or when it is idle.
 
 use engine::args::Args;
+use engine::command::property::Property;
 use engine::command::spec::flag::ADMIN;
-use engine::command::table::find_command;
+use engine::command::table::{find, find_command};
 
 use super::Clients;
 use crate::connection::Connection;
@@ -34,8 +35,8 @@ impl Clients {
     #[cold]
     pub(crate) fn admits(&self, connection: &Connection, args: Args<'_>) -> bool {
         !self.connections.reserved.contains(&connection.id)
-            || ["auth", "info", "nodes", "standby"].iter().any(|name| args.is(0, name))
-            || find_command(args).is_ok_and(|spec| spec.has(ADMIN) && spec.name != "monitor")
+            || find(args.at(0)).is_some_and(|spec| spec.is(Property::ForOperators))
+            || find_command(args).is_ok_and(|spec| spec.has(ADMIN) && !spec.is(Property::Monitors))
     }
 
     /// Returns whether the reserve takes a new connection. One makes way that has not logged in,

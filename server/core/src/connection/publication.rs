@@ -1,6 +1,7 @@
 //! A Pub/Sub message on its way from the publisher to the subscribers.
 
 use engine::args::Args;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 
 use super::subscriptions::Kind;
@@ -16,7 +17,7 @@ pub struct Publication {
 
 impl Publication {
     pub(crate) fn from_command(spec: &CommandSpec, args: Args<'_>) -> Publication {
-        let kind = if spec.name == "spublish" { Kind::Shard } else { Kind::Channel };
+        let kind = if spec.is(Property::ShardChannels) { Kind::Shard } else { Kind::Channel };
         let (channel, payload) = (args.at(1), args.at(2));
         Publication { kind, channel_len: channel.len(), bytes: [channel, payload].concat() }
     }

@@ -2,12 +2,10 @@
 //! builds with debug assertions have the check; in others it takes neither memory nor time.
 
 use engine::args::Args;
+use engine::command::property::Property;
 use engine::command::table::find_command;
 
 use super::tunnel::scanner::{ScanResult, Scanner};
-
-/// Commands that change how many replies are sent, besides those that subscribe or unsubscribe.
-const IRREGULAR: [&str; 6] = ["client|reply", "monitor", "psync", "replconf", "shutdown", "sync"];
 
 /// Empty without debug assertions.
 #[derive(Debug, Default)]
@@ -29,7 +27,7 @@ impl ReplyCheck {
         for balance in &mut self.0 {
             balance.owed_replies += 1;
             balance.is_irregular |= find_command(args)
-                .is_ok_and(|spec| spec.is_subscribe() || IRREGULAR.contains(&spec.full_name));
+                .is_ok_and(|spec| spec.is_subscribe() || spec.is(Property::IrregularReplies));
         }
     }
 

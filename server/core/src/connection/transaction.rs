@@ -5,12 +5,13 @@ use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::parse;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ALL_SHARDS, FAST, SYSTEM, WRITE};
 use engine::effect::bytes_of_words;
 use engine::search::is_lexicon_edit;
 use engine::table::alloc_size;
-use engine::types::json;
+use engine::types;
 use smallvec::SmallVec;
 
 /// How much work a command may do, judging by its arguments.
@@ -26,25 +27,26 @@ pub enum CostClass {
 
 impl CostClass {
     pub fn of(spec: &CommandSpec, args: Args<'_>) -> CostClass {
-        match spec.name {
+        let properties = spec.properties();
+        let visits_groups = |at| args.is(at, "acked") || args.is(at, "delref");
+        match () {
             name if spec.has(SYSTEM) && is_lexicon_edit(name) => CostClass::Proportional,
             _ if !matches!(spec.run, Run::Engine(_)) => CostClass::Small,
-            "ft.drop" | "move" | "restore" | "lcs" | "srandmember" | "hrandfield"
-            | "zrandmember" => CostClass::Unknown,
-            _ if spec.group == "timeseries" && !spec.has(FAST) => CostClass::Unknown,
-            _ if spec.group == "json" && json::may_be_large(spec, args) => CostClass::Unknown,
+            _ if properties.has(Property::UnboundedWork) || types::may_take_long(spec, args) => {
+                CostClass::Unknown
+            }
             _ if spec.has(WRITE) && spec.keys.len() > 1 => CostClass::Unknown,
             _ if spec.has(ALL_SHARDS) && !spec.has(WRITE | FAST) => CostClass::Unknown,
             _ if args.len() > LARGE_WORDS_MIN => CostClass::Proportional,
-            // These are refused if there is no memory for their reply.
-            "getex" | "hgetex" | "hgetdel" | "xclaim" => CostClass::Proportional,
-            "set" if !spec.answers_briefly(args) => CostClass::Proportional,
-            "set" | "setex" | "psetex" | "mset" | "del" | "ltrim" => CostClass::Small,
-            "append" | "spop" | "lpop" | "rpop" | "zpopmin" | "zpopmax" if args.len() > 2 => {
+            _ if properties.has(Property::ProportionalWork) => CostClass::Proportional,
+            _ if properties.has(Property::ReadsValueByOption) && !spec.answers_briefly(args) => {
                 CostClass::Proportional
             }
-            "xautoclaim" => CostClass::Proportional,
-            "xadd" if (2..args.len()).any(|at| args.is(at, "acked") || args.is(at, "delref")) => {
+            _ if properties.has(Property::ConstantWork) => CostClass::Small,
+            _ if properties.has(Property::WorkByArgument) && args.len() > 2 => {
+                CostClass::Proportional
+            }
+            _ if properties.has(Property::TrimsByGroups) && (2..args.len()).any(visits_groups) => {
                 CostClass::Proportional
             }
             _ if spec.has(FAST) => CostClass::Small,
@@ -59,9 +61,11 @@ fn padding_bytes(spec: &CommandSpec, args: Args<'_>) -> usize {
     let bit_offset_bytes = |text: &[u8]| {
         text.strip_prefix(b"#").map_or(number(text) / 8, |field| number(field).saturating_mul(8))
     };
-    match spec.name {
-        "setrange" => number(args.at(2)),
-        "setbit" | "bitfield" => args.iter_from(2).map(bit_offset_bytes).max().unwrap_or(0),
+    match spec.properties() {
+        properties if properties.has(Property::PadsToByte) => number(args.at(2)),
+        properties if properties.has(Property::PadsToBit) => {
+            args.iter_from(2).map(bit_offset_bytes).max().unwrap_or(0)
+        }
         _ => 0,
     }
 }

@@ -7,6 +7,7 @@ use archive::standby::progress::Progress;
 use archive::standby::role::{Mode, Role};
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::error::{CommandError, CommandResult};
 use engine::reply::Reply;
@@ -185,9 +186,9 @@ pub(crate) fn reject_on_standby(
     let is_loading = |shard: &u16| {
         store.shards.get((*shard).into()).is_some_and(|it| context.system.is_loading(it))
     };
-    let error = match spec.full_name {
+    let error = match () {
         _ if !context.pause.is_read_only() => return false,
-        "debug|reload" | "debug|loadaof" => READ_ONLY,
+        _ if spec.is(Property::ReloadsData) => READ_ONLY,
         _ if store.shards_needed(spec, args).iter().any(is_loading) => LOADING,
         _ => return false,
     };

@@ -2,6 +2,7 @@
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::ServerCommand as Command;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SYSTEM;
 use engine::command::table::write_help;
@@ -127,7 +128,7 @@ impl Core {
             let (update, output) = pubsub.subscribe(context, connection, (spec, epoch), args);
             pubsub.update_proxied_classes(context, shards, connection);
             fan_outs.reply_after_broadcast(context, waiting, connection, update, output);
-        } else if spec.name == "monitor" {
+        } else if spec.is(Property::Monitors) {
             pubsub.monitor_command(context, shards, connection, in_exec);
         } else {
             let parts = (context, shards, fan_outs);

@@ -2,6 +2,7 @@
 
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 
 /// Settings whose values are secrets.
@@ -31,14 +32,14 @@ pub fn is_secret(spec: &CommandSpec, args: Args<'_>, index: usize) -> bool {
                 && (args.is(index - 1, "auth")
                     || (index - 2..index).any(|index| args.is(index, "auth2")))
         }
-        Run::Server(ServerCommand::Config) if spec.name == "set" => {
+        _ if spec.is(Property::SecretSettings) => {
             index >= 3
                 && index % 2 == 1
                 && SECRET_SETTINGS.iter().any(|name| args.is(index - 1, name))
         }
-        _ if matches!(spec.full_name, "acl|setuser" | "acl|getuser" | "acl|deluser") => index > 1,
+        _ if spec.is(Property::SecretArguments) => index > 1,
         // The tested command may itself contain secrets.
-        _ if spec.full_name == "acl|dryrun" => index > 3,
+        _ if spec.is(Property::SecretCommand) => index > 3,
         _ => false,
     }
 }

@@ -4,6 +4,7 @@
 use base::limits::DEFERRED_ENDS_MAX;
 use base::machine::io::ConnId;
 use engine::args::Args;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 use engine::keyspace::Shards;
@@ -37,7 +38,8 @@ impl Pubsub {
         // Commands on the Sentinel port take another path, and are not split across turns.
         let names_max = if connection.is_sentinel { usize::MAX } else { context.names_per_turn() };
         let args = connection.first_piece((spec, epoch), args, names_max);
-        let (kind, is_subscribe) = classify_command(spec.name);
+        let kind = kind_of(spec);
+        let is_subscribe = spec.is(Property::Subscribes);
         let mut subscriptions = connection.subscriptions.take().unwrap_or_default();
         let mut confirmations =
             Confirmations { connection, command_name: spec.name, kind, text: Vec::new() };
@@ -178,14 +180,11 @@ impl Pubsub {
 }
 
 /// The kind of subscription that a command concerns, and whether it subscribes.
-fn classify_command(name: &str) -> (Kind, bool) {
-    match name {
-        "subscribe" => (Kind::Channel, true),
-        "unsubscribe" => (Kind::Channel, false),
-        "psubscribe" => (Kind::Pattern, true),
-        "punsubscribe" => (Kind::Pattern, false),
-        "ssubscribe" => (Kind::Shard, true),
-        _ => (Kind::Shard, false),
+fn kind_of(spec: &CommandSpec) -> Kind {
+    match spec.properties() {
+        properties if properties.has(Property::ShardChannels) => Kind::Shard,
+        properties if properties.has(Property::ChannelPatterns) => Kind::Pattern,
+        _ => Kind::Channel,
     }
 }
 

@@ -16,6 +16,7 @@ use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::classes::Classes;
 use engine::command::call::{Run, ServerCommand};
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ADMIN, BLOCKING, WRITE};
 use engine::command::table::find_command;
@@ -306,5 +307,5 @@ pub(super) fn may_share_trip(core: &Core, spec: &CommandSpec, args: Args<'_>) ->
                 spec.run,
                 Run::Server(Discard | Echo | Ping | Select | Time | Unwatch | Watch)
             )
-            || matches!(spec.full_name, "client|reply" | "client|getname" | "client|setname"))
+            || spec.is(Property::SharesTrip))
 }

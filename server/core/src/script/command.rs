@@ -1,6 +1,7 @@
 //! SCRIPT and its subcommands.
 
 use engine::args::Args;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::error::{CommandError, CommandResult};
 use replication::group::NodeId;
@@ -37,11 +38,13 @@ impl Scripts {
         args: Args<'_>,
     ) {
         let source = leader.map_or(ScriptOrigin::Client, ScriptOrigin::Node);
-        let update = match spec.name {
-            "eval" | "eval_ro" if self.find(spec, args).is_none() => {
+        let has_source =
+            spec.is_script() && !spec.is(Property::CallsBySha) && !spec.is(Property::CallsFunction);
+        let update = match () {
+            () if has_source && self.find(spec, args).is_none() => {
                 self.compile(args.at(1)).ok().map(|it| self.load_update(context, it, false, source))
             }
-            name => self.cache_update_for(context, (name, source), args).ok().flatten(),
+            () => self.cache_update_for(context, (spec.name, source), args).ok().flatten(),
         };
         match update {
             // No timestamp: only the leader orders the flush relative to other nodes' loads.

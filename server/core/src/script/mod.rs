@@ -20,6 +20,7 @@ use std::sync::Arc;
 use base::limits::IDLE_BUFFER_BYTES_MAX;
 use cache::{Cache, RunHints};
 use engine::args::Args;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::READONLY;
 use engine::error::{CommandError, CommandResult, NOT_AN_INTEGER};
@@ -304,11 +305,11 @@ impl Scripts {
 }
 
 fn calls_function(spec: &CommandSpec) -> bool {
-    spec.name.starts_with("fcall")
+    spec.is(Property::CallsFunction)
 }
 
 fn has_source(spec: &CommandSpec) -> bool {
-    !spec.name.starts_with("evalsha")
+    !spec.is(Property::CallsBySha)
 }
 
 fn script_sha(spec: &CommandSpec, args: Args<'_>) -> Option<Sha> {

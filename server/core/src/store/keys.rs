@@ -7,6 +7,7 @@ use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServedBy, ServerCommand};
 use engine::command::keys::{key_positions, needs_all_shards};
+use engine::command::property::Property;
 use engine::command::scan;
 use engine::command::spec::flag::{
     ALL_SHARDS, LINKED_KEYS, PATTERN_KEYS, PUBSUB, SHARD_CURSOR, SYSTEM,
@@ -64,7 +65,7 @@ impl Store {
         if !spec.has(LINKED_KEYS) {
             return needed;
         }
-        if spec.name == "ts.deleterule" && self.shards.are_spread() {
+        if self.shards.are_spread() && spec.is(Property::RoutedByFirstKey) {
             return ShardSet::from_slice(&[self.shards.shard_of(args.at(1)) as u16]);
         }
         if let Some(links) = self.shards.links() {
@@ -186,8 +187,7 @@ impl Store {
         spec: &CommandSpec,
         args: Args<'a>,
     ) -> Option<(&'a [u8], Cause)> {
-        let destination =
-            matches!(spec.name, "blmove" | "blmovem" | "brpoplpush").then(|| args.at(2))?;
+        let destination = spec.is(Property::MovesWhenWoken).then(|| args.at(2))?;
         self.peek_value(context, db, destination)
             .filter(|(shard_data, value)| value.is_none() && !shard_data.waiters.is_empty())?;
         let (source, _) = self.peek_value(context, db, args.at(1))?;

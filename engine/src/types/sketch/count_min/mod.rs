@@ -1,7 +1,7 @@
 //! Count-min sketches (Cormode and Muthukrishnan, 2005): rows of 32-bit counters.
 
 mod commands;
-mod rows;
+pub(crate) mod rows;
 
 use super::{Fields, Kind, MALFORMED, Sketch, little_endian};
 use crate::classes::Classes;

@@ -2,7 +2,7 @@
 
 mod commands;
 mod filter;
-mod rows;
+pub(crate) mod rows;
 
 use super::{Fields, Kind, MALFORMED, Sketch, little_endian};
 use crate::classes::Classes;

@@ -2,7 +2,7 @@
 
 mod commands;
 mod estimate;
-mod rows;
+pub(crate) mod rows;
 
 use std::f64::consts::TAU;
 

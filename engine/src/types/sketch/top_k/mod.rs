@@ -2,7 +2,7 @@
 
 mod commands;
 mod keeper;
-mod rows;
+pub(crate) mod rows;
 
 use super::{Fields, GROWTH_BYTES, Kind, MALFORMED, Sketch, words};
 use crate::classes::Classes;

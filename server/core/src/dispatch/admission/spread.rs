@@ -7,6 +7,7 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::keys::{KeyPositions, key_positions, needs_all_shards};
 use engine::command::place::Place;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
     ADMIN, ALL_SHARDS, MAY_REPLICATE, READONLY, SHARD_CURSOR, SYSTEM, WRITE,
@@ -160,7 +161,7 @@ fn check_without_lease(
         && !connection.login.is_limited()
         && Arc::ptr_eq(connection.login.user(), users.default_user());
     let requires_lease = |spec: &CommandSpec| {
-        let reads = spec.name == "fcall_ro" || spec.has(READONLY) && !is_anonymous;
+        let reads = spec.has(READONLY) && (!is_anonymous || spec.is(Property::CallsFunction));
         reads && !connection.reads_replica
             || spec.has(WRITE | MAY_REPLICATE | SYSTEM)
             || spec.is_script() && !spec.has(READONLY)
@@ -187,7 +188,9 @@ fn check_routing(
 ) -> Result<(), NotAdmitted> {
     let in_multi = connection.transaction.is_some();
     if core.replication.membership.is_excluded() {
-        if is_node_wide(spec) || matches!(spec.name, "publish" | "subscribe" | "psubscribe") {
+        let uses_channels = spec.is(Property::Subscribes)
+            || matches!(spec.run, Run::Server(ServerCommand::Publish));
+        if is_node_wide(spec) || uses_channels && !spec.is(Property::ShardChannels) {
             return Err(core.replication.membership.exclusion_error().into());
         }
     } else if is_slot_map(spec) && !in_multi && core.replication.spread.has_unknown_leaders() {
@@ -203,7 +206,7 @@ fn check_routing(
                 Err(READ_ONLY.into())
             }
             () if spec.has(SYSTEM) => check_shard_leader(core, connection, SYSTEM_SHARD, None),
-            () if spec.has(ADMIN) && !spec.name.starts_with("export") => {
+            () if spec.has(ADMIN) && !spec.is(Property::ExportsShards) => {
                 Err(NEEDS_ALL_SHARDS.into())
             }
             // Clients sum all nodes' replies, and would miss a shard that has no leader.
@@ -248,12 +251,21 @@ fn check_key_slots<'a>(
         return Err(SORT_PATTERN.into());
     }
     let (spec, args) = dry_run_deletion(spec, args).unwrap_or((spec, args));
-    let positions: KeyPositions = match spec.name {
-        // It must be possible to delete a rule that is older than the spreading.
-        "ts.deleterule" => [1].into_iter().collect(),
+    let positions: KeyPositions = match spec.properties() {
+        properties if properties.has(Property::RoutedByFirstKey) => [1].into_iter().collect(),
         _ if spec.names_keys() => key_positions(spec, args).unwrap_or_default(),
-        "ssubscribe" => (1..args.len() as u32).collect(),
-        "spublish" | "clusterscan" => [1].into_iter().collect(),
+        properties
+            if properties.has(Property::ShardChannels) && properties.has(Property::Subscribes) =>
+        {
+            (1..args.len() as u32).collect()
+        }
+        _ if spec.is_subscribe() => KeyPositions::new(),
+        properties
+            if properties.has(Property::ShardChannels)
+                || properties.has(Property::RoutedByCursor) =>
+        {
+            [1].into_iter().collect()
+        }
         _ => KeyPositions::new(),
     };
     positions
@@ -440,7 +452,7 @@ fn is_node_wide(spec: &CommandSpec) -> bool {
 }
 
 fn is_slot_map(spec: &CommandSpec) -> bool {
-    matches!(spec.full_name, "cluster|slots" | "cluster|shards" | "cluster|nodes")
+    spec.is_subcommand() && spec.is(Property::MapsSlots)
 }
 
 fn is_exec(spec: &CommandSpec) -> bool {
@@ -448,7 +460,7 @@ fn is_exec(spec: &CommandSpec) -> bool {
 }
 
 fn starts_cluster_scan(spec: &CommandSpec, args: Args<'_>) -> bool {
-    !spec.names_keys() && spec.name == "clusterscan" && args.at(1) == b"0"
+    !spec.names_keys() && spec.is(Property::RoutedByCursor) && args.at(1) == b"0"
 }
 
 /// Whether a command or transaction may run on a follower copy.

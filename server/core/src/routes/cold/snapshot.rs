@@ -31,12 +31,11 @@ pub(crate) fn may_forward(connection: &Connection, spec: &CommandSpec, args: Arg
 
 /// The key of a command that depends on nothing except one value, and costs no more than its size.
 fn only_key<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
-    let is_plain_read = spec.full_name == "get"
-        || !spec.has(WRITE)
-// OBJECT and DEBUG show or keep the time of access.
-&& !spec.full_name.contains('|')
-            && !engine::command::keys::needs_all_shards(spec, args)
-            && CostClass::of(spec, args) != CostClass::Unknown;
+    // Subcommands of OBJECT and DEBUG show or keep the time of access.
+    let is_plain_read = !spec.has(WRITE)
+        && !spec.is_subcommand()
+        && !engine::command::keys::needs_all_shards(spec, args)
+        && CostClass::of(spec, args) != CostClass::Unknown;
     args.get(single_key_position(spec).filter(|_| is_plain_read)?)
 }
 

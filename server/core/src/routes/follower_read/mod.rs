@@ -14,6 +14,7 @@ pub(crate) mod state;
 
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::INDEX;
 use replication::fault::{Fault, is_injected};
@@ -108,7 +109,9 @@ pub(crate) fn are_at_read_point(core: &Core, shards: &[u16]) -> bool {
 fn is_ordered(core: &Core, connection: &Connection, spec: &CommandSpec) -> bool {
     let reads_keys = |spec: &CommandSpec| {
         spec.is_script()
-            || spec.is_read() && !spec.has(INDEX) && (spec.names_keys() || spec.name == "keys")
+            || spec.is_read()
+                && !spec.has(INDEX)
+                && (spec.names_keys() || spec.is(Property::ListsKeys))
     };
     core.replication.leadership.needs_read_alignment()
         && !core.context.is_ordering_disabled
@@ -123,7 +126,7 @@ fn is_ordered(core: &Core, connection: &Connection, spec: &CommandSpec) -> bool 
 /// A cursor is valid only at the node that has returned it.
 fn has_cursor(connection: &Connection, spec: &CommandSpec) -> bool {
     let queued = connection.transaction.iter().flat_map(|it| &it.specs);
-    queued.map(|it| it.name).chain([spec.name]).any(|name| name.ends_with("scan"))
+    queued.copied().chain([spec]).any(|spec| spec.is(Property::NodeCursor))
 }
 
 /// `None` also for a script, which may use keys that it has not declared.

@@ -10,6 +10,7 @@ use base::machine::large::{LargeCommand, LargeEntry, LargeUndo, LargeWork};
 use base::placement::ShardSet;
 use engine::args::{Args, OwnedArgs};
 use engine::command::keys::key_positions;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{TOUCHES, WRITE};
 use engine::command::table::find_command;
@@ -105,7 +106,7 @@ pub(crate) fn may_lack_reply_memory(
     let reply_bytes_max = |command: &OwnedArgs| {
         let args = command.as_args();
         let spec = find_command(args).ok().filter(|it| !it.answers_briefly(args))?;
-        if matches!(spec.full_name, "function|list" | "function|dump") {
+        if spec.is(Property::LargeReply) {
             return Some(UNCHECKED_BYTES_MAX);
         }
         let values = key_positions(spec, args)?

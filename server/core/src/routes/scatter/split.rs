@@ -7,6 +7,7 @@ use std::ops::Range;
 use base::machine::io::ConnId;
 use engine::args::Args;
 use engine::command::call::{Run, reply_too_long};
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::limits::REPLY_BYTES_MAX;
 use engine::number::parse_i64;
@@ -30,11 +31,12 @@ impl Merge {
     /// For a command whose keys are independent: how to merge replies, and the arguments per key.
     #[inline]
     pub fn for_splittable(spec: &CommandSpec, args: Args<'_>) -> Option<(Merge, usize)> {
-        match spec.full_name {
-            _ if !matches!(spec.run, Run::Engine(_)) => None,
-            "mget" => Some((Merge::Array, 1)),
-            "del" | "unlink" | "exists" | "touch" => Some((Merge::Sum, 1)),
-            "mset" if args.len() % 2 == 1 => Some((Merge::Ok, 2)),
+        match spec.properties() {
+            properties if properties.has(Property::SplitsIntoArray) => Some((Merge::Array, 1)),
+            properties if properties.has(Property::SplitsIntoSum) => Some((Merge::Sum, 1)),
+            properties if properties.has(Property::SplitsIntoPairs) && args.len() % 2 == 1 => {
+                Some((Merge::Ok, 2))
+            }
             _ => None,
         }
     }

@@ -17,6 +17,7 @@ mod tasks;
 use std::rc::Rc;
 
 use engine::args::Args;
+use engine::command::property::Property;
 use engine::command::spec::{CommandSpec, flag};
 use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Shard;
@@ -141,7 +142,7 @@ pub(crate) fn try_start(
         Some(command) if !origin::needs_all_shards(core, connection, spec, args) => {
             origin::start(core, connection, (spec, command), args)
         }
-        None if spec.name == "ft._list" && libraries::is_glide(connection) => {
+        None if spec.is(Property::ListsIndexes) && libraries::is_glide(connection) => {
             core.execute_server_command(connection, (spec, args), false, libraries::list_indexes)
         }
         _ => return false,
@@ -160,7 +161,7 @@ pub(crate) fn command(
         return origin::start_cursor(core, connection, spec, args);
     }
     let is_temporary = || Catalog::proposed(args).is_some_and(|it| it.idle_ms.is_some());
-    if spec.name == "ft.create" && core.store.shards.are_spread() && is_temporary() {
+    if spec.is(Property::CreatesIndex) && core.store.shards.are_spread() && is_temporary() {
         return connection
             .reply(|it| it.error("TEMPORARY is not supported while leaders are spread"));
     }
@@ -175,7 +176,7 @@ pub(crate) fn command(
         edits.and_then(|edits| check_documents_fit(core, system_shard, spec, args).map(|()| edits));
     match edits.and_then(|edits| system::edit(core, Section::Indexes, edits)) {
         Ok(()) => connection.reply(|reply| reply.raw(&bytes)),
-        Err(error) if spec.name == "ft.dropindex" => {
+        Err(error) if spec.is(Property::DropsIndex) => {
             let catalog = &core.context.settings.catalog;
             let error = libraries::explain_missing(connection, catalog, args.at(1), error);
             connection.reply(|reply| reply.error(error.0))
@@ -194,7 +195,7 @@ fn check_documents_fit(
     let (settings, account) = (&core.context.settings, &core.memory.account);
     let is_tiered = settings.tiering.mode != Mode::No && account.limit_bytes() > 0;
     let Some(schema) =
-        (is_tiered && spec.name == "ft.create").then(|| Catalog::proposed(args)).flatten()
+        (is_tiered && spec.is(Property::CreatesIndex)).then(|| Catalog::proposed(args)).flatten()
     else {
         return Ok(());
     };

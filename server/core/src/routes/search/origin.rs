@@ -8,6 +8,7 @@ use std::sync::Arc;
 use base::acl::check::{Reason, Request};
 use base::machine::large::{LargeMerge, LargeWork};
 use engine::args::{Args, OwnedArgs};
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 use engine::number::parse_i64;
@@ -50,7 +51,7 @@ pub(crate) fn needs_all_shards(
     spec: &'static CommandSpec,
     args: Args<'_>,
 ) -> bool {
-    spec.group == "timeseries"
+    spec.is(Property::QueriesLabels)
         && core.store.shards.links().is_some()
         && series::links::wants_latest(args)
         && Request { spec, args, db: connection.db }.may_read(connection.login.user(), None)

@@ -5,6 +5,7 @@
 
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ADMIN, SHARD_CURSOR};
 use engine::error::CommandError;
@@ -44,7 +45,7 @@ fn compare_positions(core: &Core, shards: &[u16]) -> bool {
 /// snapshot, and an operator must be able to rescue the data of a node without a leader.
 fn is_exempt(core: &Core, spec: &CommandSpec) -> bool {
     spec.has(SHARD_CURSOR)
-        || matches!(spec.name, "dbsize" | "randomkey")
+        || spec.is(Property::Approximate)
         || spec.has(ADMIN) && core.replication.leadership.serving() == Serving::AsReplica(None)
 }
 

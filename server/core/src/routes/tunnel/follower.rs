@@ -12,6 +12,7 @@ use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::place::{ClientState, Place};
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{BLOCKING, FAST, READONLY, SYSTEM};
 use replication::buggify::{Point, takes_rare_path};
@@ -181,9 +182,7 @@ pub(super) fn is_repeatable(spec: &CommandSpec) -> bool {
             Run::Server(Echo | Info | Ping | Pubsub | Subscribe | Time) => true,
             Run::Server(Tracking | Unwatch | Watch) => true,
             Run::Server(Eval) => spec.has(READONLY),
-            Run::Server(Script) => matches!(spec.name, "exists" | "load"),
-            Run::Server(Function) => matches!(spec.name, "dump" | "list" | "stats"),
-            Run::Server(ClientCommand) => matches!(spec.name, "getname" | "id" | "info" | "list"),
+            Run::Server(_) => spec.is(Property::Repeatable),
             _ => false,
         }
 }
@@ -219,9 +218,9 @@ pub(crate) fn fail_proxied_commands(
 /// become a REDIRECT target that the leader must know.
 pub(crate) fn affects_tracking(connection: &Connection, spec: &CommandSpec) -> bool {
     let tunnel = connection.tunnel.as_deref();
-    match spec.full_name {
-        "client|id" => !connection.reads_replica && tunnel.and_then(Tunnel::node).is_none(),
-        _ => !spec.keeps_caching() && tunnel.is_some_and(|it| it.observer.is_caching_given),
+    match spec.is_subcommand() && spec.is(Property::RevealsClientId) {
+        true => !connection.reads_replica && tunnel.and_then(Tunnel::node).is_none(),
+        false => !spec.keeps_caching() && tunnel.is_some_and(|it| it.observer.is_caching_given),
     }
 }
 

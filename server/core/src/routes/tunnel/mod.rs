@@ -25,6 +25,7 @@ use base::machine::io::{ConnId, OsError, Output};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::place::Place;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{FAST, SETS_REPLY_MODE};
 use engine::command::table::find_command;
@@ -113,7 +114,7 @@ impl Core {
             Place::Node => self.run_without_proxy(connection, spec, args),
             Place::Primary => match spec.run {
                 Run::Server(ServerCommand::Exec) => self.exec_as_follower(connection, spec, args),
-                Run::Server(ServerCommand::ClientCommand) if spec.name == "kill" => {
+                Run::Server(ServerCommand::ClientCommand) if spec.is(Property::KillsClients) => {
                     crate::dispatch::kill::begin_at_follower(self, connection, args)
                 }
                 _ => {
@@ -131,7 +132,8 @@ impl Core {
         spec: &CommandSpec,
         args: Args<'_>,
     ) -> Place {
-        let kills_local_script = matches!(spec.full_name, "script|kill" | "function|kill")
+        let kills_local_script = spec.is_subcommand()
+            && spec.is(Property::KillsScript)
             && self.jobs.kill_at_follower(&mut self.context);
         match execution_site(connection, spec) {
             _ if kills_local_script => Place::Node,

@@ -9,6 +9,7 @@ use engine::args::Args;
 use engine::command::call::Run;
 use engine::command::keys::key_positions;
 use engine::command::place::Place;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::slot::slot_of;
 use replication::fault::{Fault, is_injected};
@@ -122,7 +123,7 @@ fn known_leader_endpoint(
 }
 
 fn slot_of_command(spec: &CommandSpec, args: Args<'_>) -> Option<u16> {
-    if spec.name == "clusterscan" {
+    if spec.is(Property::RoutedByCursor) {
         // Any port begins a scan.
         return (args.at(1) != b"0").then(|| slot_of(args.at(1)));
     }

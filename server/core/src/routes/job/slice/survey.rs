@@ -1,6 +1,7 @@
 //! Gives INFO and LASTSAVE in a script the statistics of all cores.
 
 use engine::args::Args;
+use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 
 use super::Halt;
@@ -23,8 +24,11 @@ impl JobSlice<'_> {
         args: Args<'_>,
         can_pause: bool,
     ) -> Result<(), Halt> {
-        let mut sections =
-            if spec.name == "info" { requested_sections(args) } else { vec!["persistence".into()] };
+        let mut sections = if matches!(spec.run, Run::Server(ServerCommand::Info)) {
+            requested_sections(args)
+        } else {
+            vec!["persistence".into()]
+        };
         sections.retain(|section| !LOCAL_SECTIONS.contains(&section.as_str()));
         if !self.core.replication.leadership.routes_by_slot()
             && !self.client.connection().is_some_and(Connection::is_at_core_port)
