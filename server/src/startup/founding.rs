@@ -13,7 +13,7 @@ use replication::group::NodeId;
 
 use super::join_requests::{ASK_PERIOD, AskError, LOOK_PERIOD, PeerCluster, ask_cluster};
 use super::peer_sessions::PeerSessions;
-use super::reception::Reception;
+use super::reception::{AWAITS_CLUSTER, Reception};
 use crate::config::Config;
 use crate::config::cluster::{Cluster, address_of};
 use crate::runtime::supervisor;
@@ -55,7 +55,7 @@ pub fn settle_cluster(
         let thread = std::thread::Builder::new().name("founding".into());
         thread.spawn(move || others.into_iter().map(query).collect())
     };
-    let why = "waits for its cluster: every node in --nodes must start once";
+    let why = &format!("{AWAITS_CLUSTER}: every node in --nodes must start once");
     let client_status = format!("This node {why}");
     let (mut next_query_at, mut round, mut last_logged) = (Instant::now(), None, None);
     let found = loop {
@@ -103,7 +103,7 @@ fn await_addresses(cluster: &mut Cluster, clients: &mut Reception) -> Result<(),
             return Ok(());
         }
         let names: Vec<&str> = unresolved.iter().map(|(_, name)| name.as_str()).collect();
-        let why = format!("waits for its cluster: cannot resolve {}", names.join(", "));
+        let why = format!("{AWAITS_CLUSTER}: cannot resolve {}", names.join(", "));
         clients.hear(&format!("This node {why}"), |_| None)?;
         if last_logged.as_ref() != Some(&why) {
             supervisor::tell_waiting(&why);

@@ -24,7 +24,7 @@ use super::join_requests::{
 };
 use super::own_address::{OwnAddress, found, is_own};
 use super::peer_sessions::{PeerSession, PeerSessions};
-use super::reception::Reception;
+use super::reception::{AWAITS_CLUSTER, Reception};
 use super::unattended::run_auto_init_command;
 use crate::config::Config;
 use crate::config::healing::AutoInit;
@@ -327,15 +327,14 @@ impl Joining<'_> {
 
     /// Serves `NODES INIT`, and tells other clients why the server is not ready.
     fn serve_clients(&mut self, clients: &mut Reception) -> std::io::Result<()> {
-        let mut why =
-            String::from("This node waits for its cluster: quoring-ctl init or grow forms it");
+        let mut why = format!("This node {AWAITS_CLUSTER}: quoring-ctl init or grow forms it");
         if self.waiting_peers.is_empty() && !self.last_status.is_empty() {
             // No peer is waiting too, or it would have sent a request.
-            why = format!("This node waits for its cluster: {}", self.last_status);
+            why = format!("This node {AWAITS_CLUSTER}: {}", self.last_status);
         } else if let Some(existing) = &self.existing_cluster_hint {
-            why = format!("This node waits for its cluster: {existing}");
+            why = format!("This node {AWAITS_CLUSTER}: {existing}");
         } else if let Some((auto_init_failure, _)) = &self.auto_init_failure {
-            why = format!("This node waits for its cluster: {auto_init_failure}");
+            why = format!("This node {AWAITS_CLUSTER}: {auto_init_failure}");
         }
         clients.hear(&why, |args| {
             let is = |at: usize, name: &str| args[at].eq_ignore_ascii_case(name.as_bytes());

@@ -1,6 +1,8 @@
 //! Answers clients during startup with the reason why the server is not ready. The listening
 //! sockets are then handed to the cores, so no connection attempt is refused in between.
 
+use base::refusal::RefusalKind;
+
 use std::io::Result;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ use crate::runtime::socket::{Listening, listen_early};
 use crate::runtime::tls::Acceptor;
 use crate::storage::identity::Identity;
 use crate::storage::progress;
+
+pub(super) const AWAITS_CLUSTER: &str = RefusalKind::AwaitsCluster.text();
 
 pub struct Reception {
     peer_sessions: PeerSessions,

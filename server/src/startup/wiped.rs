@@ -9,7 +9,7 @@ use replication::link::proof::{Greeting, Side};
 
 use super::join_requests::{IncomingRequest, LOOK_PERIOD, read_request_as};
 use super::peer_sessions::PeerSessions;
-use super::reception::Reception;
+use super::reception::{AWAITS_CLUSTER, Reception};
 use crate::config::Config;
 use crate::config::cluster::Token;
 use crate::machine::founding::FOUNDER_DIAL_INTERVAL_NS;
@@ -100,7 +100,7 @@ fn await_operator(marker: &Marker, clients: &mut Reception) -> Result<(), StartE
     let files: Vec<String> =
         marker.existing_files().iter().map(|it| it.display().to_string()).collect();
     let why = format!(
-        "waits for its cluster: it was a member, and its data directory is empty. Put the \
+        "{AWAITS_CLUSTER}: it was a member, and its data directory is empty. Put the \
          directory back, or remove the node (quoring-ctl remove-node) and start it with --join. If \
          the cluster is gone for good, delete {} and restart",
         files.join(" and ")

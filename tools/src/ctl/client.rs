@@ -5,6 +5,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use base::refusal::RefusalKind;
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
 use runtime::tls::client::{Connector, Stream};
@@ -102,10 +103,13 @@ pub fn encode(bytes: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
 /// Whether a retry on a new connection may succeed.
 pub fn is_transient(error: &anyhow::Error) -> bool {
     const STARTS: &str = "MOVED,CLUSTERDOWN,READONLY,LOADING,TRYAGAIN,BUSY ,MASTERDOWN,\
-                          NOMASTERLINK,ERR This node has lost the lead,ERR max number of clients,\
-                          ERR no cut: a shard has no leader,ERR no cut: peer timeout";
+                          NOMASTERLINK,ERR This node has lost the lead,ERR max number of clients";
     match refusal_of(error) {
-        Some(text) => STARTS.split(',').any(|start| text.starts_with(start)),
+        Some(text) => {
+            STARTS.split(',').any(|start| text.starts_with(start))
+                || RefusalKind::CutNeedsShard.is_in(text)
+                || RefusalKind::CutTimedOut.is_in(text)
+        }
         None => error.is::<io::Error>(),
     }
 }

@@ -1,5 +1,7 @@
 //! The cluster section of `quoring-ctl status`: the node's leader and the state of its peers.
 
+use base::refusal::RefusalKind;
+
 use std::collections::HashMap;
 
 type Fields = HashMap<String, String>;
@@ -24,7 +26,7 @@ pub fn standing(info: &Fields) -> Option<Standing> {
     let linked = voters.clone().filter(|peer| is_linked(peer)).count();
     let is_leader = local_node == leader;
     let has_majority = (linked + 1) * 2 > voters.count() + 1;
-    let is_removed = field("quoring_waits_for").is_some_and(|why| why.contains("was removed"));
+    let is_removed = field("quoring_waits_for").is_some_and(|why| RefusalKind::Removed.is_in(why));
     let role = match leader {
         _ if is_removed => "REMOVED FROM THE CLUSTER".to_owned(),
         "0" if is_spread(info) => "KNOWS OF NO LEADER OF SHARD 0".to_owned(),

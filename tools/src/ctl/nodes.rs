@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use base::refusal::RefusalKind;
 use replication::version::Version;
 
 use super::client::{Server, command};
@@ -23,7 +24,8 @@ pub fn tell(server: &Server, args: &[&str], out: &mut impl Write) -> Result<bool
     let reply = loop {
         match command(server, args) {
             Err(why)
-                if format!("{why:#}").contains("ask again") && began.elapsed() < RETRY_TIMEOUT =>
+                if RefusalKind::Busy.is_in(&why.root_cause().to_string())
+                    && began.elapsed() < RETRY_TIMEOUT =>
             {
                 std::thread::sleep(RETRY_INTERVAL);
             }
@@ -50,7 +52,9 @@ fn send_and_await(
             Ok(nodes) if is_done(&nodes) => return Ok(true),
             Ok(_) => answered_at = Instant::now(),
             // The queried node is the one that was removed.
-            Err(why) if format!("{why:#}").contains("was removed from") => return Ok(true),
+            Err(why) if RefusalKind::Removed.is_in(&why.root_cause().to_string()) => {
+                return Ok(true);
+            }
             Err(why) if answered_at.elapsed() >= RETRY_TIMEOUT => {
                 return Err(why.context("the change was accepted, but its outcome is unknown"));
             }
@@ -195,7 +199,7 @@ pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write
     let began = Instant::now();
     while version >= Version::SETTINGS.0 && began.elapsed() < RETRY_TIMEOUT {
         match command(server, &["NODES", "SETTINGS"]) {
-            Ok(text) if !text.starts_with("no cluster settings") => {
+            Ok(text) if !RefusalKind::NoClusterSettings.is_in(&text) => {
                 write!(out, "{}", text.replace('\r', ""))?;
                 break;
             }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Error, Result, ensure};
 use base::config::cluster::id_of_token;
 use base::config::encryption::{Encryption, KeySource};
+use base::refusal::RefusalKind;
 use replication::link::proof::Key;
 
 use super::client::{Link, Refusal, Server, command};
@@ -199,7 +200,7 @@ impl<'a, W: Write> Rotation<'a, W> {
         let mut first = Link::open(self.seed)?;
         let (seed_node, nodes) =
             (node_of(&fetch_info(&mut first)?), first.ask(&["NODES"])?.text()?);
-        ensure!(!nodes.contains("no leader:"), "the cluster has no leader");
+        ensure!(!RefusalKind::NoLeader.is_in(&nodes), "the cluster has no leader");
         let (mut first, mut links) = (Some(first), BTreeMap::new());
         for (node, server) in self.options.addresses.resolve(self.seed, seed_node, &nodes) {
             let open = || Link::open(server.as_ref().context("its address is unknown")?);

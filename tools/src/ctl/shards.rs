@@ -13,6 +13,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use base::refusal::RefusalKind;
 use placement::{Placement, Shard};
 
 use super::client::{Server, command};
@@ -163,7 +164,7 @@ impl<'a, W: Write> Change<'a, W> {
         self.run(&format!("REMOVE {node}"), &format!("node {node} is removed"), |server| {
             match Placement::fetch(server) {
                 // The queried node is the one that was removed.
-                Err(why) if format!("{why:#}").contains("was removed from") => Ok(None),
+                Err(why) if RefusalKind::Removed.is_in(&why.root_cause().to_string()) => Ok(None),
                 placement => Ok(progress::pending_removal(&placement?, node)),
             }
         })
@@ -188,7 +189,7 @@ impl<'a, W: Write> Change<'a, W> {
         let mut leader_seen_at = Instant::now();
         while let Err(why) = command(self.server, &args) {
             let text = why.root_cause().to_string();
-            let lacks_leader = text.contains("CLUSTERDOWN") || text.contains("ask that one");
+            let lacks_leader = text.contains("CLUSTERDOWN") || RefusalKind::NotLeader.is_in(&text);
             if is_retryable(&why) {
                 leader_seen_at = Instant::now();
             } else if !lacks_leader || leader_seen_at.elapsed() > LEADER_WAIT {
@@ -246,14 +247,14 @@ fn fetch_plan(server: &Server) -> Result<Vec<Shard>> {
 
 /// Formats an error as a reason for waiting.
 fn cause_of(why: &anyhow::Error) -> String {
-    match why.root_cause().to_string().strip_prefix("the server says: ERR ") {
-        Some(text) => text.trim_end_matches("; ask again in a moment").into(),
+    match super::client::refusal_of(why).and_then(|text| text.strip_prefix("ERR ")) {
+        Some(text) => RefusalKind::Busy.cause_in(text).into(),
         None => format!("{why:#}"),
     }
 }
 
 fn is_retryable(why: &anyhow::Error) -> bool {
-    why.root_cause().to_string().contains("ask again")
+    RefusalKind::Busy.is_in(&why.root_cause().to_string())
 }
 
 #[doc(hidden)]

@@ -19,6 +19,7 @@ pub const CRATES: &[(&str, Layers)] = &[
 const BASE: Layers = &[
     ("limits", "machine::limits"),
     ("placement", "limits"),
+    ("refusal", ""),
     ("resp", "limits"),
     ("acl", "limits machine"),
     ("machine", "acl limits placement"),

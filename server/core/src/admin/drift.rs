@@ -4,6 +4,7 @@
 //! the node overrides it on purpose, and unmet if the node cannot satisfy it.
 
 use base::config::shared::{ARCHIVE, MAXMEMORY, display_value};
+use base::refusal::RefusalKind;
 
 use crate::context::Context;
 
@@ -29,7 +30,7 @@ pub(super) fn node_fields(context: &Context, node: u64) -> String {
 pub(super) fn describe(context: &Context) -> String {
     let (cluster_settings, mut text) = (&context.system.settings.cluster, String::new());
     if !cluster_settings.is_complete() {
-        return "no cluster settings: they need version 8, and a report of every voter\r\n".into();
+        return format!("{}\r\n", RefusalKind::NoClusterSettings.text());
     }
     let cluster_value =
         |name: &str| display_value(name, cluster_settings.value(name).unwrap_or_default());

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use base::config::cluster::id_of_token;
 use base::machine::founding::GrowthOrder;
+use base::refusal::RefusalKind;
 use engine::args::Args;
 use engine::number::parse_i64;
 use replication::group::NodeId;
@@ -196,7 +197,8 @@ fn describe_missing_leader(
         |node: &&NodeId| node.0 == context.node.node || is_responsive(replication, groups, **node);
     let reached = voters.iter().filter(is_reachable).count();
     let needed = voters.len() / 2 + 1;
-    format!("no leader: {reached} of {} voters reached, {needed} needed\r\n", voters.len())
+    let refusal = RefusalKind::NoLeader.text();
+    format!("{refusal} {reached} of {} voters reached, {needed} needed\r\n", voters.len())
 }
 
 /// Executes a membership change, on core 0 only.
@@ -210,7 +212,7 @@ pub(crate) fn handle_membership_request(
     if let (MembershipChange::Spread(_), Err(reason)) =
         (request, archiving.check_split_is_archived())
     {
-        return CoreResponse::Members(Err(reason.into()));
+        return CoreResponse::Members(Err(RefusalKind::Busy.because(reason)));
     }
     match context.is_coordinator() {
         true => CoreResponse::Members(replication.obey_members(context, store, request).map(drop)),

@@ -3,6 +3,7 @@
 //! Leaders are either together (one node leads all shards) or spread (a leader per shard). A goal
 //! is the placement to which the balancer moves a shard.
 
+use base::refusal::RefusalKind;
 use engine::reply::Reply;
 use engine::slot::first_slot_of;
 use replication::group::NodeId;
@@ -33,7 +34,7 @@ pub(crate) fn handle_shards_request(
             Some(goals) => {
                 CoreResponse::Text(goals.iter().map(|it| describe_move(replication, it)).collect())
             }
-            None => error_response("not all shards have reported yet; ask again in a moment"),
+            None => error_response(&RefusalKind::Busy.because("not all shards have reported yet")),
         },
     }
 }

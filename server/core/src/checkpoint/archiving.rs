@@ -124,7 +124,7 @@ impl Archiving {
     pub(crate) fn check_split_is_archived(&self) -> Result<(), &'static str> {
         let catalogue = &self.figures.catalogue;
         match catalogue.is_after_split() && !catalogue.is_whole() && self.is_working() {
-            true => Err("the base backup after the split is not stored yet; ask again in a moment"),
+            true => Err("the base backup after the split is not stored yet"),
             false => Ok(()),
         }
     }

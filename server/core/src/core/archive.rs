@@ -10,6 +10,7 @@
 use archive::archiver::Need;
 use archive::node::CoreView;
 use base::directory::orders::ArchiveStep;
+use base::refusal::RefusalKind;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
@@ -27,8 +28,7 @@ use crate::mesh::routing::trip::Gather;
 use crate::routes::trip::state::Purpose;
 use crate::store::custody::Loan;
 
-pub(super) const NOT_SERVING: &str =
-    "no cut: this node is not the leader, or a failover is in progress";
+pub(super) const NOT_SERVING: &str = RefusalKind::CutNeedsLeader.text();
 const RELOCATED: &str = "no cut: the archive's location has changed";
 const LOG_FULL: &str = "no cut: the log refuses writes";
 pub(super) const SCRIPT_BUSY: &str = "no cut: a long script holds a shard";

@@ -9,6 +9,7 @@
 //! a write is in the cut only with all writes that were acknowledged before it was sent.
 
 use archive::spread::MadeCut;
+use base::refusal::RefusalKind;
 use engine::effect::cut::CutEffect;
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
@@ -25,11 +26,10 @@ use crate::replica::leadership::Mode;
 use crate::replica::spread::admission::RoutingDecision;
 use crate::replica::spread::limits::{CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX};
 
-const SHARD_DOWN: &str = "no cut: a shard has no leader. See quoring-ctl shards";
+const SHARD_DOWN: &str = RefusalKind::CutNeedsShard.text();
 const NO_ARCHIVE: &str = "no cut: a node runs without --archive";
 const NO_CUT_RECEIVED: &str = "no cut: see the leader of shard 0, whose status names the cause";
-const PEER_TIMEOUT: &str = "no cut: peer timeout. A node takes over 255 ms to answer: \
-                            check its load and network, or run quoring-ctl leaders together";
+const PEER_TIMEOUT: &str = RefusalKind::CutTimedOut.text();
 
 /// Starts a cut.
 pub(super) fn begin(core: &mut Core) {

@@ -8,6 +8,7 @@ use anyhow::{Error, Result, bail};
 use archive::catalogue::Catalogue;
 use archive::inspection::find_missing;
 use archive::store::ObjectStore;
+use base::refusal::RefusalKind;
 
 use super::location::Location;
 use super::time;
@@ -88,7 +89,7 @@ fn request_mark(server: &Server, name: &str) -> Result<()> {
     let mut polls = 0;
     while let Err(error) = command(server, &["ARCHIVE", "MARK", name]) {
         let text = error.root_cause().to_string();
-        if !text.contains("no cut: this node") || polls == MARK_RETRY_POLLS {
+        if !RefusalKind::CutNeedsLeader.is_in(&text) || polls == MARK_RETRY_POLLS {
             return Err(error);
         }
         polls += 1;

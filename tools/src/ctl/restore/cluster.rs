@@ -10,6 +10,7 @@ use base::acl::record::Record;
 use base::acl::user::sets_passwords;
 use base::config::settings::PASSWORD;
 use base::config::shared::{ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, RECORD, TIERING};
+use base::refusal::RefusalKind;
 use engine::system::{Records, Section};
 
 use crate::ctl::access::is_open;
@@ -24,7 +25,7 @@ const FORM_WAIT: Duration = Duration::from_secs(30);
 const KEPT_SETTINGS: [&str; 3] = [ARCHIVE, "requirepass", "encryption-required"];
 
 pub fn awaits_init(server: &Server) -> Result<bool> {
-    Ok(command(server, &["INFO", "server"])?.contains("waits for its cluster"))
+    Ok(RefusalKind::AwaitsCluster.is_in(&command(server, &["INFO", "server"])?))
 }
 
 /// The nodes refuse this if they find an existing cluster.

@@ -12,6 +12,7 @@ use archive::replay::Replay;
 use archive::store::ObjectStore;
 use base::directory::public_id;
 use base::limits::TRANSFER_PIECE_BYTES;
+use base::refusal::RefusalKind;
 use engine::checkpoint::packer::Packer;
 use engine::checkpoint::references::Resolver;
 use engine::keyspace::Shard;
@@ -239,7 +240,9 @@ fn agreed_position(nodes: &[(u64, Server)], shard: u16) -> Result<Option<(u64, u
             match command(server, &["NODES", "RESTORE", &shard.to_string()]) {
                 // It may not have applied the removals yet.
                 Err(_) if began.elapsed() < LEADER_WAIT => std::thread::sleep(POLL_PERIOD),
-                Err(why) if format!("{why:#}").contains("is not lost") => return Ok(None),
+                Err(why) if RefusalKind::ShardNotLost.is_in(&why.root_cause().to_string()) => {
+                    return Ok(None);
+                }
                 reply => break reply.with_context(|| format!("node {node}"))?,
             }
         };

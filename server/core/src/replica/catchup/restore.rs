@@ -4,6 +4,7 @@
 //! roster (the replicated member list), and only the node with the lowest ID starts the new group.
 
 use base::directory::orders::Piece;
+use base::refusal::RefusalKind;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId, Term};
 
@@ -50,7 +51,7 @@ impl Replication {
             self.check_quorum_lost(shard, &members.voters)?;
         }
         if !self.shards_down().any(|down| down == shard) {
-            return Err(format!("shard {shard} is not down; ask again in a moment"));
+            return Err(RefusalKind::Busy.because(format!("shard {shard} is not down")));
         }
         let claimed_term = self.spread.leadership(shard).claim.map_or(0, |claim| claim.term);
         Ok((group.term().0.max(claimed_term), group.last().0))
@@ -60,7 +61,8 @@ impl Replication {
         let remaining = voters.iter().filter(|node| self.roster().get(**node).is_some());
         match remaining.count() * 2 > voters.len() {
             true => Err(format!(
-                "shard {shard} is not lost: most of nodes {} are members",
+                "shard {shard} {}: most of nodes {} are members",
+                RefusalKind::ShardNotLost.text(),
                 list(voters)
             )),
             false => Ok(()),

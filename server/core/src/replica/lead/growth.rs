@@ -19,6 +19,7 @@ use base::directory::orders::StorageOperation;
 use base::limits::HANDOVER_DRAIN_NS_MAX;
 use base::machine::founding::{Founding, FoundingError, GrowthOrder, Preparation, Prepared};
 use base::machine::io::Output;
+use base::refusal::RefusalKind;
 use engine::keyspace::Shard;
 use replication::fault::{Fault, is_injected};
 use replication::group::{GroupError, GroupStart, NodeId};
@@ -86,13 +87,11 @@ impl Growth {
         }
         if self.is_splitting {
             return CoreResponse::Members(Err(
-                "the shards are being split; ask again in a moment".into()
+                RefusalKind::Busy.because("the shards are being split")
             ));
         }
         if self.requester.is_some() {
-            return CoreResponse::Members(Err(
-                "the server is growing; ask again in a moment".into()
-            ));
+            return CoreResponse::Members(Err(RefusalKind::Busy.because("the server is growing")));
         }
         let config = &context.config;
         let listen = match config.port_to_grow(request.peer_port) {
@@ -180,9 +179,8 @@ impl Replication {
         }
         let has_timed_out =
             context.now.mono_ns >= self.handover.paused_since_ns + HANDOVER_DRAIN_NS_MAX;
-        let reason =
-            "writes did not end within a second. Is the disk full or slow? If not, ask again";
-        has_timed_out.then(|| Err(reason.into()))
+        let reason = "writes did not end within a second: the disk may be full or slow";
+        has_timed_out.then(|| Err(RefusalKind::Busy.because(reason)))
     }
 
     /// Starts a Raft group after each shard's last entry. Commands wait until this node leads all.

@@ -4,6 +4,7 @@
 //! A leader epoch is one period in which this node leads all shards. The coordinator is core 0.
 
 use base::limits::UNCOMMITTED_BYTES_MAX;
+use base::refusal::RefusalKind;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{READONLY, WRITE};
@@ -81,7 +82,7 @@ impl Replication {
             return Some(reason.refusal().trim_start_matches("READONLY "));
         }
         if self.membership.is_removed {
-            return Some("this node was removed from the cluster");
+            return Some(RefusalKind::Removed.text());
         }
         if context.system.role.standby().is_some() && context.system.role.is_loading {
             return Some("this standby is loading its data; see INFO standby");

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 
 use base::config::cluster::{Cluster, NODES_MAX};
+use base::refusal::RefusalKind;
 use replication::group::roster::{
     Duty, Roster, RosterEntry, Split, decode_address, encode_address, take,
 };
@@ -27,7 +28,7 @@ use crate::replica::members::versions::check_version_raise;
 use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
 use crate::store::Store;
 
-const CHANGE_IN_PROGRESS: &str = "another change is under way; ask again in a moment";
+const CHANGE_IN_PROGRESS: &str = "another change is under way";
 
 impl Replication {
     /// Starts a membership change, which completes asynchronously. Returns the affected node.
@@ -53,14 +54,14 @@ impl Replication {
             && let Some(learner) = members.learners.iter().find(|it| same_name.contains(it))
         {
             self.obey_members(context, store, MembershipChange::Remove(*learner))?;
-            return Err(CHANGE_IN_PROGRESS.into());
+            return Err(RefusalKind::Busy.because(CHANGE_IN_PROGRESS));
         }
         let (target, node) = self.members_after_change(context, &members, change)?;
         if target == members {
             return Ok(node);
         }
         if members.roster.layout.split != Split::None {
-            return Err("the shards are being split; ask again in a moment".into());
+            return Err(RefusalKind::Busy.because("the shards are being split"));
         }
         if let Some(member) = members.roster.nodes.iter().find(|entry| entry.duty == Duty::Leaving)
             && change != MembershipChange::Undrain(member.node)
@@ -71,7 +72,7 @@ impl Replication {
         let can_start = self.is_plan_complete()
             && self.membership.deferred_change.is_none_or(|it| it == change);
         if !can_start {
-            return Err(CHANGE_IN_PROGRESS.into());
+            return Err(RefusalKind::Busy.because(CHANGE_IN_PROGRESS));
         }
         if !self.replicas.change_first_shard(store, &target) {
             self.membership.deferred_change =
@@ -80,7 +81,7 @@ impl Replication {
                 .membership
                 .deferred_change
                 .map(|_| node)
-                .ok_or_else(|| CHANGE_IN_PROGRESS.into());
+                .ok_or_else(|| RefusalKind::Busy.because(CHANGE_IN_PROGRESS));
         }
         self.membership.deferred_change = None;
         self.membership.split.failure = None;
@@ -198,9 +199,9 @@ impl Replication {
             _ if !self.replicas.is_grouped() => Err("this node is not part of a cluster".into()),
             Serving::Everything if self.handover.is_idle() => Ok(()),
             Serving::AsReplica(Some(NodeId(node))) => {
-                Err(format!("this node follows node {node}; ask that one"))
+                Err(RefusalKind::NotLeader.because(format!("this node follows node {node}")))
             }
-            _ => Err("no node leads at the moment; ask again in a moment".into()),
+            _ => Err(RefusalKind::Busy.because("no node leads at the moment")),
         }
     }
 
@@ -265,7 +266,7 @@ impl Replication {
             let (up_count, voter_count) =
                 (remaining.voters.iter().filter(is_reachable).count(), remaining.voters.len());
             return Err(match up_count * 2 > voter_count {
-                true => "the followers lag too far behind; ask again in a moment".into(),
+                true => RefusalKind::Busy.because("the followers lag too far behind"),
                 false => format!(
                     "without node {} only {up_count} of {voter_count} nodes would be up, which is \
                      no majority: the quorum would be lost. Start the others first",
@@ -302,7 +303,7 @@ impl Replication {
                 "no shard is down; use quoring-ctl remove-node".into()
             }
             () if !self.has_caught_up_majority(&remaining) => {
-                "the followers lag too far behind; ask again in a moment".into()
+                RefusalKind::Busy.because("the followers lag too far behind")
             }
             () => return Ok(remaining),
         })

@@ -15,6 +15,7 @@
 
 use base::limits::{GROUP_HEARTBEAT_TICKS, SHARDS_MAX};
 use base::machine::split::{SplitPlan, check_memory};
+use base::refusal::RefusalKind;
 use replication::fault::{Fault, is_injected};
 use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
@@ -278,7 +279,7 @@ pub(super) fn check_split(
                                                     all nodes, then run quoring-ctl raise-version"
             .into(),
         _ if roster.layout.leaders == Leaders::Spreading => {
-            "leaders are being spread; ask again in a moment".into()
+            RefusalKind::Busy.because("leaders are being spread")
         }
         _ if roster.layout.is_spread() && !is_online => format!(
             "spread leaders split into a multiple of their {current_count} shards, from cluster \
@@ -287,9 +288,9 @@ pub(super) fn check_split(
         _ if context.config.archive.is_on() && roster.version < Version::ARCHIVED_SPLITS => {
             ARCHIVE_VERSION_ERROR.into()
         }
-        _ if !members.learners.is_empty() => "a node is joining; ask again in a moment".into(),
+        _ if !members.learners.is_empty() => RefusalKind::Busy.because("a node is joining"),
         _ if roster.nodes.iter().any(|member| member.duty == Duty::Leaving) => {
-            "a node is being removed; ask again in a moment".into()
+            RefusalKind::Busy.because("a node is being removed")
         }
         Some(node) => format!("node {} is down, and a split needs every node", node.0),
         None => return Ok(layout),

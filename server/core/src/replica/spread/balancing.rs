@@ -5,6 +5,7 @@
 //! Runs on the coordinator (core 0) of shard 0's leader, and keeps no state that a successor needs.
 
 use base::limits::GOSSIP_NS;
+use base::refusal::RefusalKind;
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::group::roster::{Duty, RosterEntry};
@@ -188,10 +189,10 @@ impl Replication {
                 return Err(format!("the shards are 0 to {}", shard_count - 1));
             }
             _ if self.spread.goal_of(shard).is_some() => {
-                return Err(format!("shard {shard} is moving; ask again in a moment"));
+                return Err(RefusalKind::Busy.because(format!("shard {shard} is moving")));
             }
             Some(report) => report,
-            None => return Err(format!("shard {shard} has no leader; ask again in a moment")),
+            None => return Err(RefusalKind::Busy.because(format!("shard {shard} has no leader"))),
         };
         let member = self.roster().get(to).ok_or(format!("there is no node {}", to.0))?;
         let is_voter = |node: NodeId| report.voters.contains(&node);

@@ -9,6 +9,7 @@
 
 use base::config::cluster::NODES_MAX;
 use base::limits::GROUP_ELECTION_TICKS;
+use base::refusal::RefusalKind;
 use replication::group::roster::{Duty, Layout, Leaders};
 use replication::group::{Members, NodeId, Role};
 use replication::version::Version;
@@ -87,7 +88,7 @@ impl Spread {
             ));
         }
         if members.roster.nodes.iter().any(|member| member.duty == Duty::Leaving) {
-            return Err("a node is being removed; ask again in a moment".into());
+            return Err(RefusalKind::Busy.because("a node is being removed"));
         }
         // A shard at this roster revision stays on all nodes: it ignores earlier balancer moves,
         // and later ones remove no replica.
@@ -100,7 +101,7 @@ impl Spread {
         };
         match (0..self.latest_reports.len() as u16).find(|shard| !is_on_all_nodes(*shard)) {
             Some(shard) => {
-                Err(format!("shard {shard} is not on every node yet; ask again in a moment"))
+                Err(RefusalKind::Busy.because(format!("shard {shard} is not on every node yet")))
             }
             None => Ok(Layout { leaders: Leaders::Together, ..current }),
         }
@@ -133,7 +134,7 @@ impl Membership {
         Err(match unsupported {
             _ if members.roster.version < Version::SPREAD => OLD_VERSION_ERROR.into(),
             _ if context.shard_count() == 1 => "the cluster has only one shard".into(),
-            _ if !members.learners.is_empty() => "a node is joining; ask again in a moment".into(),
+            _ if !members.learners.is_empty() => RefusalKind::Busy.because("a node is joining"),
             Some(_) if !context.config.discovery.cluster_enabled => CLUSTER_DISABLED_ERROR.into(),
             Some(member) => {
                 format!("node {} is down, or lacks --cluster-enabled yes", member.node.0)

@@ -10,6 +10,7 @@ use base::config::Durability;
 use base::limits::SHARDS_MAX;
 use base::machine::online_split::{OnlineSplit, SplitHistory};
 use base::machine::split::check_memory;
+use base::refusal::RefusalKind;
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::group::roster::{Layout, Split};
@@ -47,7 +48,7 @@ impl Replication {
                 return Ok(());
             }
             _ if layout.split != Split::None || self.growth.requester.is_some() => {
-                "another change is under way; ask again in a moment".into()
+                RefusalKind::Busy.because("another change is under way")
             }
             _ => {
                 (layout.split, self.membership.split.failure) = (Split::Asked(count), None);

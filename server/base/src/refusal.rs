@@ -1,0 +1,104 @@
+//! The refusals of administrative commands on which tools act. The server prints them from this
+//! table, and the tools recognize them by it.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RefusalKind {
+    /// A change is under way, and the same request may succeed later.
+    Busy,
+    /// The request is for the leader, which the message names.
+    NotLeader,
+    /// The node is no longer a member.
+    Removed,
+    /// The node has started, but belongs to no cluster yet.
+    AwaitsCluster,
+    /// In the reply to NODES.
+    NoLeader,
+    /// In the reply to NODES SETTINGS.
+    NoClusterSettings,
+    /// A shard to be restored can still elect a leader.
+    ShardNotLost,
+    /// A restore point was requested from a node that does not lead.
+    CutNeedsLeader,
+    /// A restore point needs a shard that is down.
+    CutNeedsShard,
+    /// A node took too long to join a restore point.
+    CutTimedOut,
+}
+
+impl RefusalKind {
+    /// The marker and the text. Released servers and tools know the marker, so it never changes.
+    /// The text may, as long as it contains the marker.
+    const fn row(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Busy => ("ask again", "ask again in a moment"),
+            Self::NotLeader => ("ask that one", "ask that one"),
+            Self::Removed => ("was removed from", "this node was removed from the cluster"),
+            Self::AwaitsCluster => ("waits for its cluster", "waits for its cluster"),
+            Self::NoLeader => ("no leader:", "no leader:"),
+            Self::NoClusterSettings => (
+                "no cluster settings",
+                "no cluster settings: they need version 8, and a report of every voter",
+            ),
+            Self::ShardNotLost => ("is not lost", "is not lost"),
+            Self::CutNeedsLeader => (
+                "no cut: this node",
+                "no cut: this node is not the leader, or a failover is in progress",
+            ),
+            Self::CutNeedsShard => (
+                "no cut: a shard has no leader",
+                "no cut: a shard has no leader. See quoring-ctl shards",
+            ),
+            Self::CutTimedOut => (
+                "no cut: peer timeout",
+                "no cut: peer timeout. A node takes over 255 ms to answer: \
+                 check its load and network, or run quoring-ctl leaders together",
+            ),
+        }
+    }
+
+    pub const fn text(self) -> &'static str {
+        self.row().1
+    }
+
+    /// A message with the cause first.
+    pub fn because(self, cause: impl std::fmt::Display) -> String {
+        format!("{cause}; {}", self.text())
+    }
+
+    /// The cause in a message of [`Self::because`]. Any other message is returned whole.
+    pub fn cause_in(self, message: &str) -> &str {
+        message.strip_suffix(self.text()).and_then(|it| it.strip_suffix("; ")).unwrap_or(message)
+    }
+
+    /// Whether a server of any release gives this refusal in a message.
+    pub fn is_in(self, message: &str) -> bool {
+        message.contains(self.row().0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RefusalKind::*;
+
+    #[test]
+    fn each_refusal_is_recognized_as_itself_only() {
+        let all = [
+            Busy,
+            NotLeader,
+            Removed,
+            AwaitsCluster,
+            NoLeader,
+            NoClusterSettings,
+            ShardNotLost,
+            CutNeedsLeader,
+            CutNeedsShard,
+            CutTimedOut,
+        ];
+        for kind in all {
+            let message = kind.because("a cause");
+            assert_eq!(Vec::from_iter(all.into_iter().filter(|it| it.is_in(&message))), [kind]);
+            assert_eq!(kind.cause_in(&message), "a cause");
+        }
+    }
+}
