@@ -106,6 +106,8 @@ pub enum Property {
     CallsBySha,
     /// Defines a search index.
     CreatesIndex,
+    /// Edits synonyms or a dictionary, with work for each word.
+    EditsLexicon,
     /// Its error for a missing index depends on the client library.
     DropsIndex,
     /// The type of its reply depends on the client library.

@@ -243,7 +243,7 @@ fn no_such_index(name: &[u8]) -> CommandError {
 }
 
 /// Whether a command edits synonyms or a dictionary, with work for each of its words.
-pub fn is_lexicon_edit(command: &str) -> bool {
+fn is_lexicon_edit(command: &str) -> bool {
     is_dictionary_edit(command) || command == "ft.synupdate"
 }
 

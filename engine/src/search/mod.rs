@@ -19,7 +19,7 @@ mod temporary;
 mod tests;
 
 pub(crate) use catalog::record_version;
-pub use catalog::{Catalog, definition_edits, is_lexicon_edit, write_edit_reply};
+pub use catalog::{Catalog, definition_edits, write_edit_reply};
 pub(crate) use commands::drop_all;
 pub use commands::{command_of, define, deletes_documents, new_default_dialect};
 pub(crate) use documents::is_document;

@@ -118,12 +118,14 @@ commands! {
         summary: "Adds words to a spelling dictionary.",
         group: "search", since: "1.4.0", cost: "O(N) for N words in the dictionary",
         arity: -3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM], acl: [], keys: [],
+        properties: [EditsLexicon],
         run: Server(Search), place: Primary,
     }
     "ft.dictdel" "dictionary word..." {
         summary: "Deletes words from a spelling dictionary.",
         group: "search", since: "1.4.0", cost: "O(N) for N words in the dictionary",
         arity: -3, flags: [WRITE NOSCRIPT SYSTEM], acl: [], keys: [],
+        properties: [EditsLexicon],
         run: Server(Search), place: Primary, frees: Something,
     }
     "ft.dictdump" "dictionary" {
@@ -136,6 +138,7 @@ commands! {
         summary: "Adds words to a group of synonyms.",
         group: "search", since: "1.2.0", cost: "O(N) for N synonyms of the index",
         arity: -4, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
+        properties: [EditsLexicon],
         run: Server(Search), place: Primary,
     }
     "ft.syndump" "index" {

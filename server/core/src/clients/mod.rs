@@ -6,7 +6,7 @@
 //! - `reserve`: connections beyond `maxclients`, for administrators.
 
 pub mod blocking;
-pub(crate) mod forwards;
+pub mod forwards;
 pub mod listings;
 pub mod migrations;
 pub mod read_ahead;

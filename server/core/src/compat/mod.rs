@@ -43,7 +43,6 @@ pub mod checkpoint_space {
 }
 
 pub mod clients {
-    pub use crate::clients::forwards;
     pub use crate::clients::read_ahead as ahead;
 }
 
@@ -129,15 +128,21 @@ pub mod dispatch_execution {
 
 pub mod root {
     pub mod crossing {
-        pub use crate::routes::fan_out::{state as fan_outs, state as inquiries};
+        pub use self::fan_outs as inquiries;
         pub use crate::routes::scatter::{split, state as scatters};
+
+        pub mod fan_outs {
+            pub use crate::fan_outs::*;
+        }
 
         pub mod gatherings {
             pub use crate::routes::trip::state::Trips as Gatherings;
         }
     }
 
-    pub use crate::long_jobs as jobs;
+    pub mod jobs {
+        pub use crate::long_jobs::*;
+    }
 
     pub mod tunnel {
         pub use crate::routes::tunnel::state::*;
@@ -413,7 +418,7 @@ pub mod replica_spread_admission {
 }
 
 pub mod script {
-    pub use crate::long_jobs;
+    pub use super::root::jobs as long_jobs;
     pub use crate::long_jobs::job;
     pub use crate::long_jobs::timer;
 }

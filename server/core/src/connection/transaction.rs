@@ -9,7 +9,6 @@ use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ALL_SHARDS, FAST, SYSTEM, WRITE};
 use engine::effect::bytes_of_words;
-use engine::search::is_lexicon_edit;
 use engine::table::alloc_size;
 use engine::types;
 use smallvec::SmallVec;
@@ -30,7 +29,7 @@ impl CostClass {
         let properties = spec.properties();
         let visits_groups = |at| args.is(at, "acked") || args.is(at, "delref");
         match () {
-            name if spec.has(SYSTEM) && is_lexicon_edit(name) => CostClass::Proportional,
+            _ if properties.has(Property::EditsLexicon) => CostClass::Proportional,
             _ if !matches!(spec.run, Run::Engine(_)) => CostClass::Small,
             _ if properties.has(Property::UnboundedWork) || types::may_take_long(spec, args) => {
                 CostClass::Unknown

@@ -24,6 +24,7 @@ use base::machine::large::LargeWork;
 use base::placement::{home_of, shards_of};
 use budget::{Backpressure, Budget, Housekeeping};
 use engine::args::Args;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::rng::Rng;
 use engine::settings::Settings;
@@ -183,7 +184,7 @@ impl Context {
 
     /// Whether a command edits so many synonyms or dictionary words that it needs a worker thread.
     pub(crate) fn is_large_edit(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
-        self.is_large_work(args.len()) && engine::search::is_lexicon_edit(spec.name)
+        self.is_large_work(args.len()) && spec.is(Property::EditsLexicon)
     }
 
     /// Maximum keys or channels watched, subscribed or dropped per client and turn.

@@ -18,7 +18,7 @@ use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
 use crate::mesh::archive::{ArchiveCommand, ArchiveMessage, BackfillMessage, Polled};
-use crate::mesh::cuts::{CutMessage, InternalMessage};
+use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::events::EventKind;
 use crate::mesh::internal::InternalMessage;
 use crate::mesh::lead::LeaderEpoch;
@@ -68,7 +68,7 @@ fn schedule(core: &mut Core) {
     if is_for_cut && archiving.has_diverged() {
         replication.membership.send_to_all(
             &mut replication.links,
-            &CutMessage::bare(InternalMessage::HistoryDiverged, 0).encode(),
+            &CutMessage::bare(Step::HistoryDiverged, 0).encode(),
         );
     }
     match leader_epoch {

@@ -125,8 +125,8 @@ fn is_ordered(core: &Core, connection: &Connection, spec: &CommandSpec) -> bool 
 
 /// A cursor is valid only at the node that has returned it.
 fn has_cursor(connection: &Connection, spec: &CommandSpec) -> bool {
-    let queued = connection.transaction.iter().flat_map(|it| &it.specs);
-    queued.copied().chain([spec]).any(|spec| spec.is(Property::NodeCursor))
+    let mut queued = connection.transaction.iter().flat_map(|it| &it.specs);
+    spec.is(Property::NodeCursor) || queued.any(|it| it.is(Property::NodeCursor))
 }
 
 /// `None` also for a script, which may use keys that it has not declared.

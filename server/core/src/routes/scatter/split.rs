@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use base::machine::io::ConnId;
 use engine::args::Args;
-use engine::command::call::{Run, reply_too_long};
+use engine::command::call::reply_too_long;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::limits::REPLY_BYTES_MAX;
