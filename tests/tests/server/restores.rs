@@ -344,7 +344,7 @@ fn tools_keep_other_files_and_warn_of_a_missing_password() {
     std::fs::write(site.path("notes"), "not a dump").unwrap();
     assert!(site.run(&server, "export @notes", false).contains("is not an RDB file"));
     assert_eq!(std::fs::read(site.path("notes")).unwrap(), b"not a dump");
-    (0..2).for_each(|_| _ = site.run(&server, "export @dump", true));
+    (0..2).for_each(|_| _ = site.run(&server, "export @dump --format redis-8.8", true));
     site.run(&server, "archive mark @archive now", true);
     assert!(site.ctl("restore @archive --latest --dir @new", true).contains("NO PASSWORD"));
 }

@@ -118,6 +118,7 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
         spool_file(&options.stores.spool)?;
     }
     let target = Info::parse(&client::command(server, &["INFO"])?);
+    ensure!(target.text("quoring_version").is_ok(), "--at does not name a Quoring server");
     let (support, mut refused_count) = (Support::of(Some(server))?, 0);
     let mut check_shard = |shard: &mut Shard| {
         let mut link = shard.connect()?;

@@ -88,7 +88,7 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     let last_step = match plan.earlier_archives.last() {
         Some(archive) if options.recover => format!("restore {archive} --latest --cluster"),
         _ if is_new => "init".into(),
-        _ => "nodes".into(),
+        _ => "nodes    # or init, if the cluster is not formed yet".into(),
     };
     writeln!(out, "Then here:        quoring-ctl --profile {} {last_step}", profile.display())?;
     Ok(true)

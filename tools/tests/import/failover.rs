@@ -93,7 +93,7 @@ fn each_command_of_a_restore_may_be_refused_or_lose_its_reply() {
         let said = site.ctl(&format!("{command} --at {at}"), true);
         assert!(said.contains("imported 5 keys of 5"), "{said}");
         assert_eq!(state(), expected, "{command}");
-        let has_index = command.ends_with("--cluster") || command.starts_with("undo");
+        let has_index = !command.contains("--keys");
         assert_eq!(ask(&server, "FT._LIST") == "i", has_index, "{command}");
     };
     std::thread::scope(|scope| {
