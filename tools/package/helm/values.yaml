@@ -23,7 +23,9 @@ persistence:
   storageClass: ""
 
 # More server settings, such as `cluster-enabled: true`.
-config: {}
+config:
+  # The Service leads to any node, and clients such as GLIDE refuse one that calls itself a replica.
+  replica-read-only: false
 extraEnv: []
 
 auth:
