@@ -176,7 +176,8 @@ def variants(section: Section) -> Iterator[Row]:
         fill(server, section.scaled(KEYS))
     for label, command in (("durable SET", SET), ("GET", GET)):
         found = section.compare(servers, partial(load, section.scaled(150_000), command))
-        for unit, kind in (("requests/s", "rate"), ("CPU per request", "cpu")):
+        found["cpu"] = {name: 1 / cpu for name, cpu in found["cpu"].items()}
+        for unit, kind in (("requests/s", "rate"), ("requests per CPU second", "cpu")):
             base = found[kind].pop("one core")
             yield Row(f"{label}, {unit}", {name: it / base for name, it in found[kind].items()})
 
