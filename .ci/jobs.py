@@ -22,7 +22,8 @@ COMPUTE = Lane("compute", PROCESSORS, nice=19)
 LOGS = Path("target/ci")
 SERVER, TEST_SERVER = "target/release/quoring", "target/debug/quoring"
 CTL, SIMULATE = "target/debug/quoring-ctl", "target/debug/simulate"
-# A folder with the release server and the tool. The release build has only the server.
+BENCH = "target/debug/quoring-bench"
+# A folder with the release server and the tools. The release build has only the server.
 BIN = LOGS / "bin"
 # The features that were active in each seed of the soak's swarm.
 SWARM_RECORD = LOGS / "swarm.txt"
@@ -89,6 +90,7 @@ FUZZER_SECONDS = {"resp": 10, "recovery": 10, **dict.fromkeys(SHORT_FUZZERS.spli
 SCRIPTS = {
     "reader of the formats": "tests/formats/run",
     "client libraries": "tests/clients/run",
+    "clients of Valkey": "tests/clients/stores/run",
     "Helm chart": "tests/helm/run",
     "outside services": "tests/keys/run",
     "console": "tests/console/run",
@@ -214,6 +216,18 @@ SOAK = [
         for name, (flags, _, count) in SIMULATIONS.items()
     ),
     scripted("client libraries", SERVER, 1800),
+    scripted("clients of Valkey", SERVER, 600),
+    *(
+        Job(f"platform: {it}", SCENARIO, f"timeout 5400 tests/platforms/run {it} {BIN}", FOR_SOAK)
+        for it in ("setup", "image", "package", "arm")
+    ),
+    Job(
+        "release files",
+        COMPUTE,
+        f"QUORING_BINARIES={BIN} tools/package/release {LOGS}/artifacts",
+        [RELEASE, DEBUG],
+    ),
+    Job("workflows", INSTALL, ".ci/workflows"),
     scripted("Helm chart", f"{SERVER} {CTL}", 900),
     scripted("outside services", f"{SERVER} {CTL}", 600),
     scripted("console", CTL, 600),

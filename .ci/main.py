@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from jobs import BIN, CTL, GATE, LOGS, SERVER, SETUP, SOAK, SWARM, SWARM_RECORD
+from jobs import BENCH, BIN, CTL, GATE, LOGS, SERVER, SETUP, SOAK, SWARM, SWARM_RECORD
 from scheduler import Job, Queue, Result, with_prerequisites
 from soak import Progress, current_revision, fresh_seed
 
@@ -27,7 +27,7 @@ OVERRIDES = ("QUORING_BIN", "QUORING_SEED", "PROPTEST_RNG_SEED")
 
 def prepare() -> None:
     BIN.mkdir(parents=True, exist_ok=True)
-    for program in map(Path, (SERVER, CTL)):
+    for program in map(Path, (SERVER, CTL, BENCH)):
         (BIN / program.name).unlink(missing_ok=True)
         (BIN / program.name).symlink_to(program.resolve())
     if os.environ.get("CI") == "true":
