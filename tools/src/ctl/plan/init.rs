@@ -17,8 +17,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Every node rehearses, because each has its own key file and its own access to the store.
 pub fn run(server: &Server, out: &mut impl Write) -> Result<bool> {
     if cluster::awaits_init(server)? {
-        cluster::form(server, out)?;
-        out.flush()?;
+        match cluster::form(server, out) {
+            Err(error) if cluster::awaits_init(server).unwrap_or(true) => return Err(error),
+            // The cluster exists, even if slow nodes do not serve yet.
+            _ => out.flush()?,
+        }
     }
     let began = Instant::now();
     let nodes = loop {
