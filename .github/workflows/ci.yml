@@ -56,7 +56,6 @@ jobs:
         run: .ci/run
       - if: matrix.suite == 'soak'
         run: |
-          rustup target add aarch64-unknown-linux-gnu
           .ci/run soak
           .ci/deny advisories
       - if: matrix.suite == 'artifacts'
