@@ -114,7 +114,9 @@ impl Memory {
     fn update_shard_usage(&mut self, context: &Context, store: &Store, shard: u16) {
         let index = usize::from(shard);
         // A shard that is lent to another core keeps its last recorded size.
+        // A followed one does not count, even after a READONLY client has read it.
         if context.owns_shard(index)
+            && !store.shards.is_hidden(index)
             && let Some(shard_data) = store.shards.get(index)
         {
             let movable_bytes = shard_data.movable_bytes(&context.settings);
