@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use engine::types::{TYPES, UNLOGGED_TYPE};
-use replication::fault::Fault;
+use replication::fault::{ExtraFault, Fault};
 
 use crate::features::{Feature, Features};
 
@@ -113,7 +113,11 @@ pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce() -> T) -> T {
         Fault::ReferenceKept => Features::DEFAULT.with(Feature::Tiering),
         _ => Features::DEFAULT,
     };
-    features.select(run).0
+    match fault {
+        // Either of these two safeguards keeps a standalone server's last transactions.
+        Fault::GrowsUndecided => ExtraFault::EmptyEntryEnds.plant_in(|| features.select(run).0),
+        _ => features.select(run).0,
+    }
 }
 
 /// Returns the run's failure with `fault` planted. The run must pass without it.

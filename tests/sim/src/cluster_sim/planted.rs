@@ -70,7 +70,7 @@ planted! {
     HeardUnreleased 8 "was heard at"
     NotifiedUnreleased 1 "marks, of which"
     CacheOutlivesLeader 73 "a cache keeps old values"
-    WitnessForgotten 6 "several keys: "
+    WitnessForgotten 53 "several keys: "
     MovedToOwnCore 0 "not core "
     MovedUnnoted 0 "without its redirected commands"
     DoubtDenied 33 WRONG_DATA
@@ -243,8 +243,9 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         Fault::HoldersAssumed => Plan { waits: true, ..base },
         // The source must be lost and the copy survive, so they need separate cores.
         Fault::WitnessForgotten => {
-            let (only, cores) = (Some(Trouble::PowerCut), 2);
-            let wide = Plan { shards: 3, cores, only, buggify: true, clients: 16, ..hasty };
+            let only = Some([Trouble::PowerCut, Trouble::Isolation][seed as usize % 2]);
+            let clients = [4, 8, 16][seed as usize % 3];
+            let wide = Plan { shards: 5, cores: 3, only, buggify: true, clients, ..hasty };
             Plan { transactions_percent: 100, operations: 1_200, ..wide }
         }
         Fault::CheckpointUnsynced => Plan { only: Some(Trouble::PowerCut), ..base },
