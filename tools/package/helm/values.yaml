@@ -9,7 +9,7 @@ image:
 
 # Run quoring-ctl remove-node before lowering this. More than 7 need spread leaders.
 replicas: 3
-# Fixed at installation. A shard uses one core at a time.
+# Only `quoring-ctl split` changes it later. A shard uses one core at a time.
 shards: 16
 cores: 2
 # At most three quarters of the memory limit.

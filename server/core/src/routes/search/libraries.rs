@@ -2,6 +2,7 @@
 //!
 //! Invariant: all other clients get Redis's replies.
 
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 use engine::reply::Protocol;
@@ -14,7 +15,7 @@ const SHOWN_NAME_BYTES_MAX: usize = 256;
 
 /// Valkey's search answers with RESP2's shapes in both protocols, and GLIDE reads no others.
 pub(super) fn reply_protocol(connection: &Connection, spec: &CommandSpec) -> Protocol {
-    if is_glide(connection) && spec.group == "search" {
+    if is_glide(connection) && !spec.is(Property::QueriesLabels) {
         Protocol::Resp2
     } else {
         connection.protocol
