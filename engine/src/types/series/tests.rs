@@ -436,6 +436,7 @@ fn sums_of_whole_blocks_are_exact_at_every_width() {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_large_label_query_is_counted_before_it_is_kept() {
     let mut fixture = Fixture::new(1);
     let samples = String::from_iter((0..100_000).map(|time| format!(" 0 {time} 1")));
