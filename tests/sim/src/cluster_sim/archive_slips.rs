@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn start_that_logs_nothing_leaves_no_gap() {
-        check(cut_power_during_start, 3, &[(Fault::EarlierLogsUnread, "a gap")]);
+        check(cut_power_during_start, 3, &[]);
     }
 
     #[test]
