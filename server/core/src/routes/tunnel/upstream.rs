@@ -23,7 +23,7 @@ use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::tunnel::scanner::ScanResult;
 use crate::connection::tunnel::words::{
     ARRIVED_LETTER, CLOSE_LETTER, GO_ON_LETTER, MOVED_LETTER, PUSH_LETTER, RESOLVED_LETTER,
-    SUBSCRIBED_LETTER, TARGETED_LETTER, UNSUBSCRIBED_LETTER, write_command, write_mode,
+    SUBSCRIBED_LETTER, TARGETED_LETTER, UNSUBSCRIBED_LETTER, write_command,
 };
 use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
@@ -205,19 +205,15 @@ impl Tunnels {
                 true => None,
                 false => connection.transaction.take(),
             });
-            let is_skipping = connection.reply_mode == ReplyMode::Skipping;
-            if is_skipping {
-                write_mode(&mut replay, false);
-            } else {
-                write_end(&mut replay, connection.reply_mode);
-            }
+            let mode = match connection.reply_mode {
+                ReplyMode::Skipping if next.is_some() => ReplyMode::SkipNext,
+                mode => mode,
+            };
+            write_end(&mut replay, mode);
             if let Some(command) = next {
                 write_command(&mut replay, command.as_args().iter_from(0));
                 // After the end of the only replay, it arrives for a second time.
                 connection.replies.check.adjust(-i64::from(connection.replays.len() == 1));
-            }
-            if is_skipping {
-                write_end(&mut replay, ReplyMode::On);
             }
             connection.reply_mode = ReplyMode::On;
             replay.extend_from_slice(connection.query.as_slice());

@@ -104,6 +104,15 @@ fn reset_logs_out_only_the_commands_after_it() {
 }
 
 #[test]
+fn a_skipped_session_command_has_no_reply_at_the_next_leader() {
+    for command in ["RESET", "SELECT 2", "HELLO 2"] {
+        let pipeline = format!("BLPOP gate 1; CLIENT REPLY SKIP; {command}; AUTH secret; INCR a");
+        let replies = ["Null", "Simple(\"OK", "Integer"];
+        pipeline_spans_hand_over(0, ["SELECT 1", &pipeline], &replies).unwrap();
+    }
+}
+
+#[test]
 fn unwatch_ends_a_watch_that_was_resent() {
     let pipeline = "BLPOP gate 1; WATCH b; SELECT 0; UNWATCH; INCR b; MULTI; INCR n; EXEC";
     let replies = ["Null", "Simple", "Simple", "Simple", "Integer", "Simple", "Simple", "Many"];
