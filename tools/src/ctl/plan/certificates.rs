@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Error, Result, ensure};
+use base::acl::token::sigv4::hex;
 use base::machine::tls::TlsSettings;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -16,7 +17,7 @@ use runtime::tls::client::check_server_files;
 use runtime::tls::files::read_certificates;
 use runtime::tls::x509::Fields;
 
-use super::kit::{CA_CERTIFICATE, CA_KEY, Kit, NODES, Plan, Texts, hex};
+use super::kit::{CA_CERTIFICATE, CA_KEY, Kit, NODES, Plan, Texts};
 use super::{Options, files};
 
 const DAY: Duration = Duration::from_secs(86_400);

@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Error, Result, bail, ensure};
+use base::acl::token::sigv4::hex;
 use base::config::cluster::id_of_token;
 use base::config::encryption::{Encryption, KeySource};
 use base::config::nearest::nearest;
@@ -192,8 +193,4 @@ pub fn config_of(values: &Texts) -> Result<Config> {
     let values = values.iter().map(|(name, value)| (name.clone(), value.clone().into_bytes()));
     settings::take_all(&mut config, values.collect()).map_err(Error::msg)?;
     Ok(config)
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

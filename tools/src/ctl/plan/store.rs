@@ -6,12 +6,13 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Error, Result, ensure};
+use base::acl::token::sigv4::hex;
 use runtime::secrets::random_bytes;
 use storage::archive::s3::lasting_access_key;
 
 use super::bundle::Bundle;
 use super::files;
-use super::kit::{DATA_KEY, config_of, hex};
+use super::kit::{DATA_KEY, config_of};
 
 pub fn check(bundle: &Bundle) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
