@@ -83,7 +83,10 @@ impl Donor {
         if shard_count < input.shard_count && stored.continued_by(input).is_err() {
             let names = store.list(PREFIX, "", usize::MAX)?;
             for folder in names.iter().filter_map(|name| name.strip_suffix(REQUEST)) {
-                store.create(&marker_name(folder, node), b"")?;
+                let marker = marker_name(folder, node);
+                if names.binary_search(&marker).is_err() {
+                    store.create(&marker, b"")?;
+                }
             }
         }
         Ok(())
