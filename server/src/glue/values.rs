@@ -46,7 +46,11 @@ fn run(work: &mut ValueWork) {
             let open = |name: &str| {
                 FileSource::open(&folder.join(name)).map_err(|error| error.to_string())
             };
-            it.result = it.collector.run((&it.store, &it.keyring), list, open);
+            let sync = || {
+                let synced = std::fs::File::open(&folder).and_then(|it| it.sync_all());
+                synced.map_err(|error| format!("cannot sync {}: {error}", folder.display()))
+            };
+            it.result = it.collector.collect((&it.store, &it.keyring), list, open, sync);
         }
         ValueWork::Search(it) => crate::storage::archive::search(it),
     }

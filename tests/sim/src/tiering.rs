@@ -73,7 +73,7 @@ fn open(config: &Config, disk: &Disk, seed: u64) -> Result<Arc<ValueStore>, Stri
 }
 
 /// Does what the server's ring and threads do.
-pub(crate) fn run(work: &mut ValueWork, disk: &Disk, hosts: &Hosts, has_failed: bool) {
+pub(crate) fn run(work: &mut ValueWork, disk: &mut Disk, hosts: &Hosts, has_failed: bool) {
     let mut rng = Rng::new(disk.operations());
     let fails = has_failed || IS_ENABLED.get() && rng.below(8) == 0;
     disk.values.state().failing_reads = if fails { 1 + rng.below(2) as usize } else { 0 };
@@ -89,11 +89,19 @@ pub(crate) fn run(work: &mut ValueWork, disk: &Disk, hosts: &Hosts, has_failed: 
         }
         ValueWork::Task(task) => task.run(),
         ValueWork::Collect(it) => {
-            it.result = it.collector.run(
+            let mut is_synced = false;
+            it.result = it.collector.collect(
                 (&it.store, &it.keyring),
                 || Ok(disk.files.list()),
                 |name| disk.files.open(name),
-            )
+                || {
+                    is_synced = true;
+                    Ok(())
+                },
+            );
+            if is_synced {
+                disk.files.sync_directory();
+            }
         }
         ValueWork::Search(it) => {
             it.result = find_values(hosts.store(), &it.keys, Hasher64::new([1; 4]))
@@ -101,4 +109,32 @@ pub(crate) fn run(work: &mut ValueWork, disk: &Disk, hosts: &Hosts, has_failed: 
     }
     let mut state = disk.values.state();
     (state.failing_reads, state.is_full) = (0, was_full);
+}
+
+#[cfg(test)]
+mod tests {
+    use archive::values::Collector;
+    use engine::tier::Volume;
+    use engine::tier::memory::MemoryVolume;
+
+    use super::*;
+    use crate::sim::files::Files;
+
+    #[test]
+    fn value_files_stay_until_the_directory_of_checkpoints_is_synced() {
+        let (volume, checkpoints) = (MemoryVolume::default(), Files::default());
+        volume.create("0000000000000001.values").unwrap();
+        let keyring = Config::default().encryption.keyring;
+        let ciphers = Box::new(ValueCiphers(keyring.clone()));
+        let store = ValueStore::open(Box::new(volume.clone()), ciphers, 2).unwrap();
+        for (synced, files_left) in [(Err(String::from("no space")), 1), (Ok(()), 0)] {
+            let result = Collector::default().collect(
+                (&store, &keyring),
+                || Ok(checkpoints.list()),
+                |name| checkpoints.open(name),
+                || synced.clone(),
+            );
+            assert_eq!((result, volume.list().unwrap().len()), (synced, files_left));
+        }
+    }
 }

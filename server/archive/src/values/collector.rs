@@ -3,6 +3,8 @@
 //! It reads the checkpoints themselves, so no record of their files can be wrong after a crash.
 //! Invariant: the candidates are chosen before the checkpoints are listed. A checkpoint holds its
 //! files until it has its name, so one that the listing misses refers to no candidate.
+//! Invariant: the directory is synced between reading and removing. Otherwise a power cut could
+//! bring back a replaced or deleted checkpoint without its values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +25,13 @@ pub struct Collector {
 
 impl Collector {
     /// `list` returns the names and sizes in the directory of checkpoints. While one of them cannot
-    /// be read, nothing is removed.
-    pub fn run<S: CheckpointSource>(
+    /// be read, or `sync` fails for that directory, nothing is removed.
+    pub fn collect<S: CheckpointSource>(
         &mut self,
         (store, keyring): (&ValueStore, &Keyring),
         list: impl Fn() -> Result<Vec<(String, u64)>>,
         open: impl Fn(&str) -> Result<S>,
+        sync: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
         let presence = store.find_missing();
         let (mut unneeded, names) = (store.unheld_files(), list()?);
@@ -50,6 +53,9 @@ impl Collector {
                     ));
                 }
             }
+        }
+        if !unneeded.is_empty() {
+            sync()?;
         }
         unneeded.into_iter().try_for_each(|id| store.remove(id)).and(presence)
     }

@@ -76,11 +76,15 @@ impl Files {
                     });
                 }
             }
-            FileOperation::SyncDirectory => self.unsynced_renames.clear(),
+            FileOperation::SyncDirectory => self.sync_directory(),
             FileOperation::Remove { name } => {
                 self.by_name.remove(name);
             }
         }
+    }
+
+    pub(crate) fn sync_directory(&mut self) {
+        self.unsynced_renames.clear();
     }
 
     /// Unsynced data may be partly or wholly lost, and unsynced renames undone.
