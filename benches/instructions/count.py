@@ -41,6 +41,7 @@ STEP_NS = 1_000_000
 ELECTION_STEPS = 200
 PATIENCE_S = 120
 PAUSE_S = 0.001
+DUMP = "DEBUG SLEEP 0.000001"
 
 Counts = dict[tuple[str, str], int]
 T = TypeVar("T")
@@ -134,6 +135,8 @@ class Server:
         wait_for("the end of the start", partial(answers_ping, port))
         self.socket = socket.create_connection(("127.0.0.1", port), PATIENCE_S)
         self.replies = self.socket.makefile("rb")
+        # Callgrind dumps only the calling thread, so each further core needs a client for that.
+        self.other_cores: list[socket.socket] = []
 
     def find_core(self) -> Path | None:
         if self.process.poll() is not None:
@@ -202,13 +205,20 @@ class Server:
             self.await_sleep()
 
     def dump(self) -> Profile:
-        """Gives what the core has done since the last dump."""
+        """Gives what the cores have done since the last dump."""
         for path in self.folder.glob("dump.*"):
             path.unlink()
-        self.run(["DEBUG SLEEP 0.000001"])
+        self.run([DUMP])
+        for client in self.other_cores:
+            client.sendall(encode(DUMP))
+            client.recv(64)
+            self.await_rest()
         # Of the threads only cores make turns.
         texts = [path.read_text() for path in self.folder.glob("dump.*")]
         texts = [it for it in texts if "sleep_ns" in it or "end_turn" in it]
+        threads = set(re.findall(r"^thread: (\d+)", "\n".join(texts), re.MULTILINE))
+        if texts and len(threads) != 1 + len(self.other_cores):
+            sys.exit(f"callgrind has dumped {len(threads)} cores, not {1 + len(self.other_cores)}")
         if totals := re.findall(r"^totals: (\d+)", "\n".join(texts), re.MULTILINE):
             return Profile(sum(map(int, totals)), max(texts, key=len))
         sys.exit("callgrind has dumped nothing for Host::sleep_ns; the binary needs its symbols")
@@ -296,6 +306,9 @@ def measure_crossing(binary: Path) -> dict[str, Profile]:
         clock = Clock(stack)
         flags = ["--cores", "2", "--client-move-threshold", "0"]
         server = stack.enter_context(started(binary, flags, clock))
+        # A new client goes to the core with the fewest.
+        server.await_rest()
+        server.other_cores.append(socket.create_connection(server.socket.getpeername(), PATIENCE_S))
         clock.allow_timeouts(False)
 
         def run(command: str) -> None:
