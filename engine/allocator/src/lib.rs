@@ -3,11 +3,51 @@
 //!
 //! `engine/src/table/memory.rs` assumes these classes, and `engine/tests/accounting.rs` checks it.
 //!
-//! JUSTIFICATION for `unsafe` here: these are the bindings of `pages.c`.
+//! JUSTIFICATION for `unsafe` here: these are the bindings of mimalloc and `pages.c`.
 #![allow(unsafe_code)]
 
+use std::alloc::{GlobalAlloc, Layout};
+
 pub use libmimalloc_sys as ffi;
-pub use mimalloc::MiMalloc;
+
+/// Every block has this alignment: `MI_MAX_ALIGN_SIZE` in `build.rs`.
+const BLOCK_ALIGN: usize = 8;
+
+/// The global allocator.
+pub struct MiMalloc;
+
+// SAFETY: mimalloc returns blocks of the given size and alignment, which `mi_free` takes back.
+unsafe impl GlobalAlloc for MiMalloc {
+    /// The call with an alignment takes twice the instructions.
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: a layout's alignment is a power of two.
+        unsafe {
+            match layout.align() <= BLOCK_ALIGN {
+                true => ffi::mi_malloc(layout.size()).cast(),
+                false => ffi::mi_malloc_aligned(layout.size(), layout.align()).cast(),
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: a layout's alignment is a power of two.
+        unsafe { ffi::mi_zalloc_aligned(layout.size(), layout.align()).cast() }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+        // SAFETY: the caller passes a live block of this allocator.
+        unsafe { ffi::mi_free(block.cast()) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: the caller passes a live block of this allocator.
+        unsafe { ffi::mi_realloc_aligned(block.cast(), bytes, layout.align()).cast() }
+    }
+}
 
 unsafe extern "C" {
     fn quoring_should_move(block: *const u8, bytes: usize) -> bool;
