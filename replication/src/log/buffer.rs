@@ -10,6 +10,8 @@ struct Block([u8; BLOCK_BYTES]);
 pub struct BlockBuffer {
     blocks: Vec<Block>,
     len: usize,
+    /// Earlier content may remain up to here. All later bytes are zero, and need no padding.
+    used_len: usize,
 }
 
 impl std::fmt::Debug for BlockBuffer {
@@ -21,7 +23,7 @@ impl std::fmt::Debug for BlockBuffer {
 impl BlockBuffer {
     pub fn with_capacity(bytes: usize) -> BlockBuffer {
         let count = bytes.div_ceil(BLOCK_BYTES);
-        BlockBuffer { blocks: vec![Block([0; BLOCK_BYTES]); count], len: 0 }
+        BlockBuffer { blocks: vec![Block([0; BLOCK_BYTES]); count], len: 0, used_len: 0 }
     }
 
     pub fn capacity(&self) -> usize {
@@ -48,6 +50,7 @@ impl BlockBuffer {
     pub fn extend(&mut self, bytes: &[u8]) {
         let end = self.len + bytes.len();
         let start = std::mem::replace(&mut self.len, end);
+        self.used_len = self.used_len.max(end);
         self.all_mut()[start..end].copy_from_slice(bytes);
     }
 
@@ -55,7 +58,11 @@ impl BlockBuffer {
     pub fn pad(&mut self) {
         let end = self.len.next_multiple_of(BLOCK_BYTES);
         let start = std::mem::replace(&mut self.len, end);
-        self.all_mut()[start..end].fill(0);
+        let stale_end = self.used_len.clamp(start, end);
+        self.all_mut()[start..stale_end].fill(0);
+        if self.used_len <= end {
+            self.used_len = start;
+        }
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -64,6 +71,7 @@ impl BlockBuffer {
 
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         let len = self.len;
+        self.used_len = self.used_len.max(len);
         &mut self.all_mut()[..len]
     }
 

@@ -128,7 +128,8 @@ impl RecordHeader {
         assert!(HEADER_BYTES + payload_bytes <= RECORD_BYTES_MAX);
         let fields = self.encode();
         let parts = [&fields[..], payload[0], payload[1]];
-        let crc = parts.iter().fold(crc_seed, |crc, part| crc32c::crc32c_append(crc, part));
+        let parts = parts.iter().filter(|part| !part.is_empty());
+        let crc = parts.fold(crc_seed, |crc, part| crc32c::crc32c_append(crc, part));
         out.extend(&fields);
         out.extend(&crc.to_le_bytes());
         out.extend(payload[0]);
