@@ -39,6 +39,10 @@ impl Task {
         }
     }
 
+    pub fn is_upkeep(&self) -> bool {
+        matches!(self.work, Work::Upkeep(_))
+    }
+
     pub fn is_external(&self) -> bool {
         matches!(self.work, Work::External(_))
     }

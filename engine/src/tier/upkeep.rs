@@ -50,6 +50,8 @@ pub(super) struct Upkeep {
     last_scrubs: BTreeMap<u64, (u64, u64)>,
     next_scrub_ms: Option<u64>,
     reviews: u64,
+    /// As of the last review.
+    is_space_low: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,6 +92,7 @@ impl Shard {
         tier.release_files(tiering);
         tier.offload.on_review();
         tier.upkeep.reviews += 1;
+        tier.upkeep.is_space_low = tier.is_space_low(spare_disk_bytes);
         if tier.upkeep.reviews.is_multiple_of(EXHAUSTION_REVIEWS) {
             tier.offload.forget_exhaustion();
             tier.upkeep.settled.clear();
@@ -138,6 +141,13 @@ impl Shard {
                 && !tier.upkeep.is_on_thread
                 && tier.is_space_low(spare_disk_bytes);
         is_due && std::mem::take(&mut tier.reclaimable_bytes) > 0
+    }
+
+    /// Whether writes wait for cleaning, or disk space is low.
+    pub fn is_upkeep_urgent(&self) -> bool {
+        self.tier
+            .as_ref()
+            .is_some_and(|it| it.upkeep.lead_batches.is_some() || it.upkeep.is_space_low)
     }
 
     /// Advances the pass. Returns its next task, and whether another slice would make progress.

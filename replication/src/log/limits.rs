@@ -108,5 +108,12 @@ pub const CONGESTED_WRITE_NS_MIN: u64 = 500_000;
 pub const YIELDING_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 pub const HALVINGS_MAX: u32 = 4;
 
+/// The budget of a node's other background work, before its first halving.
+pub(super) const BACKGROUND_BYTES_PER_SECOND: u64 = YIELDING_BYTES_PER_SECOND_MIN << HALVINGS_MAX;
+/// Each user gets at least this part of the budget, however large the batches of others are.
+pub(super) const BACKGROUND_SHARES_MAX: u64 = 4;
+/// The cost of the largest batch, an object of the archive, at the lowest rate.
+pub(super) const BACKGROUND_WAIT_NS_MAX: u64 = 1_000_000_000;
+
 /// A write waits for more records for twice the device's idle latency, and never longer than this.
 pub const GATHERING_NS_MAX: u64 = 1_000_000;

@@ -458,7 +458,14 @@ impl Archiving {
         self.empty_steps = if stored.is_none() { self.empty_steps + 1 } else { 0 };
         let is_healthy = step.result.is_ok() && stored.is_some_and(Catalogue::is_whole);
         let (need, has_more) = step.result.clone().unwrap_or_default();
+        // Entries go first, and so does a base without which nothing can be restored.
+        let may_yield = is_healthy && step.archiver.written.objects == self.figures.written.objects;
         let pause_ns = match need {
+            Need::Step if has_more => {
+                let free_ns =
+                    context.charge_background_io(step.situation.policy.object_bytes as u64);
+                if may_yield { free_ns - context.now.mono_ns } else { 0 }
+            }
             _ if has_more => 0,
             Need::Checkpoint(_) if need != self.backup_need => short_pause_ns(context),
             Need::Checkpoint(_) => 10 * short_pause_ns(context),

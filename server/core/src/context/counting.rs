@@ -222,6 +222,12 @@ impl Context {
         }
     }
 
+    /// Charges a batch to the disk's budget for background work. Returns when the next may start.
+    pub(crate) fn charge_background_io(&self, bytes: u64) -> u64 {
+        let now_ns = self.now.mono_ns;
+        self.host.log_device().map_or(now_ns, |device| device.charge_background(now_ns, bytes))
+    }
+
     /// Returns the time at which the turn has ended.
     #[inline]
     pub(crate) fn end_turn_meter(&mut self) -> u64 {

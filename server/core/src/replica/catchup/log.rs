@@ -89,10 +89,10 @@ impl Replication {
 
     /// Starts the reads that the rate limit allows.
     pub(crate) fn drive_catch_up(&mut self, context: &mut Context, store: &mut Store) {
-        let (now_ns, rate) = (context.now.mono_ns, context.config.catch_up_bytes_per_second);
+        let now_ns = context.now.mono_ns;
         while !self.catch_up.is_idle() && self.catch_up.rate_limiter.free_ns() <= now_ns {
             if let Some(request) = self.catch_up.chunk_reads.pop_front() {
-                self.catch_up.rate_limiter.spend(now_ns, rate, TRANSFER_PIECE_BYTES as u64);
+                self.catch_up.rate_limiter.on_read(context, store, TRANSFER_PIECE_BYTES as u64);
                 context.outputs.push(Output::Log(StorageOperation::ReadPiece(request)));
             } else if !self.start_log_read(context, store) {
                 break;
@@ -236,8 +236,7 @@ impl CatchUp {
             log.hold(Some(segment));
         }
         self.read_in_flight = Some((segment, offset));
-        let rate = context.config.catch_up_bytes_per_second;
-        self.rate_limiter.spend(context.now.mono_ns, rate, len as u64);
+        self.rate_limiter.on_read(context, store, len as u64);
         context.outputs.push(Output::Log(StorageOperation::ReadLog(Box::new(request))));
     }
 }

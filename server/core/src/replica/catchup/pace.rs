@@ -1,12 +1,23 @@
 //! Rate limiter for catch-up reads, in bytes per second. No I/O.
 
+use crate::context::Context;
+use crate::store::Store;
+
 /// Burst window: unused budget expires after this time.
 const BURST_NS: u64 = 50_000_000;
+
+/// A follower catches up only if reads outrun the log. So this multiple of its growth never yields.
+const EXEMPT_FACTOR: u64 = 2;
+const EXEMPT_BYTES_MAX: u64 = 64 << 20;
 
 /// When the next bytes may be read.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RateLimiter {
     next_read_ns: u64,
+    /// The log's total size at the last read.
+    logged_bytes: Option<u64>,
+    /// So many bytes may be read without yielding to the log.
+    exempt_bytes: u64,
 }
 
 impl RateLimiter {
@@ -22,6 +33,26 @@ impl RateLimiter {
             let start_ns = self.next_read_ns.max(now_ns.saturating_sub(BURST_NS));
             self.next_read_ns = start_ns.saturating_add(cost_ns as u64);
         }
+    }
+
+    /// Accounts for a read at the configured rate, and in the disk's budget for background work.
+    pub(super) fn on_read(&mut self, context: &Context, store: &Store, bytes: u64) {
+        let (now_ns, rate) = (context.now.mono_ns, context.config.catch_up_bytes_per_second);
+        self.spend(now_ns, rate, bytes);
+        let logged_bytes = store.log.as_ref().map_or(0, |log| log.written_bytes());
+        let yielding_bytes = self.yielding_part(bytes, logged_bytes);
+        let free_ns = context.charge_background_io(yielding_bytes);
+        if free_ns > now_ns && rate > 0 {
+            self.next_read_ns = self.next_read_ns.max(free_ns);
+        }
+    }
+
+    fn yielding_part(&mut self, bytes: u64, logged_bytes: u64) -> u64 {
+        let before = self.logged_bytes.replace(logged_bytes).unwrap_or(logged_bytes);
+        let earned_bytes = EXEMPT_FACTOR * logged_bytes.saturating_sub(before);
+        let exempt_bytes = (self.exempt_bytes + earned_bytes).min(EXEMPT_BYTES_MAX);
+        self.exempt_bytes = exempt_bytes.saturating_sub(bytes);
+        bytes.saturating_sub(exempt_bytes)
     }
 }
 
@@ -64,5 +95,12 @@ mod tests {
         let mut pace = RateLimiter::default();
         pace.spend(5, 0, u64::MAX);
         assert_eq!(pace.free_ns(), 0);
+    }
+
+    #[test]
+    fn reads_of_twice_the_logs_growth_do_not_yield() {
+        let mut limiter = RateLimiter::default();
+        assert_eq!(limiter.yielding_part(100, 5_000), 100);
+        assert_eq!([(); 4].map(|()| limiter.yielding_part(100, 5_125)), [0, 0, 50, 100]);
     }
 }

@@ -141,9 +141,10 @@ fn advance_shard(core: &mut Core, id: u16, wanted_bytes: &mut usize) -> bool {
     let has_more = (*wanted_bytes > 0
         && shard.offload_slice(settings, now.unix_ms, wanted_bytes, may_write))
         | shard.flush_slice(&settings.tiering);
-    let (upkeep, has_upkeep) = shard.upkeep_slice();
-    let write = shard.take_write_task(&settings.tiering, has_more);
     let schedule = cold.shards.entry(id).or_default();
+    let yields = now.mono_ns < schedule.next_upkeep_ns && !shard.is_upkeep_urgent();
+    let (upkeep, has_upkeep) = if yields { (None, false) } else { shard.upkeep_slice() };
+    let write = shard.take_write_task(&settings.tiering, has_more);
     (schedule.last_seen_ns, schedule.can_offload) =
         (now.mono_ns, shard.can_offload(settings.tiering.mode));
     write
@@ -205,6 +206,13 @@ fn on_task_done(core: &mut Core, task: Task) {
         core.cold.write_retry_ns = None;
     }
     report.read_errors.iter().for_each(|error| reads::on_read_error(core, error));
+    if task.is_upkeep()
+        && let Some(schedule) = core.cold.shards.get_mut(&task.shard())
+    {
+        // Cleaning has read all that it wrote.
+        let bytes = 2 * report.written_bytes + report.scrubbed_bytes;
+        schedule.next_upkeep_ns = core.context.charge_background_io(bytes);
+    }
     core.cold.finished_tasks.push(task);
 }
 

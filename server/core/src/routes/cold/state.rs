@@ -89,6 +89,8 @@ pub(crate) struct Fence {
 pub(crate) struct ShardSchedule {
     pub last_seen_ns: u64,
     pub next_review_ns: u64,
+    /// Cleaning and scrubbing yield to the log until then.
+    pub next_upkeep_ns: u64,
     pub can_offload: bool,
     /// The checkpoints still to be scheduled so that old ones go.
     pub owed_checkpoints: u8,
