@@ -16,13 +16,14 @@
 //! - `rng`: random timeouts. `changes`: membership changes. [`roster`]: node metadata.
 //! - `admission`: message validation. `vacancy`: a removed replica drops its data.
 //! - `storage`: the crate's view of the log. [`fetch`]: reading entries from disk; [`terms`]: their
-//!   terms. `outgoing`: encoding and filtering of messages.
+//!   terms. `outgoing`: filtering of messages; `codec`: their encoding.
 //! - `commit_propagation`: propagation of the commit index. `split`: groups of new shards.
-//! - [`work`]: a group's inputs and outputs. `view`: read-only state.
+//! - [`work`]: a group's inputs and outputs; `ready` makes the latter. `view`: read-only state.
 //! - `round_trip`: the distance to a majority.
 
 mod admission;
 mod changes;
+mod codec;
 mod commit_propagation;
 pub mod entry;
 pub mod fetch;
@@ -31,6 +32,7 @@ pub mod lease;
 mod outgoing;
 pub mod payload;
 mod promise;
+mod ready;
 pub mod restart;
 mod rng;
 pub mod roster;
@@ -52,12 +54,11 @@ pub use admission::LogLoss;
 use bytes::Bytes;
 pub use entry::{Entry, EntryKind, Members, SnapshotMeta, Vote};
 pub use lease::DRIFT_PER_MILLE;
-use lease::{Lease, LeaseLength, LeaseRound};
-use outgoing::{into_envelope, without_superseded};
+use lease::Lease;
 use promise::Promise;
 use protobuf::Message as _;
-use raft::eraftpb::{ConfChangeV2, EntryType, HardState, Message, MessageType};
-use raft::{RawNode, Ready, SnapshotStatus};
+use raft::eraftpb::{HardState, Message, MessageType};
+use raft::{RawNode, SnapshotStatus};
 use rng::SplitMix64;
 use round_trip::RoundTrip;
 use storage::EntryStore;
@@ -80,10 +81,6 @@ const SHORT_LEASE_ROUND: u8 = 3;
 /// Extra election timeouts before a reluctant node campaigns. It must do so eventually, since it
 /// may be the only node with all committed entries.
 const RELUCTANT_TIMEOUTS: usize = 6;
-
-/// How many heartbeats (some seconds' worth) a follower answers while no log write completes.
-/// Beyond that its disk counts as hung, and a leader without a working majority should step down.
-const EARLY_HEARTBEAT_ACKS_MAX: usize = 48;
 
 pub struct Group {
     raft: RawNode<EntryStore>,
@@ -122,6 +119,8 @@ pub struct Group {
     deferred_timeout_now: Option<Box<Message>>,
     /// This node campaigns only if no other does.
     is_reluctant: bool,
+    /// The term of the last committed entry that was handed out. It spares a lookup in the log.
+    committed_term: Term,
     /// The commit index last broadcast.
     last_sent_commit: u64,
     /// Whether this replica needs commit notices, and the followers that do not.
@@ -192,6 +191,7 @@ impl Group {
             max_campaign_delay_ticks: config.patience_ticks,
             deferred_timeout_now: None,
             is_reluctant: false,
+            committed_term: Term(0),
             last_sent_commit: 0,
             has_readers: true,
             followers_without_readers: Vec::new(),
@@ -271,7 +271,9 @@ impl Group {
         bytes: &[u8],
         has_checkpoint: impl FnOnce(Index) -> bool,
     ) -> Result<(), GroupError> {
-        self.step_message(Message::parse_from_bytes(bytes), has_checkpoint)
+        let mut message = Message::default();
+        codec::decode(bytes, &mut message).map_err(|error| GroupError(error.to_string()))?;
+        self.step_message(message, has_checkpoint)
     }
 
     /// Like [`Group::receive`], without copying the entries.
@@ -280,15 +282,15 @@ impl Group {
         bytes: &Bytes,
         has_checkpoint: impl FnOnce(Index) -> bool,
     ) -> Result<(), GroupError> {
-        self.step_message(Message::parse_from_carllerche_bytes(bytes), has_checkpoint)
+        let parsed = Message::parse_from_carllerche_bytes(bytes);
+        self.step_message(parsed.map_err(|error| GroupError(error.to_string()))?, has_checkpoint)
     }
 
     fn step_message(
         &mut self,
-        parsed: protobuf::ProtobufResult<Message>,
+        message: Message,
         has_checkpoint: impl FnOnce(Index) -> bool,
     ) -> Result<(), GroupError> {
-        let message = parsed.map_err(|error| GroupError(error.to_string()))?;
         let is_read_index = message.get_msg_type() == MessageType::MsgReadIndex;
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         if is_snapshot && !has_checkpoint(Index(message.get_snapshot().get_metadata().index)) {
@@ -307,10 +309,10 @@ impl Group {
         if is_injected(Fault::LearnerCounted) {
             self.count_learner_as_voter(&message);
         }
-        let timeout_now =
-            (message.get_msg_type() == MessageType::MsgTimeoutNow).then(|| message.clone());
+        let timeout_now = (message.get_msg_type() == MessageType::MsgTimeoutNow)
+            .then(|| Box::new(message.clone()));
         let result = self.raft.step(message);
-        timeout_now.into_iter().for_each(|timeout_now| self.defer_timeout_now(timeout_now));
+        timeout_now.into_iter().for_each(|timeout_now| self.defer_timeout_now(*timeout_now));
         if is_from_leader && self.raft.raft.leader_id == from {
             self.promise.renew(lease);
             self.grace_ticks_used = 0;
@@ -323,159 +325,27 @@ impl Group {
         }
     }
 
-    /// The host's next work, if any.
-    pub fn poll(&mut self) -> Option<Work> {
-        if self.deferred_timeout_now.is_some() {
-            self.replay_timeout_now();
-        }
-        if self.outbox.is_empty() && !self.raft.has_ready() {
-            return None;
-        }
-        let mut work = Work::default();
-        if self.raft.has_ready() {
-            let ready = self.raft.ready();
-            self.handle_ready(ready, &mut work);
-        }
-        let mut messages = without_superseded(std::mem::take(&mut self.outbox));
-        for message in &mut messages {
-            self.stamp_heartbeat(message);
-            self.stamp_readers(message);
-            self.round_trip.stamp(message);
-        }
-        work.messages.extend(messages.into_iter().filter_map(into_envelope));
-        self.sync_after_step();
-        Some(work)
-    }
-
-    fn handle_ready(&mut self, mut ready: Ready, work: &mut Work) {
-        work.number = ready.number();
-        if let Some(state) = ready.hs() {
-            let voted_for = (state.vote != 0).then_some(NodeId(state.vote));
-            let vote = Vote { term: Term(state.term), voted_for };
-            work.vote = (vote != self.vote).then_some(vote);
-            self.vote = vote;
-        }
-        if !ready.snapshot().is_empty() {
-            let base = SnapshotMeta::from_snapshot(ready.snapshot()).without(&self.excluded_nodes);
-            self.members = base.members.clone();
-            self.declared_version = self.declared_version.max(self.members.roster.version);
-            self.raft.mut_store().reset(base.clone());
-            self.installing = Some((work.number, base.index));
-            work.install = Some(base);
-        }
-        work.entries = ready.entries().iter().map(Into::into).collect();
-        let versions = work.entries.iter().map(payload::said_version);
-        self.declared_version = versions.fold(self.declared_version, Version::max);
-        self.raft.mut_store().append(ready.entries());
-        for read in ready.take_read_states() {
-            self.on_read_state(&read.request_ctx, read.index, work);
-        }
-        let committed = ready.take_committed_entries();
-        self.outbox.append(&mut ready.take_messages());
-        let mut after_sync = ready.take_persisted_messages();
-        if work.vote.is_some() {
-            self.last_vote_write = work.number;
-        }
-        self.release_heartbeat_acks(&mut after_sync, work.number);
-        self.raft.advance_append_async(ready);
-        self.handle_committed(&committed, work);
-        if is_injected(Fault::GroupAnswersBeforeSync) {
-            self.outbox.extend(after_sync);
-        } else {
-            self.messages_awaiting_sync.push_back((work.number, after_sync));
-        }
-        if work.must_write() {
-            self.unsynced_writes.push_back(work.number);
-        } else if self.unsynced_writes.is_empty() {
-            self.on_durable(work.number);
-        }
-    }
-
-    /// The answer to a heartbeat confirms no entry, so it waits only until the term is durable.
-    /// Otherwise a large write would end the lease, and hold up all clients of the leader.
-    fn release_heartbeat_acks(&mut self, after_sync: &mut Vec<Message>, number: u64) {
-        let is_ack = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
-        if after_sync.iter().any(is_ack)
-            && self.last_vote_write < self.unsynced_writes.front().copied().unwrap_or(number)
-            && self.early_heartbeat_acks < EARLY_HEARTBEAT_ACKS_MAX
-            && !is_injected(Fault::HeartbeatAwaitsDisk)
-        {
-            self.early_heartbeat_acks += 1;
-            self.outbox.extend(after_sync.extract_if(.., |it| is_ack(it)));
-        }
-    }
-
-    fn handle_committed(&mut self, committed: &[raft::eraftpb::Entry], work: &mut Work) {
-        for entry in committed {
-            if entry.get_entry_type() == EntryType::EntryConfChangeV2
-                && let Ok(change) = ConfChangeV2::parse_from_bytes(&entry.data)
-            {
-                self.apply_change(change);
-                let members = self.members.clone();
-                work.members.push((Term(entry.term), Index(entry.index), members));
-            }
-            work.committed.push(entry.into());
-        }
-        if let Some(last) = committed.last() {
-            self.raft.advance_apply_to(last.index);
-        }
-    }
-
-    fn on_read_state(&mut self, context: &[u8], index: u64, work: &mut Work) {
-        let Some((kind, number)) = context.split_first() else { return };
-        let Ok(number) = number.try_into().map(u64::from_le_bytes) else { return };
-        let length = match *kind {
-            LEASE_ROUND => LeaseLength::Full,
-            SHORT_LEASE_ROUND => LeaseLength::Short,
-            _ => return work.reads.push((number, Index(index))),
-        };
-        let round = LeaseRound { number, length };
-        if let Some(began_ns) = self.lease.start_of(round) {
-            self.round_trip.on_round_confirmed(began_ns);
-        }
-        self.lease.on_confirmed(round, self.lease_timeout_ns(length));
-    }
-
-    /// Reports that the writes of all [`Work`] up to `number` are durable.
-    pub fn on_durable(&mut self, number: u64) {
-        self.early_heartbeat_acks = 0;
-        while self.unsynced_writes.front().is_some_and(|write| *write <= number) {
-            self.unsynced_writes.pop_front();
-        }
-        // Later work without writes becomes durable too.
-        let until = self.unsynced_writes.front().map_or(u64::MAX, |next| next - 1);
-        let mut durable = number;
-        while let Some((write, _)) = self.messages_awaiting_sync.front()
-            && *write <= until
-        {
-            durable = durable.max(*write);
-            let (_, mut messages) = self.messages_awaiting_sync.pop_front().unwrap_or_default();
-            self.outbox.append(&mut messages);
-        }
-        self.raft.on_persist_ready(durable);
-        if let Some((write, index)) = self.installing
-            && write <= durable
-        {
-            self.installing = None;
-            self.raft.advance_apply_to(index);
-        }
-        self.sync_after_step();
-    }
-
     /// This node leads, has committed an entry of its term, and no other can lead at this time: no
     /// client can have seen more than its committed entries.
     pub fn holds_lease(&self, now_ns: u64) -> bool {
         let is_valid = self.lease.holds(now_ns) || is_injected(Fault::LeaseForEver);
-        is_valid && self.role() == Role::Leader && self.raft.raft.commit_to_current_term()
+        is_valid && self.is_established_leader()
     }
 
     /// The lease's current expiry, or 0 without a lease.
     pub fn leased_until_ns(&self) -> u64 {
-        match self.role() == Role::Leader && self.raft.raft.commit_to_current_term() {
+        match self.is_established_leader() {
             true if is_injected(Fault::LeaseForEver) => u64::MAX,
             true => self.lease.until_ns(),
             false => 0,
         }
+    }
+
+    /// Whether this node leads, and has committed an entry of its term.
+    #[inline]
+    fn is_established_leader(&self) -> bool {
+        self.role() == Role::Leader
+            && (self.committed_term == self.term() || self.raft.raft.commit_to_current_term())
     }
 
     /// Runs after each call into the crate: a new term or role resets the lease and the timeout.
@@ -529,6 +399,12 @@ impl Group {
     /// Withdraws an offered checkpoint.
     pub fn withdraw(&mut self, index: Index) {
         self.raft.mut_store().withdraw(index);
+    }
+
+    /// Whether [`Group::wanting_entries`] or [`Group::wanting_checkpoint`] has anything to do.
+    #[inline]
+    pub fn has_catch_up_work(&mut self) -> bool {
+        self.raft.mut_store().has_catch_up_work()
     }
 
     /// Nodes that need a checkpoint newer than the one offered, since this was asked last.

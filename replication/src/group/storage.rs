@@ -135,6 +135,13 @@ impl EntryStore {
         self.bytes = 0;
     }
 
+    #[inline]
+    pub(super) fn has_catch_up_work(&mut self) -> bool {
+        !self.pending_reads.get_mut().is_empty()
+            || !self.fetched.is_empty()
+            || !self.needs_checkpoint.get_mut().is_empty()
+    }
+
     /// Takes the start indexes of the pending disk reads.
     pub(super) fn take_pending_reads(&mut self) -> BTreeSet<u64> {
         std::mem::take(self.pending_reads.get_mut())

@@ -11,6 +11,7 @@ use world::{CONFIG, NODES, Node, TICK_NS, World};
 
 use super::*;
 use crate::fault::plant;
+use crate::group::lease::LeaseLength;
 
 fn run(seed: u64) -> Result<World, String> {
     let mut world = World::new(seed);

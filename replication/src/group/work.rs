@@ -92,6 +92,21 @@ impl Work {
     pub fn must_write(&self) -> bool {
         self.vote.is_some() || !self.entries.is_empty() || self.install.is_some()
     }
+
+    /// Empties the work, and keeps its buffers unless they are large.
+    pub fn clear(&mut self) {
+        fn recycle<T>(items: &mut Vec<T>) {
+            const SPARE_ITEMS_MAX: usize = 256;
+            items.clear();
+            items.shrink_to(SPARE_ITEMS_MAX);
+        }
+        (self.number, self.vote, self.install) = (0, None, None);
+        recycle(&mut self.entries);
+        recycle(&mut self.messages);
+        recycle(&mut self.committed);
+        self.members.clear();
+        self.reads.clear();
+    }
 }
 
 /// Why a proposal or membership change was refused.

@@ -3,6 +3,7 @@
 
 use super::super::*;
 use super::world::{CONFIG, TICK_NS};
+use crate::group::lease::LeaseLength;
 
 pub struct Three {
     pub groups: Vec<Group>,

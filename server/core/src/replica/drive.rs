@@ -168,19 +168,20 @@ impl Replication {
         // Every node reads the users and settings in the first shard.
         replica.group.set_has_readers(context.has_readers || shard.0 == 0);
         loop {
-            let mut made_progress = false;
             if takes_rare_path(Point::GroupPolledLate) {
                 self.replicas.schedule(shard.0);
                 return;
             }
-            while let Some(work) = replica.group.poll() {
-                self.process_raft_work(context, store, checkpoints, shard, replica, work);
-                made_progress = true;
+            let mut work = self.replicas.spare_work.take().unwrap_or_default();
+            while replica.group.poll_into(&mut work) {
+                self.process_raft_work(context, store, checkpoints, shard, replica, &mut work);
+                work.clear();
             }
+            self.replicas.spare_work = Some(work);
             let through = if self.replicas.awaits_offload { Index(0) } else { Index(u64::MAX) };
             self.replicas.apply_committed(context, store, (shard, through), replica);
-            made_progress |= advance_replica_state(context, store, shard, replica);
-            if !made_progress || context.lifecycle.failure().is_some() {
+            let has_changed = advance_replica_state(context, store, shard, replica);
+            if !has_changed || context.lifecycle.failure().is_some() {
                 break;
             }
         }
@@ -195,8 +196,10 @@ impl Replication {
             replica.group.forget_beyond(memory_bytes, replica.applied);
             replica.retention.free_old(&mut replica.group, replica.applied, context.now.mono_ns);
         }
-        self.catch_up.position_readers(&self.links, context, store, shard, replica);
-        ensure_checkpoint(context, checkpoints, shard, replica);
+        if replica.group.has_catch_up_work() {
+            self.catch_up.position_readers(&self.links, context, store, shard, replica);
+            ensure_checkpoint(context, checkpoints, shard, replica);
+        }
         let has_allowance =
             self.replicas.commit_notices.has_allowance(shard.0, context.now.mono_ns);
         replica.group.set_notifies_all(has_allowance);

@@ -9,7 +9,7 @@ use base::limits::{
     GROUP_MESSAGES_IN_FLIGHT_MAX,
 };
 use engine::keyspace::ShardBits;
-use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Role};
+use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Role, Work};
 
 use super::clock::Clock;
 use super::commit_notices::CommitNotices;
@@ -39,6 +39,8 @@ pub struct Replicas {
     /// By shard: whether memory is ahead of what is committed. Kept beside the replicas, each of
     /// which is taken out while its group is driven.
     executing: Vec<bool>,
+    /// The buffers that all groups' output passes through.
+    pub(super) spare_work: Option<Box<Work>>,
     /// Cached summary, cleared whenever a replica may have changed.
     summary: Cell<Option<ReplicaSummary>>,
     /// Bytes of entries that this turn has applied, of all shards.
@@ -247,22 +249,20 @@ impl Replicas {
         self.writing.set(shard, true);
     }
 
+    #[inline]
     pub(crate) fn summary(&self) -> ReplicaSummary {
-        self.summary.get().unwrap_or_else(|| {
-            let summary = self.compute_summary();
-            self.summary.set(Some(summary));
-            summary
-        })
+        self.summary.get().unwrap_or_else(|| self.refresh_summary())
     }
 
-    fn compute_summary(&self) -> ReplicaSummary {
+    #[inline(never)]
+    fn refresh_summary(&self) -> ReplicaSummary {
         let initial = ReplicaSummary {
             all_serving: true,
             any_deposed: false,
             leased_until_ns: u64::MAX,
             uncommitted_bytes: 0,
         };
-        self.iter_awake().fold(initial, |summary, (_, replica)| {
+        let summary = self.iter_awake().fold(initial, |summary, (_, replica)| {
             let group = &replica.group;
             ReplicaSummary {
                 all_serving: summary.all_serving
@@ -272,7 +272,9 @@ impl Replicas {
                 leased_until_ns: summary.leased_until_ns.min(group.leased_until_ns()),
                 uncommitted_bytes: summary.uncommitted_bytes.max(group.uncommitted_bytes()),
             }
-        })
+        });
+        self.summary.set(Some(summary));
+        summary
     }
 
     pub(crate) fn take_driven(&mut self) -> Vec<u16> {

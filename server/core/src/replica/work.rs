@@ -43,9 +43,9 @@ impl Replication {
         checkpoints: &mut Checkpoints,
         shard: ShardId,
         replica: &mut Replica,
-        mut work: Work,
+        work: &mut Work,
     ) {
-        if !accept_versions(&mut self.links, context, shard, replica, &work) {
+        if !accept_versions(&mut self.links, context, shard, replica, work) {
             return;
         }
         if let Some(base) = &work.install {
@@ -53,7 +53,7 @@ impl Replication {
             self.floors.on_checkpoint_loaded(context, replica);
         }
         self.membership.members_changed |= !work.members.is_empty() || work.install.is_some();
-        self.append_work_to_log(context, store, checkpoints, shard, replica, &work);
+        self.append_work_to_log(context, store, checkpoints, shard, replica, work);
         for envelope in work.messages.drain(..) {
             send_envelope(&mut self.links, &mut self.catch_up, context, shard, replica, envelope);
         }
@@ -64,9 +64,9 @@ impl Replication {
             }
         }
         if is_injected(Fault::AppliesUncommitted) {
-            self.handle_committed(context, store, shard, replica, work.entries);
+            self.handle_committed(context, store, shard, replica, &mut work.entries);
         }
-        self.handle_committed(context, store, shard, replica, work.committed);
+        self.handle_committed(context, store, shard, replica, &mut work.committed);
     }
 
     fn append_work_to_log(
@@ -111,14 +111,14 @@ impl Replication {
         store: &mut Store,
         shard: ShardId,
         replica: &mut Replica,
-        committed: Vec<Entry>,
+        committed: &mut Vec<Entry>,
     ) {
         let Some(last) = committed.last().map(|entry| entry.index) else { return };
         let is_executing = replica.is_executing();
         let mut decided_through = Index(0);
         if !is_executing {
             let applied = replica.applied;
-            for entry in committed.into_iter().filter(|entry| entry.index > applied) {
+            for entry in committed.drain(..).filter(|entry| entry.index > applied) {
                 decided_through = decided_through.max(decided(&entry));
                 if !queue_for_apply(store, shard, replica, entry) {
                     return context.fail_replica(shard, "a committed entry is malformed");

@@ -270,8 +270,8 @@ impl Replication {
             this.stop_serving(context, store, checkpoints, shard, replica)
         });
         self.for_each_replica(|this, shard, replica| {
-            let undecided = replica.group.committed_behind(replica.applied);
-            this.handle_committed(context, store, shard, replica, undecided);
+            let mut undecided = replica.group.committed_behind(replica.applied);
+            this.handle_committed(context, store, shard, replica, &mut undecided);
         });
     }
 

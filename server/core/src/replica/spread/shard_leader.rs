@@ -45,8 +45,8 @@ impl Replication {
         }
         self.with_replica(shard, |this, replica| {
             this.stop_serving(context, store, checkpoints, ShardId(shard), replica);
-            let undecided = replica.group.committed_behind(replica.applied);
-            this.handle_committed(context, store, ShardId(shard), replica, undecided);
+            let mut undecided = replica.group.committed_behind(replica.applied);
+            this.handle_committed(context, store, ShardId(shard), replica, &mut undecided);
         });
     }
 
