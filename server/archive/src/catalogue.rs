@@ -10,10 +10,11 @@ use replication::fault::{Fault, is_injected};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
+use crate::failure::Loss;
 use crate::flushes::Flushes;
 use crate::limits::{AGE_STEP_MS_MAX, MARKS_MAX, NUMBER_MAX};
 use crate::node::Owner;
-use crate::object::{DAMAGED, fetch_head};
+use crate::object::fetch_head;
 use crate::store::ObjectStore;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -207,7 +208,7 @@ impl Catalogue {
     /// Never falls back to an older catalogue, which would silently lose the latest cuts.
     pub(crate) fn fetch_newest(store: &dyn ObjectStore, number: u64) -> Result<Catalogue> {
         Head::fetch(store, number).map(|head| head.catalogue).map_err(|error| {
-            match error.contains(DAMAGED) {
+            match Loss::reported_by(&error) == Some(Loss::Corrupt) {
                 true => {
                     format!("{error}. It is the newest. Move it away to use the cuts before it")
                 }

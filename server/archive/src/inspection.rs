@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Image, LOG_PREFIX, log_name, log_number};
-use crate::object::DAMAGED;
-use crate::store::{MISSING, ObjectStore};
+use crate::failure::Loss;
+use crate::store::ObjectStore;
 
 /// The writer's periodic check. Each round covers the newest base, and an older one in turn.
 #[derive(Default)]
@@ -66,7 +66,7 @@ pub fn find_missing(
         None => find_missing_log(store, base.first_object, last)?,
         part => part,
     };
-    Ok(missing.map(|name| format!("the object {name} {MISSING}")))
+    Ok(missing.map(|name| Loss::Missing.of_object(&name)))
 }
 
 /// The inner error means a missing or corrupt manifest. The outer error may be transient.
@@ -77,7 +77,7 @@ pub(crate) fn fetch_images(store: &dyn ObjectStore, base: &Base) -> Result<Resul
 /// Moves the error of a missing or corrupt object inside. Any other may be transient.
 pub(crate) fn lasting<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
-        Err(error) if !error.contains(MISSING) && !error.contains(DAMAGED) => Err(error),
+        Err(error) if Loss::reported_by(&error).is_none() => Err(error),
         result => Ok(result),
     }
 }

@@ -17,7 +17,7 @@
 //! - [`standby`]: a database that follows an archive, and its promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
 //! - [`online_split`], [`split`]: the same archive with more shards, without or with a restart.
-//! - `compat`: deprecated exports of earlier releases.
+//! - [`failure`]: the kinds of errors. `compat`: deprecated exports of earlier releases.
 
 pub mod archiver;
 pub mod backfill;
@@ -28,6 +28,7 @@ mod decided;
 mod draft;
 mod earlier;
 pub mod expiry;
+pub mod failure;
 pub mod flushes;
 mod image;
 mod increments;

@@ -5,6 +5,7 @@ use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::Result;
+use crate::failure::Loss;
 use crate::limits::{FRAME_BYTES_MAX, HEAD_BYTES, OBJECT_BYTES};
 use crate::store::ObjectStore;
 
@@ -105,7 +106,7 @@ impl<'a> Reader<'a> {
         }
         let rest = bytes
             .strip_prefix(MAGIC)
-            .ok_or_else(|| format!("the object {name} {DAMAGED}, or of a newer format"))?;
+            .ok_or_else(|| Loss::Corrupt.of_object(name) + ", or of a newer format")?;
         let mut reader = Reader { name, len: bytes.len(), rest, checksum: crc32c(name.as_bytes()) };
         let head = serde_json::from_slice(&reader.section()?);
         Ok((head.map_err(|error| format!("the head of {name} is invalid: {error}"))?, reader))
@@ -140,7 +141,7 @@ impl<'a> Reader<'a> {
     }
 
     fn corruption_error(&self) -> String {
-        format!("the object {} {DAMAGED} at offset {}", self.name, self.len - self.rest.len())
+        format!("{} at offset {}", Loss::Corrupt.of_object(&self.name), self.len - self.rest.len())
     }
 }
 

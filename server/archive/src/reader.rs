@@ -12,10 +12,11 @@ use replication::fault::{Fault, is_injected};
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{Base, Catalogue, Cut, End, Head, log_name};
+use crate::failure::Loss;
 use crate::limits::{IDLE_READS_PER_LISTING, READ_AHEAD_BYTES_MAX};
-use crate::object::{self, DAMAGED, Kind, Record};
+use crate::object::{self, Kind, Record};
 use crate::split::WERE_SPLIT;
-use crate::store::{MISSING, ObjectStore};
+use crate::store::ObjectStore;
 
 /// A position between two cuts. With an index for each shard, a reader can resume from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -208,7 +209,7 @@ impl Reader {
         while !rest.is_empty() {
             let Record { shard, index, bytes, .. } = Record::take(&mut rest)
                 .filter(|it| it.kind == Kind::Entry && usize::from(it.shard) < count)
-                .ok_or_else(|| format!("a record of the object {name} {DAMAGED}"))?;
+                .ok_or_else(|| format!("a record of {}", Loss::Corrupt.of_object(&name)))?;
             if index > self.indexes[usize::from(shard)] {
                 let effects = body.slice_ref(bytes);
                 unread[usize::from(shard)].push_back(Entry { shard, index, effects });
@@ -229,8 +230,7 @@ impl Reader {
 
 impl From<String> for Error {
     fn from(text: String) -> Error {
-        let is_lost = text.contains("object") && (text.contains(MISSING) || text.contains(DAMAGED));
-        if is_lost { Error::Gap(text) } else { Error::Store(text) }
+        if Loss::reported_by(&text).is_some() { Error::Gap(text) } else { Error::Store(text) }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::Result;
+use crate::failure::Loss;
 
 /// Substring of every error for a missing object.
 pub const MISSING: &str = "is missing";
@@ -45,7 +46,7 @@ pub trait ObjectStore: Send + Sync {
     }
 
     fn require(&self, name: &str) -> Result<Vec<u8>> {
-        self.get(name, None)?.ok_or_else(|| format!("the object {name} {MISSING}"))
+        self.get(name, None)?.ok_or_else(|| Loss::Missing.of_object(name))
     }
 }
 

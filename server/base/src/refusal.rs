@@ -1,6 +1,9 @@
 //! The refusals of administrative commands on which tools act. The server prints them from this
 //! table, and the tools recognize them by it.
 
+/// [`RefusalKind::Removed`] as the reply to a data command, with a code that clients know.
+pub const REMOVED_REPLY: &str = "READONLY This node was removed from the cluster";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RefusalKind {
@@ -24,6 +27,10 @@ pub enum RefusalKind {
     CutNeedsShard,
     /// A node took too long to join a restore point.
     CutTimedOut,
+    /// The server is too old for a subcommand of NODES.
+    UnknownNodesCommand,
+    /// The leader was deposed while the command ran.
+    InDoubt,
 }
 
 impl RefusalKind {
@@ -53,6 +60,17 @@ impl RefusalKind {
                 "no cut: peer timeout",
                 "no cut: peer timeout. A node takes over 255 ms to answer: \
                  check its load and network, or run quoring-ctl leaders together",
+            ),
+            Self::UnknownNodesCommand => (
+                "ERR NODES takes",
+                "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
+                 RAISE-VERSION and the version, or GROW and the token, or SHARDS, \
+                 SPREAD [replicas], TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, \
+                 LEAD shard node, SPLIT [shards], FORGET node, LIST, SETTINGS, EVENTS",
+            ),
+            Self::InDoubt => (
+                "ERR This node has lost the lead",
+                "ERR This node has lost the lead. The command may or may not have run",
             ),
         }
     }
@@ -94,7 +112,10 @@ mod tests {
             CutNeedsLeader,
             CutNeedsShard,
             CutTimedOut,
+            UnknownNodesCommand,
+            InDoubt,
         ];
+        assert!(Removed.is_in(super::REMOVED_REPLY));
         for kind in all {
             let message = kind.because("a cause");
             assert_eq!(Vec::from_iter(all.into_iter().filter(|it| it.is_in(&message))), [kind]);

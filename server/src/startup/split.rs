@@ -29,7 +29,7 @@ pub fn choose_shard_count(config: &Config, identity: &Identity) -> Result<usize,
     }
     // The flag predates the split of a running server.
     let was_split = identity.online_splits.last.is_some()
-        || identity.is_member() && config.archive.policy.parent.starts_with("a split");
+        || identity.is_member() && ::archive::split::is_split(&config.archive.policy.parent);
     if wanted < current && was_split {
         tracing::warn!("--shards {wanted} is ignored: the shards were split into {current}");
         return Ok(current);

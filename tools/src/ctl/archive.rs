@@ -15,6 +15,7 @@ use std::sync::Arc;
 use anyhow::{Error, Result, bail, ensure};
 use archive::catalogue::{Base, Catalogue, End, Head, Range, log_name};
 use archive::expiry::{Swept, sweep};
+use archive::failure::{decryption_failure, is_key_needed};
 use archive::flushes::Flush;
 use archive::object;
 use archive::plan::{Plan, Target};
@@ -146,8 +147,8 @@ pub fn verify_within(
 fn print_errors(errors: &[String], out: &mut impl Write) -> Result<()> {
     let (mut causes, mut is_damaged) = (BTreeSet::new(), false);
     for fault in errors {
-        let cause = fault.split_once(" is encrypted. ").map(|(_, cause)| cause);
-        is_damaged |= !cause.is_some_and(|cause| cause.starts_with("It needs the key"));
+        let cause = decryption_failure(fault);
+        is_damaged |= !is_key_needed(fault);
         if cause.is_none_or(|cause| causes.insert(cause)) {
             writeln!(out, "{fault}")?;
         }

@@ -23,7 +23,7 @@ const REPLY_BYTES_MAX: u64 = 1 << 20;
 const BUFFER_BYTES: usize = 256 * 1024;
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 const DEPTH_MAX: usize = 8;
-const CLOSED: &str = "the server closed the connection";
+pub(super) const CLOSED: &str = "the server closed the connection";
 
 pub const UNEXPECTED: &str = "the server's reply has an unexpected form";
 
@@ -103,10 +103,11 @@ pub fn encode(bytes: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
 /// Whether a retry on a new connection may succeed.
 pub fn is_transient(error: &anyhow::Error) -> bool {
     const STARTS: &str = "MOVED,CLUSTERDOWN,READONLY,LOADING,TRYAGAIN,BUSY ,MASTERDOWN,\
-                          NOMASTERLINK,ERR This node has lost the lead,ERR max number of clients";
+                          NOMASTERLINK,ERR max number of clients";
     match refusal_of(error) {
         Some(text) => {
             STARTS.split(',').any(|start| text.starts_with(start))
+                || RefusalKind::InDoubt.is_in(text)
                 || RefusalKind::CutNeedsShard.is_in(text)
                 || RefusalKind::CutTimedOut.is_in(text)
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use base::config::archive::parse_duration;
+use base::refusal::RefusalKind;
 
 use super::archive::time;
 use super::client::{Server, command};
@@ -88,7 +89,7 @@ pub(super) fn parse(reply: &str) -> impl DoubleEndedIterator<Item = Event> {
 
 fn fetch(server: &Server) -> Result<String> {
     match command(server, &["NODES", "EVENTS"]) {
-        Err(error) if format!("{error:#}").contains("ERR NODES takes") => {
+        Err(error) if RefusalKind::UnknownNodesCommand.is_in(&format!("{error:#}")) => {
             bail!("this cluster records no events: upgrade all nodes, and run raise-version")
         }
         reply => reply,

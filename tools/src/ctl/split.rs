@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::client::{Server, command};
+use super::client::{CLOSED, Server, command};
 use super::members::Addresses;
 use super::nodes::tell;
 use super::operator::require_consent;
@@ -47,7 +47,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             check_harmless(server, &info, count)?;
         }
         let sent = tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink());
-        sent.map_err(|why| match format!("{why:#}").contains("closed the connection") {
+        sent.map_err(|why| match format!("{why:#}").contains(CLOSED) {
             true => why.context("another split may be under way. See NODES SPLIT in a moment"),
             false => why,
         })?;

@@ -13,8 +13,9 @@ use super::lane::{COPIED_SECTIONS, Lane};
 use super::progress::{Progress, Stage};
 use super::role::TIERING_RECORD;
 use crate::Result;
+use crate::failure::Loss;
 use crate::limits::BATCH_BYTES;
-use crate::object::{self, DAMAGED, Kind, Record};
+use crate::object::{self, Kind, Record};
 use crate::plan::Plan;
 use crate::reader::Cursor;
 
@@ -47,7 +48,7 @@ impl Load {
     /// again.
     pub fn load_part(&mut self, lane: &mut Lane, bytes: Vec<u8>, input: &Input) -> Result<()> {
         let name = self.parts.pop_front().unwrap_or_default();
-        let damage = || format!("the object {name} {DAMAGED}, or of a newer format");
+        let damage = || Loss::Corrupt.of_object(&name) + ", or of a newer format";
         let body = object::body(&name, &bytes)?;
         drop(bytes);
         let mut rest = &body[..];

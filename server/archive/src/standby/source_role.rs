@@ -10,8 +10,9 @@ use engine::system::{SYSTEM_SHARD, Section};
 use super::role::{RECORD, Role};
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, log_name};
+use crate::failure::Loss;
 use crate::limits::ROLE_OBJECTS_MAX;
-use crate::object::{self, DAMAGED, Kind, Record};
+use crate::object::{self, Kind, Record};
 use crate::store::ObjectStore;
 
 /// The newest entry with evidence decides. A thorough search goes back to the newest base, which
@@ -51,7 +52,7 @@ fn judge_base(store: &dyn ObjectStore, base: &Base) -> Result<bool> {
         let records = std::iter::from_fn(|| Record::take(&mut body));
         for block in records.filter(|it| it.kind == Kind::Block) {
             let read = values.read(block.bytes, |_, _| {});
-            read.ok_or_else(|| format!("the object {name} {DAMAGED}"))?;
+            read.ok_or_else(|| Loss::Corrupt.of_object(&name))?;
             if values.system.revision() > 0 {
                 break 'parts;
             }

@@ -75,12 +75,7 @@ pub(crate) fn nodes_command(
     }
     let why = match args.is(1, "init") {
         true => "ERR this server is already a cluster member or standalone; see quoring-ctl grow",
-        false => {
-            "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
-             RAISE-VERSION and the version, or GROW and the token, or SHARDS, SPREAD [replicas], \
-             TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node, SPLIT [shards], \
-             FORGET node, LIST, SETTINGS, EVENTS"
-        }
+        false => RefusalKind::UnknownNodesCommand.text(),
     };
     connection.reply(|reply| reply.error(why));
 }

@@ -8,6 +8,7 @@
 
 use base::limits::UNREAD_DRAIN_NS_MAX;
 use base::machine::io::{ConnId, Output};
+use base::refusal::RefusalKind;
 use replication::fault::{Fault, is_injected};
 use replication::ids::Lsn;
 use replication::log::LogWriter;
@@ -391,4 +392,4 @@ impl Core {
 const UNBLOCKED: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
-pub const IN_DOUBT: &str = "ERR This node has lost the lead. The command may or may not have run";
+pub const IN_DOUBT: &str = RefusalKind::InDoubt.text();

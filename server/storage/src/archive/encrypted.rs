@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use archive::Result;
+use archive::failure::{Loss, undecryptable};
 use archive::store::ObjectStore;
 use replication::cipher::chunks::{self, PLAIN_BYTES, STORED_BYTES};
 use replication::cipher::{Cipher, CipherError, DataKey, KeyId, Keyring, LABEL_BYTES, Label};
@@ -195,7 +196,8 @@ impl ArchiveKeys {
 
     /// A rewrap may remove an object between the listing and the read, so it lists twice.
     fn fetch(&self, id: KeyId) -> Result<DataKey> {
-        let mut error = format!("Its data key is missing: there is no object below {KEYS}{id}/");
+        let mut error =
+            format!("{}: there is no object below {KEYS}{id}/", Loss::Missing.of_data_key(id));
         for _ in 0..2 {
             for name in self.list_key_objects(id)? {
                 match fetch_wrapped(&*self.store, &name).and_then(|it| self.wrapper.unwrap(&it)) {
@@ -266,12 +268,12 @@ impl ObjectStore for EncryptedStore {
             ));
         }
         let damage = |offset: u64, error: CipherError| {
-            format!("the object {name} {} at offset {offset}: {error}", archive::object::DAMAGED)
+            format!("{} at offset {offset}: {error}", Loss::Corrupt.of_object(name))
         };
         let head = stored.strip_prefix(archive::object::MAGIC_ENCRYPTED).and_then(Label::split);
         let (label, rest) = head.ok_or_else(|| damage(0, CipherError::Changed))?;
         let cipher = self.keys.cipher_for_read(label, name);
-        let cipher = cipher.map_err(|error| format!("the object {name} is encrypted. {error}"))?;
+        let cipher = cipher.map_err(|error| undecryptable(format!("the object {name}"), error))?;
         self.keys.used().insert(label.key);
         let part = part_bytes.and_then(|bytes| rest.get(..usize::try_from(bytes).ok()?));
         let (part, mut plain) = (part.unwrap_or(rest), Vec::new());
@@ -307,7 +309,7 @@ impl ObjectStore for EncryptedStore {
 
 fn fetch_wrapped(store: &dyn ObjectStore, name: &str) -> Result<Wrapped> {
     let bytes = store.get(name, Some(KEY_OBJECT_BYTES_MAX))?.unwrap_or_default();
-    serde_json::from_slice(&bytes).map_err(|_| format!("Its data key {name} is corrupt"))
+    serde_json::from_slice(&bytes).map_err(|_| Loss::Corrupt.of_data_key(name))
 }
 
 /// The object name identifies the key-encrypting key, so a listing shows it.

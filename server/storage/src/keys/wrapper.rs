@@ -60,7 +60,7 @@ impl Wrapper {
     /// Also returns whether the current key-encrypting key wrapped it.
     pub fn unwrap(&self, stored: &Wrapped) -> Result<(DataKey, bool), String> {
         let wrapped = BASE64_STANDARD.decode(&stored.wrapped).unwrap_or_default();
-        let mut text = format!("It needs the key {}", stored.by.escape_debug());
+        let mut text = archive::failure::needs_key(stored.by.escape_debug());
         for (position, source) in [&self.key].into_iter().chain(&self.previous).enumerate() {
             let unwrap = |provider: Box<dyn Provider>| {
                 let key = decode_key(&provider.unwrap(&wrapped)?);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result};
+use archive::failure::Loss;
 use archive::limits::OBJECT_BYTES;
 use archive::object;
 use archive::plan::Plan;
@@ -117,7 +118,7 @@ impl Fetcher {
                 response = self.store.get(name, None);
             }
         }
-        let bytes = response?.ok_or_else(|| format!("the object {name} is missing"))?;
+        let bytes = response?.ok_or_else(|| Loss::Missing.of_object(name))?;
         let body = object::body(name, &bytes)?;
         self.cache.iter().try_for_each(|cache| cache.create(name, &bytes).map(drop))?;
         if let Some(rate) = self.megabytes_per_second {

@@ -240,8 +240,7 @@ impl Membership {
     }
 
     pub(crate) fn exclusion_error(&self) -> &'static str {
-        self.exclusion
-            .map_or("READONLY This node was removed from the cluster", ExclusionReason::refusal)
+        self.exclusion.map_or(base::refusal::REMOVED_REPLY, ExclusionReason::refusal)
     }
 }
 

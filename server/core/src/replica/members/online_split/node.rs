@@ -166,7 +166,7 @@ impl Replication {
         // The archive can follow only one split at a time.
         let settings = &context.config.archive;
         let was_split =
-            node.history.last.is_some() || settings.policy.parent.starts_with("a split");
+            node.history.last.is_some() || archive::split::is_split(&settings.policy.parent);
         let awaits_archive = was_split
             && settings.is_on()
             && (is_first_leader || archive.is_leader)
