@@ -5,6 +5,7 @@
 //! messages up to it, by number. So all cores see turns in one order, and once any core has seen a
 //! message of a turn, the next turn of every other core sees the rest.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
@@ -35,6 +36,8 @@ const SENDING: u64 = u64::MAX;
 /// one, so that none waits for a preempted sender.
 const SENT: u64 = u64::MAX - 1;
 
+const OLD_STAMPS_MAX: usize = 16;
+
 struct Envelope<M> {
     stamp: Arc<AtomicU64>,
     from: usize,
@@ -59,6 +62,8 @@ pub struct Mesh<M> {
     capacity: usize,
     /// The stamp of this turn, from its first message on.
     stamp: Option<Arc<AtomicU64>>,
+    /// The stamps of earlier turns, oldest first. One is reused when no message has it any more.
+    old_stamps: VecDeque<Arc<AtomicU64>>,
     /// The receivers of this turn's messages.
     receivers: Vec<usize>,
     /// By core: the messages in its inbox beyond `capacity`.
@@ -83,6 +88,7 @@ pub fn connect<M: Send>(cores: usize, capacity: usize) -> Vec<Mesh<M>> {
         counter: Arc::clone(&counter),
         capacity: capacity * (cores - 1).max(1),
         stamp: None,
+        old_stamps: VecDeque::new(),
         receivers: Vec::new(),
         waiting: vec![0; cores],
         has_waiting: false,
@@ -91,6 +97,17 @@ pub fn connect<M: Send>(cores: usize, capacity: usize) -> Vec<Mesh<M>> {
         batch: Vec::new(),
     };
     (0..cores).map(mesh).collect()
+}
+
+fn new_stamp(old_stamps: &mut VecDeque<Arc<AtomicU64>>) -> Arc<AtomicU64> {
+    let is_full = old_stamps.len() >= OLD_STAMPS_MAX;
+    if let Some(mut stamp) = old_stamps.pop_front_if(|it| is_full || Arc::strong_count(it) == 1)
+        && let Some(number) = Arc::get_mut(&mut stamp)
+    {
+        *number.get_mut() = SENDING;
+        return stamp;
+    }
+    Arc::new(AtomicU64::new(SENDING))
 }
 
 impl<M> Inbox<M> {
@@ -115,7 +132,7 @@ impl Counter {
 impl<M> Mesh<M> {
     /// The message is not delivered before [`Mesh::publish`].
     pub fn send(&mut self, to: usize, packet: Packet<M>) {
-        let stamp = self.stamp.get_or_insert_with(|| Arc::new(AtomicU64::new(SENDING)));
+        let stamp = self.stamp.get_or_insert_with(|| new_stamp(&mut self.old_stamps));
         let envelope = Envelope { stamp: Arc::clone(stamp), from: self.core, packet };
         let mut envelopes = self.inboxes[to].lock();
         envelopes.push(envelope);
@@ -136,6 +153,7 @@ impl<M> Mesh<M> {
         if let Some(stamp) = self.stamp.take() {
             stamp.store(SENT, SeqCst);
             self.counter.sequence_number(&stamp);
+            self.old_stamps.push_back(stamp);
         }
         self.receivers.drain(..)
     }
