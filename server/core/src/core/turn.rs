@@ -198,16 +198,15 @@ impl Machine for Core {
 
     #[inline]
     fn awaits_prompt_event(&self) -> bool {
-        let Store { gate, log, scheduler, .. } = &self.store;
+        let Store { gate, log, .. } = &self.store;
         let is_follower_writing = || {
             self.replication.replicas.is_grouped()
                 && log.as_ref().is_some_and(LogWriter::has_write_in_flight)
         };
-        (gate.has_waiters()
+        gate.has_waiters()
             || self.context.has_forwarded()
             || self.cold.in_flight.0 > 0
-            || is_follower_writing())
-            && !scheduler.is_device_limited()
+            || is_follower_writing()
     }
 }
 

@@ -73,11 +73,6 @@ impl LogScheduler {
         }
     }
 
-    #[inline]
-    pub fn is_device_limited(&self) -> bool {
-        matches!(&self.device, Some(Some(device)) if device.is_limited())
-    }
-
     /// Makes this turn write the journaled records to the own log, for a reader of that.
     pub fn request_flush(&mut self) {
         self.flush_at_ns = 0;
