@@ -160,8 +160,8 @@ impl<M: Drives> Driver<M> {
         self.wait()?;
         // While this thread polled or was preempted, a message may have overtaken a disconnect that
         // the kernel has yet to report. It could hand an element to the client that has left.
-        if self.mesh.has_incoming()
-            && self.machine.has_blocked_clients()
+        if self.machine.has_blocked_clients()
+            && self.mesh.has_incoming()
             && self.ring.has_unreported_events()
         {
             self.enter(Wait::No)?;
@@ -287,8 +287,9 @@ impl<M: Drives> Driver<M> {
     }
 
     /// Reports sends that finished on submission.
+    #[inline]
     fn deliver_sent(&mut self) {
-        if self.settled {
+        if self.settled && self.connections.has_quick_sends() {
             let clients = &self.shared.bells[usize::from(self.core.0)].clients;
             self.connections.confirm_sends(&mut self.ring, &mut self.machine, || {
                 clients.fetch_sub(1, Ordering::Relaxed);

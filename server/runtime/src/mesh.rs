@@ -198,7 +198,10 @@ impl<M> Mesh<M> {
         std::mem::swap(&mut *envelopes, &mut self.spare);
         inbox.len.store(0, Release);
         drop(envelopes);
-        for envelope in std::mem::take(&mut self.deferred).into_iter().chain(self.spare.drain(..)) {
+        if !self.deferred.is_empty() {
+            self.spare.splice(..0, self.deferred.drain(..));
+        }
+        for envelope in self.spare.drain(..) {
             match self.counter.sequence_number(&envelope.stamp) {
                 number if number < end => self.batch.push((number, envelope.from, envelope.packet)),
                 _ => self.deferred.push(envelope),

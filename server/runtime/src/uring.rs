@@ -281,11 +281,10 @@ impl Uring {
     /// Moves up to `max` completions into `into`.
     pub fn collect(&mut self, into: &mut Vec<Completion>, max: usize) {
         let capacity = max.saturating_sub(into.len());
-        into.extend(self.ring.completion().take(capacity).map(|entry| Completion {
-            user_data: entry.user_data(),
-            result: entry.result(),
-            flags: entry.flags(),
-        }));
+        for entry in self.ring.completion().take(capacity) {
+            let (result, flags) = (entry.result(), entry.flags());
+            into.push(Completion { user_data: entry.user_data(), result, flags });
+        }
     }
 
     pub fn has_completions(&mut self) -> bool {

@@ -22,6 +22,19 @@ use crate::metrics::stats::CheckpointStats;
 use crate::store::Store;
 
 impl Checkpoints {
+    /// Whether the turn's stage for checkpoints has anything to do.
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        self.active.is_some()
+            || self.stagger.is_counted
+            || !self.requested.is_empty()
+            || !self.due.is_empty()
+            || !self.is_startup_durable
+            || self.may_release
+            || !self.answered.is_empty()
+            || self.needs_cleanup.iter().next().is_some()
+    }
+
     /// Advances or starts a checkpoint. Returns a finished one if its shard has a Raft group.
     pub(crate) fn drive_checkpoints(
         &mut self,
@@ -457,9 +470,9 @@ impl Checkpoints {
                 let is_available = store.shards.holds(usize::from(active.shard()));
                 active.wake_ns(context.now.mono_ns).filter(|_| is_available)
             }
-            None if self.is_checkpoint_blocked(is_receiving) => None,
             None => {
-                let next = self.next_shard()?;
+                let next =
+                    self.next_shard().filter(|_| !self.is_checkpoint_blocked(is_receiving))?;
                 let is_available = store.is_available(next);
                 is_available.then(|| self.not_before_ns.max(context.now.mono_ns))
             }

@@ -175,7 +175,9 @@ impl Checkpoints {
 
     /// The shard whose checkpoint is next.
     fn next_shard(&self) -> Option<u16> {
-        self.requested.front().or(self.due.front().filter(|_| !self.defers_due)).copied()
+        let queue =
+            if self.requested.is_empty() && !self.defers_due { &self.due } else { &self.requested };
+        queue.front().copied()
     }
 
     /// The index up to which recovery does not need the shard's log, even if the newest checkpoint

@@ -11,7 +11,7 @@ use crate::context::Context;
 #[derive(Default)]
 pub(super) struct Stagger {
     /// The device counts this core's checkpoint.
-    is_counted: bool,
+    pub is_counted: bool,
     waits_since_ns: Option<u64>,
 }
 

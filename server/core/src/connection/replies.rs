@@ -287,11 +287,12 @@ impl Replies {
 
     /// Whether the forwarded commands, or their estimated answers, reach the unsent reply limit.
     pub fn is_owed_plenty(&self) -> bool {
+        if self.forwarded_slots == 0 {
+            return false;
+        }
         let answer_bytes = self.answer_size_estimate.unwrap_or(FIRST_ANSWER_BYTES);
         let owed_bytes = self.unsent_bytes() + self.unsized_answers() * answer_bytes;
-        let is_at_limit =
-            owed_bytes >= UNSENT_REPLY_BYTES_MAX || self.forwarded_bytes > UNSENT_REPLY_BYTES_MAX;
-        self.forwarded_slots > 0 && is_at_limit
+        owed_bytes >= UNSENT_REPLY_BYTES_MAX || self.forwarded_bytes > UNSENT_REPLY_BYTES_MAX
     }
 
     /// Fills a slot, to be sent after earlier replies and once `hold` allows. Returns false for an

@@ -155,15 +155,18 @@ impl Core {
     }
 
     /// Updates the serving state as of the start of this turn.
+    #[inline]
     pub(crate) fn refresh_serving(&mut self) {
-        if self.replication.replicas.is_grouped() {
-            let serving = self.replication.serving_at(&self.context, self.context.lease_now_ns());
-            if self.replication.leadership.set_serving(serving) {
-                self.on_serving_changed();
-            }
+        if !self.replication.replicas.is_grouped() {
+            return;
+        }
+        let serving = self.replication.serving_at(&self.context, self.context.lease_now_ns());
+        if self.replication.leadership.set_serving(serving) {
+            self.on_serving_changed();
         }
     }
 
+    #[cold]
     pub(crate) fn on_serving_changed(&mut self) {
         self.replication.system.wake_by(0);
         if let Some(leaders) = self.replication.take_leader_change(&self.context) {

@@ -27,7 +27,9 @@ use crate::store::shortage::log_shortage;
 impl Core {
     /// Hands the effects of every touched shard to the log, one entry each.
     pub(crate) fn close_entries(&mut self) {
-        self.store.seal_linked(&self.context);
+        if self.store.transactions.has_linked() {
+            self.store.seal_linked(&self.context);
+        }
         let mut touched = std::mem::take(&mut self.store.touched);
         touched.iter().for_each(|shard| self.close_one_entry(*shard));
         touched.retain(|shard| self.store.is_entry_pinned(*shard));

@@ -346,7 +346,9 @@ impl Core {
         if self.cold.wake_ns.is_some() {
             cold::drive::run(self);
         }
-        self.drive_checkpoints();
+        if self.checkpoints.has_work() {
+            self.drive_checkpoints();
+        }
         self.store.push_log_operations(&mut self.context);
         // After the checkpoint step, which large entries in a row would otherwise starve.
         if self.replication.replicas.has_large_entries() {

@@ -285,7 +285,8 @@ impl<'a> Inspection<'a> {
 
     /// Describes why or when the core wakes next.
     pub fn wakes(self) -> String {
-        let (pending_work, times_ns) = (self.0.pending_work(), self.0.wake_times_ns());
+        let (pending_work, mut times_ns) = (self.0.pending_work(), Vec::new());
+        self.0.for_each_timer(|at_ns| times_ns.push(at_ns));
         format!("left: {pending_work:?}, at {}: {times_ns:?}", self.0.context.now.mono_ns)
     }
 }

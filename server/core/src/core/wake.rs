@@ -11,25 +11,9 @@ impl Core {
         if self.pending_work().is_some() {
             return Some(self.context.now.mono_ns);
         }
-        let sooner = |soonest: u64, at_ns: &Option<u64>| soonest.min(at_ns.unwrap_or(u64::MAX));
-        let archiving = &self.checkpoints.archiving;
-        let background_ns = archiving
-            .due_ns
-            .min(archiving.cutting.wake_ns())
-            .min(self.memory.defrag.wake_ns())
-            .min(self.standby.due_ns)
-            .min(self.cold.wake_ns.unwrap_or(u64::MAX))
-            .min(self.replication.split.wake_ns.unwrap_or(u64::MAX))
-            .min(self.read_points.exchange.wake_ns.unwrap_or(u64::MAX))
-            .min(self.searches.wake_ns())
-            .min(self.scatters.wake_ns())
-            .max(self.context.now.mono_ns);
-        Some(
-            self.wake_times_ns()
-                .iter()
-                .fold(background_ns.min(self.context.auth.tokens.next_expiry_ns), sooner),
-        )
-        .filter(|at_ns| *at_ns != u64::MAX)
+        let mut soonest_ns = u64::MAX;
+        self.for_each_timer(|at_ns| soonest_ns = soonest_ns.min(at_ns));
+        (soonest_ns != u64::MAX).then_some(soonest_ns)
     }
 
     /// Names work that arrived after its stage had run. If there is any, the next turn starts at
@@ -73,16 +57,55 @@ impl Core {
         })
     }
 
-    pub(super) fn wake_times_ns(&self) -> [Option<u64>; 10] {
+    /// Visits the deadline of each timer that is set.
+    #[inline(always)]
+    pub(super) fn for_each_timer(&self, mut visit: impl FnMut(u64)) {
         let Core { context, store, checkpoints, replication, waiting, .. } = self;
-        let next_deadline = waiting.next_deadline_ns();
+        let now_ns = context.now.mono_ns;
+        visit(self.background_wake_ns().max(now_ns));
+        visit(context.auth.tokens.next_expiry_ns);
+        let mut visit = |at_ns: Option<u64>| at_ns.into_iter().for_each(&mut visit);
+        visit(waiting.next_deadline_ns());
+        visit(store.scheduler.wake_ns(now_ns));
+        visit(checkpoints.checkpoint_wake_ns(context, store, replication.blocks_checkpoints()));
+        visit(replication.links.next_wake_ns());
+        visit(replication.catch_up.next_wake_ns());
+        visit(self.tunnels.next_wake_ns());
+        if context.pause.is_on() {
+            visit(self.pause_wake_ns());
+        }
+        if self.scripts.is_active || self.jobs.is_active {
+            let collects = self.jobs.is_idle() && self.scripts.has_garbage();
+            visit(if collects { Some(now_ns) } else { self.jobs.next_wake_ns(context) });
+        }
         let raft_tick = replication.replicas.next_wake_ns();
+        visit(raft_tick);
         // If a Raft tick comes before the housekeeping, skip the scan of all shards.
-        let is_idle = raft_tick.is_none_or(|at_ns| at_ns > context.housekeeping.due_ns())
-            && store
-                .shards
-                .in_use()
-                .all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
+        let due_ns = context.housekeeping.due_ns();
+        if raft_tick.is_none_or(|at_ns| at_ns > due_ns) && !self.can_skip_housekeeping() {
+            visit(Some(due_ns));
+        }
+    }
+
+    #[inline]
+    fn background_wake_ns(&self) -> u64 {
+        let archiving = &self.checkpoints.archiving;
+        archiving
+            .due_ns
+            .min(archiving.cutting.wake_ns())
+            .min(self.memory.defrag.wake_ns())
+            .min(self.standby.due_ns)
+            .min(self.cold.wake_ns.unwrap_or(u64::MAX))
+            .min(self.replication.split.wake_ns.unwrap_or(u64::MAX))
+            .min(self.read_points.exchange.wake_ns.unwrap_or(u64::MAX))
+            .min(self.searches.wake_ns())
+            .min(self.scatters.wake_ns())
+    }
+
+    #[inline]
+    fn can_skip_housekeeping(&self) -> bool {
+        let Core { context, store, replication, .. } = self;
+        store.shards.in_use().all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
             && context.config.timeout_s == 0
             && !context.config.multicore.event_streams.are_on()
             && self.clients.connections.reserved.is_empty()
@@ -93,32 +116,6 @@ impl Core {
                 log.lack().is_none() && !log.is_gone() && !has_pending_writes(log)
             })
             && !replication.handover.is_growing()
-            && !context.lifecycle.is_draining();
-        let housekeeping = (!is_idle).then_some(context.housekeeping.due_ns());
-        let (pause, checkpoint) = (
-            context.pause.is_on().then(|| self.pause_wake_ns()).flatten(),
-            checkpoints.checkpoint_wake_ns(context, store, replication.blocks_checkpoints()),
-        );
-        let links = replication.links.next_wake_ns();
-        let (tunnels, catch_up) =
-            (self.tunnels.next_wake_ns(), replication.catch_up.next_wake_ns());
-        let scripts = match self.scripts.is_active || self.jobs.is_active {
-            false => None,
-            true if self.jobs.is_idle() && self.scripts.has_garbage() => Some(context.now.mono_ns),
-            true => self.jobs.next_wake_ns(context),
-        };
-        let log = store.scheduler.wake_ns(context.now.mono_ns);
-        [
-            next_deadline,
-            log,
-            scripts,
-            housekeeping,
-            pause,
-            checkpoint,
-            links,
-            raft_tick,
-            tunnels,
-            catch_up,
-        ]
+            && !context.lifecycle.is_draining()
     }
 }

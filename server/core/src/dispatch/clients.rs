@@ -385,8 +385,11 @@ impl Core {
 
     /// Resumes clients once backpressure from the log and from other cores has ended.
     pub(crate) fn resume_stalled_clients(&mut self) {
-        if self.has_core_backpressure() || !self.context.backpressure.take_stalled() {
+        if !self.context.backpressure.take_stalled() {
             return;
+        }
+        if self.has_core_backpressure() {
+            return self.context.backpressure.mark_stalled();
         }
         self.checkpoints.space.are_clients_paused = false;
         let stalled: Vec<_> = self

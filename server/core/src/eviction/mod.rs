@@ -313,6 +313,9 @@ impl Memory {
 
     /// Reports this core's usage to the other cores, if it has changed enough.
     pub(crate) fn report_memory(&mut self, context: &mut Context) {
+        if self.account.limit_bytes() == 0 {
+            return;
+        }
         let Some(report) = self.account.next_report() else { return };
         let local_core = context.id;
         for core in (0..context.config.cores as u16).filter(|core| *core != local_core) {

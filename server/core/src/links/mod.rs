@@ -382,6 +382,9 @@ impl Links {
         if self.wake_ns.is_some_and(|at| at <= self.now_ns) || self.timers_changed {
             self.run_due_timers(outputs);
         }
+        if self.dirty.is_empty() && self.to_close.is_empty() {
+            return;
+        }
         let mut dirty = std::mem::take(&mut self.dirty);
         for conn in dirty.drain(..) {
             if takes_rare_path(Point::LinkBreaks) {

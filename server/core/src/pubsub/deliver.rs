@@ -123,6 +123,7 @@ impl Pubsub {
             if delivery.next_index.is_some() {
                 self.pass.unfinished.push(delivery);
             } else {
+                self.has_delivered_bytes = true;
                 self.delivered_bytes[usize::from(delivery.from_core)] +=
                     delivery.publication.bytes();
             }

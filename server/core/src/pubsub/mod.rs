@@ -74,6 +74,7 @@ pub struct Pubsub {
     pub(crate) transaction_messages: Vec<Publication>,
     /// By core: bytes of its publications that this turn has delivered here.
     delivered_bytes: Vec<usize>,
+    has_delivered_bytes: bool,
     /// Reused buffers for the message being delivered, in RESP2 and RESP3.
     encoded: [Vec<u8>; 2],
 

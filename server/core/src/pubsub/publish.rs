@@ -141,6 +141,16 @@ impl Pubsub {
 
     /// Reports the bytes delivered in this turn to the publishers' cores.
     pub(crate) fn confirm_deliveries(&mut self, context: &mut Context) {
+        self.backlog_cleared = false;
+        if std::mem::take(&mut self.has_delivered_bytes) {
+            self.report_delivered_bytes(context);
+        }
+        if self.awaited_sequence.is_some_and(|sequence| self.has_delivered(sequence)) {
+            (self.awaited_sequence, self.backlog_cleared) = (None, true);
+        }
+    }
+
+    fn report_delivered_bytes(&mut self, context: &mut Context) {
         let was_full = self.is_full();
         for core in 0..context.config.cores as u16 {
             let index = usize::from(core);
@@ -155,9 +165,6 @@ impl Pubsub {
             }
         }
         self.backlog_cleared = was_full && !self.is_full();
-        if self.awaited_sequence.is_some_and(|sequence| self.has_delivered(sequence)) {
-            (self.awaited_sequence, self.backlog_cleared) = (None, true);
-        }
     }
 }
 

@@ -36,6 +36,7 @@ impl Pubsub {
         while !budget.is_spent()
             && let Some((from, Push { to, body, bytes })) = self.pushes.incoming.pop_front()
         {
+            self.has_delivered_bytes = true;
             self.delivered_bytes[usize::from(from)] += bytes;
             let conn = conn_of(to);
             match (clients.connections.get_mut(conn).filter(|it| !it.closing), body) {

@@ -35,6 +35,9 @@ impl Clock {
 
     /// Counts the elapsed ticks, excluding the planned wake-up tick.
     pub fn count_elapsed(&mut self, now_ns: u64) {
+        if self.ticks_until_wake <= 1 || now_ns < self.last_tick_ns + self.tick_ns {
+            return;
+        }
         let elapsed = now_ns.saturating_sub(self.last_tick_ns) / self.tick_ns.max(1);
         let counted = elapsed.min(self.ticks_until_wake.saturating_sub(1));
         self.ticks += counted;

@@ -24,6 +24,10 @@ pub struct Transactions {
 }
 
 impl Transactions {
+    pub(crate) fn has_linked(&self) -> bool {
+        !self.linked.is_empty()
+    }
+
     /// `incarnation` identifies this process start, so transaction ids are unique across restarts.
     pub fn new(core: u16, node: u64, incarnation: Incarnation, shard_count: usize) -> Transactions {
         Transactions {

@@ -97,6 +97,7 @@ impl CatchUp {
     }
 
     /// When the rate limit allows the next read, if one is pending.
+    #[inline]
     pub fn next_wake_ns(&self) -> Option<u64> {
         (!self.is_idle()).then(|| self.rate_limiter.free_ns())
     }
