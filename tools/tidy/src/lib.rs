@@ -10,17 +10,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 const FILE_LINES_MAX: usize = 600;
-const FUNCTION_LINES_MAX: usize = 70;
+/// Generous, since a tight limit rewards dense statements.
+const FUNCTION_LINES_MAX: usize = 120;
 const LINE_CHARS_MAX: usize = 100;
-
-/// Functions longer than the bound, by file and name, with the length they have.
-const OVER_LENGTH: &[(&str, &str, usize)] = &[
-    ("server/runtime/src/threads.rs", "start", 78),
-    // One line for each field.
-    ("server/base/src/config/mod.rs", "default", 75),
-    ("server/core/src/connection/mod.rs", "new", 71),
-    ("server/core/src/core/turn.rs", "dispatch_message", 71),
-];
 
 /// Files that may use `unsafe`; each says why.
 const UNSAFE_FILES: &[&str] = &[
@@ -215,13 +207,9 @@ fn check_functions(path: &str, lines: &[&str], out: &mut Vec<String>) {
                 && (t == "}" || t.ends_with(';') || t.ends_with("}") && l == line)
         });
         let length = end.map_or(0, |end| end + 1);
-        let allowed = OVER_LENGTH
-            .iter()
-            .find(|(file, function, _)| *file == path && *function == name)
-            .map_or(FUNCTION_LINES_MAX, |(_, _, length)| *length);
-        if length > allowed {
+        if length > FUNCTION_LINES_MAX {
             out.push(format!(
-                "{path}:{}: {name} has {length} lines, more than {allowed}",
+                "{path}:{}: {name} has {length} lines, more than {FUNCTION_LINES_MAX}",
                 start + 1
             ));
         }

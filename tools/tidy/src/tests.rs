@@ -8,13 +8,13 @@ fn findings(path: &str, text: &str) -> Vec<String> {
 
 #[test]
 fn each_rule_finds_what_it_is_for() {
-    let long_function = format!("//! x\nfn f() {{\n{}}}\n", "    a();\n".repeat(70));
+    let long_function = format!("//! x\nfn f() {{\n{}}}\n", "    a();\n".repeat(120));
     let long_line = format!("//! x\n{}\n", "a".repeat(101));
     let long_file = format!("//! x\n{}", "a\n".repeat(600));
     let mark = format!("//! x\n// {}\n", forbidden_markers()[0]);
     for (text, rule) in [
         ("fn f() {}\n", "opens with"),
-        (&long_function, "72 lines"),
+        (&long_function, "122 lines"),
         (&long_line, "characters"),
         (&long_file, "601 lines"),
         (&mark, "does not land"),
