@@ -375,9 +375,9 @@ impl Joining<'_> {
         if !missing.is_empty() {
             let missing = missing.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
             return Err(format!(
-                "{missing} of --join have not connected yet: start them, with the same --join, \
-                 or leave them out of it on all. If one of them has the data of this cluster, do \
-                 not run init"
+                "{missing} of --join have not connected yet: start them, with the same --join \
+                 and cluster token, or leave them out of --join on all. If one of them has the \
+                 data of this cluster, do not run init"
             ));
         }
         if let Some((at, why)) = self

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use engine::args::Args;
 use replication::link::channel::Binding;
 use replication::link::proof::Exchange;
+use server_core::connection::ReplyMode;
 
 use super::startup_auth::StartupAuth;
 use crate::acl::user::User;
@@ -52,6 +53,7 @@ pub struct PeerSession {
     pub received: Vec<u8>,
     /// The user that a client acts as.
     user: Option<Arc<User>>,
+    reply_mode: ReplyMode,
     /// The greetings exchanged on the peer port before authentication.
     pub exchange: Option<Box<Exchange>>,
 }
@@ -143,6 +145,7 @@ impl PeerSessions {
             last_received_at,
             received,
             user,
+            reply_mode: ReplyMode::On,
             exchange,
         });
         Ok(())
@@ -232,7 +235,19 @@ impl PeerSession {
                 return Ok(false);
             }
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+            self.reply_mode = match self.reply_mode {
+                ReplyMode::SkipNext => ReplyMode::Skipping,
+                ReplyMode::Skipping => ReplyMode::On,
+                mode => mode,
+            };
             let reply = match &args[..] {
+                [first] if first.eq_ignore_ascii_case(b"reset") => {
+                    self.user = startup_auth.anonymous();
+                    if self.reply_mode == ReplyMode::Off {
+                        self.reply_mode = ReplyMode::On;
+                    }
+                    "+RESET".into()
+                }
                 [first, ..] if first.eq_ignore_ascii_case(b"quit") => {
                     self.say(b"+OK\r\n")?;
                     return Ok(false);
@@ -261,13 +276,28 @@ impl PeerSession {
                         args,
                     ) {
                         Some(why) => format!("-{why}"),
+                        None if self.apply_client_reply(args) => "+OK".into(),
                         None => reply(args),
                     }
                 }
             };
-            self.say(format!("{reply}\r\n").as_bytes())?;
+            if self.reply_mode == ReplyMode::On {
+                self.say(format!("{reply}\r\n").as_bytes())?;
+            }
         }
         Ok(true)
+    }
+
+    /// Returns whether the command is CLIENT REPLY. Refusing that would shift the client's replies.
+    fn apply_client_reply(&mut self, args: &[&[u8]]) -> bool {
+        self.reply_mode = match &args.join(&b' ').to_ascii_lowercase()[..] {
+            _ if args.len() != 3 => return false,
+            b"client reply on" => ReplyMode::On,
+            b"client reply skip" if self.reply_mode != ReplyMode::Off => ReplyMode::SkipNext,
+            b"client reply skip" | b"client reply off" => ReplyMode::Off,
+            _ => return false,
+        };
+        true
     }
 
     /// Handles the authentication part of HELLO.
@@ -326,6 +356,21 @@ pub use crate::compat::startup_peer_sessions::*;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_starting_server_sends_no_reply_that_the_client_has_declined() {
+        let address = SocketAddr::from(([127, 0, 0, 1], 0));
+        let mut sessions = PeerSessions::over(listen_early(&[address], 0).unwrap());
+        let mut client = TcpStream::connect(sessions.address().unwrap()).unwrap();
+        let commands = "CLIENT REPLY SKIP,GET 1,GET 2,CLIENT REPLY OFF,CLIENT REPLY SKIP,GET 3,\
+                        GET 4,CLIENT REPLY ON,CLIENT REPLY OFF,RESET,CLIENT REPLY SKIP,RESET,GET 5,";
+        client.write_all(commands.replace(',', "\r\n").as_bytes()).unwrap();
+        let auth = StartupAuth::new(&Config::default());
+        let reply = |args: &[&[u8]]| format!("-{}", args[1].escape_ascii());
+        sessions.hear(|session| session.obey(&auth, reply)).unwrap();
+        drop(sessions);
+        assert_eq!(std::io::read_to_string(client).unwrap(), "-2\r\n+OK\r\n+RESET\r\n-5\r\n");
+    }
 
     /// A new client is served despite a full set of idle sessions and an endless sender.
     #[test]
