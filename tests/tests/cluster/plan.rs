@@ -66,6 +66,7 @@ fn planned_cluster_grows_and_is_restored_from_its_kit() {
     assert_eq!(site.files("1/quoring.toml"), config);
 
     site.ctl(&format!("archive mark @first last {PROFILE}"), true);
+    assert!(plan(&site, "--recover --archive @drill", false).contains("still answers"));
     drop((founders, third));
     assert!(site.ctl("archive list @first", false).contains("is encrypted"));
     let new_site = Site::new().unwrap();
@@ -77,7 +78,12 @@ fn planned_cluster_grows_and_is_restored_from_its_kit() {
     let restored = "GET k => confidential; ACL USERS => app default; FT._LIST => i";
     converse(&mut log_in(&new_site, &successor), restored);
 
-    plan(&site, "--recover --archive @third", true);
+    let lost_plan = fs::read(site.path("plan/kit/plan.toml")).unwrap();
+    plan(&site, "127.0.0.1 --recover --archive @third", true);
+    assert!(site.files("plan/kit").values().any(|bytes| *bytes == lost_plan));
+    assert!(!site.path("plan/127.0.0.2.bundle").exists());
+    let repeated = plan(&site, "127.0.0.1 --recover --archive @third", false);
+    assert!(repeated.contains(&site.expand("restore @first")), "{repeated}");
     let refusal = site.ctl("install @plan/127.0.0.1.bundle --prefix @1", false);
     assert!(refusal.contains("another archive"), "{refusal}");
 }
@@ -122,6 +128,10 @@ fn install_refuses_a_machine_that_is_in_use() {
     let (_ports, ports) = ports();
     plan(&site, &format!("127.0.0.1 127.0.0.2 --archive @archive {ports}"), true);
     site.ctl(&format!("plan 127.0.0.1 --archive @archive --out @other {ports}"), true);
+    fs::copy(site.path("plan/127.0.0.1.bundle"), site.path("stale")).unwrap();
+    // A certificate's times are in whole seconds.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    plan(&site, "--renew", true);
     install(&site, 1);
     site.start("used/data", "").unwrap().stop().unwrap();
     let bundle = fs::read(site.path("plan/127.0.0.1.bundle")).unwrap();
@@ -129,7 +139,8 @@ fn install_refuses_a_machine_that_is_in_use() {
     let before = site.files("");
     for (flags, why) in [
         ("@other/127.0.0.1.bundle --prefix @1", "a key that the bundle lacks"),
-        ("@plan/127.0.0.2.bundle --prefix @1", "not that of this plan's node"),
+        ("@plan/127.0.0.2.bundle --prefix @1", "set up as 127.0.0.1"),
+        ("@stale --prefix @1", "certificate is older"),
         ("@plan/127.0.0.2.bundle --prefix @used", "data of another server"),
         ("@short --prefix @new", "whole HOST.bundle"),
     ] {

@@ -1,5 +1,5 @@
 //! `quoring-ctl plan`: everything that a cluster with TLS, a password, encryption and an archive
-//! needs. It contacts no machine.
+//! needs. It changes no machine.
 //!
 //! - `kit`: the plan and its secrets. `certificates`: its authority. `files`: private files.
 //! - `bundle`: what one node gets. [`install`]: sets a machine up from it, and tries the `store`.
@@ -19,11 +19,17 @@ mod store;
 use std::io::Write;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bundle::Bundle;
 use kit::{Kit, Plan};
 use profile::Profile;
+
+use super::client::{Link, Server};
+use super::operator::require_consent;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -51,6 +57,9 @@ pub struct Options {
     /// Plan the successor of a lost cluster. Any hosts replace the earlier ones
     #[arg(long, requires = "archive")]
     recover: bool,
+    /// With --recover: replace the plan although its nodes still answer
+    #[arg(long, requires = "recover")]
+    yes: bool,
     /// The plan's directory
     #[arg(long, value_name = "DIRECTORY", default_value = "quoring-plan")]
     out: PathBuf,
@@ -60,15 +69,23 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     let kit = Kit(options.out.join(kit::DIRECTORY));
     let before = kit.load()?;
     let is_new = before.is_none();
-    let plan = options.apply(before)?;
+    let plan = options.apply(before.clone())?;
     plan.check()?;
     let mut given = certificates::check(options, &kit, &plan)?;
     given.extend(kit.check_credentials(&plan, options.archive_credentials.as_deref())?);
+    let replaced = before.filter(|it| it.archive != plan.archive);
+    if let Some(lost) = replaced.as_ref().filter(|_| !options.yes) {
+        check_lost(lost)?;
+    }
 
     kit.create_secrets()?;
     kit.check_secrets()?;
     given.iter().try_for_each(|(name, text)| files::supersede(&kit.path(name), text))?;
     certificates::issue(&kit, &plan, options.renew)?;
+    // These bundles would no longer be renewed.
+    for host in replaced.iter().flat_map(|it| it.hosts.difference(&plan.hosts)) {
+        files::set_aside(&options.out.join(format!("{host}.bundle")))?;
+    }
     kit.save(&plan)?;
     for host in &plan.hosts {
         let path = options.out.join(format!("{host}.bundle"));
@@ -94,6 +111,21 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     Ok(true)
 }
 
+/// A recovery replaces the plan, which a cluster that still runs would need.
+fn check_lost(plan: &Plan) -> Result<()> {
+    let port = plan.config()?.tls.port;
+    let answers = |host: &&String| {
+        let server = Server { host: host.to_string(), port, user: None, password: None, tls: None };
+        Link::connect(&server, PROBE_TIMEOUT).is_ok()
+    };
+    let Some(host) = plan.hosts.iter().find(answers) else { return Ok(()) };
+    let harm = format!(
+        "{host} still answers, and --recover replaces the plan of its cluster. For a drill, use a \
+         copy of the kit with --out"
+    );
+    require_consent(false, &harm)
+}
+
 impl Options {
     fn apply(&self, before: Option<Plan>) -> Result<Plan> {
         let archive = self.archive.as_deref().map(|it| it.trim_end_matches('/'));
@@ -107,6 +139,13 @@ impl Options {
         };
         let archive = archive.unwrap_or(&plan.archive).to_owned();
         if self.recover {
+            if let Some(lost) = plan.earlier_archives.last().filter(|_| archive == plan.archive) {
+                anyhow::bail!(
+                    "the recovery into {archive} is planned already: install the bundles, and run \
+                     `restore {lost} --latest --cluster`. If that cluster is lost too, give an \
+                     unused --archive"
+                );
+            }
             ensure!(
                 archive != plan.archive && !plan.earlier_archives.contains(&archive),
                 "the plan has {archive} already. A recovery needs an unused --archive"

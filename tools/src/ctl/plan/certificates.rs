@@ -84,10 +84,28 @@ pub fn issue(kit: &Kit, plan: &Plan, renews_all: bool) -> Result<()> {
 
 /// The last day of a node's certificate.
 pub fn expiry(kit: &Kit, host: &str) -> Result<String> {
-    let chain = read_certificates(&kit.path(&files_of(host)[0]))?;
-    let fields = Fields::of(&chain[0]).context("a certificate is damaged")?;
-    let time = jiff::Timestamp::from_second(fields.expires_unix_s).unwrap_or(jiff::Timestamp::MAX);
-    Ok(time.strftime("%F").to_string())
+    Ok(Validity::read(&kit.path(&files_of(host)[0]))?.last_day)
+}
+
+pub struct Validity {
+    pub begins_unix_s: i64,
+    pub last_day: String,
+}
+
+impl Validity {
+    pub fn read(path: &Path) -> Result<Validity> {
+        let chain = read_certificates(path)?;
+        let Fields { begins_unix_s, expires_unix_s, .. } =
+            Fields::of(&chain[0]).context("a certificate is damaged")?;
+        let end = jiff::Timestamp::from_second(expires_unix_s).unwrap_or(jiff::Timestamp::MAX);
+        Ok(Validity { begins_unix_s, last_day: end.strftime("%F").to_string() })
+    }
+
+    pub fn of_pem(text: &str) -> Result<Validity> {
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, text)?;
+        Validity::read(file.path())
+    }
 }
 
 /// Also true for a new kit.

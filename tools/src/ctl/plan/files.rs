@@ -55,6 +55,14 @@ pub fn supersede(path: &Path, text: &str) -> Result<()> {
     replace(path, text)
 }
 
+/// Moves a file, if it exists, to an [`unused_name`].
+pub fn set_aside(path: &Path) -> Result<()> {
+    if !path.exists() {
+        return Ok(());
+    }
+    fs::rename(path, unused_name(path)).with_context(|| format!("cannot move {}", path.display()))
+}
+
 /// `PATH.old-N`.
 pub fn unused_name(path: &Path) -> PathBuf {
     let mut names = (1_u64..).map(|number| path.with_added_extension(format!("old-{number}")));

@@ -12,11 +12,13 @@ use crate::ctl::restore::cluster;
 use crate::ctl::status::Info;
 
 const ARCHIVE_WAIT: Duration = Duration::from_secs(60);
+const SILENT_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Every node rehearses, because each has its own key file and its own access to the store.
 pub fn run(server: &Server, out: &mut impl Write) -> Result<bool> {
-    if cluster::awaits_init(server)? {
+    // A node closes its connections when it enters the cluster, as after an interrupted init.
+    if cluster::awaits_init(server).or_else(|_| cluster::awaits_init(server))? {
         match cluster::form(server, out) {
             Err(error) if cluster::awaits_init(server).unwrap_or(true) => return Err(error),
             // The cluster exists, even if slow nodes do not serve yet.
@@ -24,12 +26,18 @@ pub fn run(server: &Server, out: &mut impl Write) -> Result<bool> {
         }
     }
     let began = Instant::now();
+    let mut has_reported = false;
     let nodes = loop {
         match archived_nodes(server) {
             Ok(nodes) => break nodes,
             Err(why) if began.elapsed() > ARCHIVE_WAIT => {
                 writeln!(out, "archive     NOT PROVEN: {why:#}. Correct that, and repeat init")?;
                 return Ok(false);
+            }
+            Err(why) if began.elapsed() > SILENT_WAIT && !has_reported => {
+                has_reported = true;
+                writeln!(out, "archive     waiting: {why:#}")?;
+                out.flush()?;
             }
             Err(_) => std::thread::sleep(POLL_INTERVAL),
         }

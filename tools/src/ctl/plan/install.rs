@@ -15,6 +15,7 @@ use base::directory::identity::Identity;
 use toml::{Table, Value};
 
 use super::bundle::{Bundle, CERTIFICATE, Files, TLS_KEY};
+use super::certificates::Validity;
 use super::kit::{CREDENTIALS, DATA_KEY, Texts, config_of};
 use super::{files, store};
 use crate::ctl::client::{Server, command};
@@ -102,8 +103,17 @@ impl Installation {
         let host = &self.bundle.host;
         let path = self.directory.join(CONFIG);
         let has_key = self.check_data_key()?;
+        let advertised = self.present.as_ref().and_then(|it| it.get("advertise")?.as_str());
+        if let Some(own) = advertised.filter(|_| has_key && self.differs("advertise")) {
+            bail!(
+                "this machine is set up as {own}, and the bundle is for {host}. Give it its own \
+                 bundle. If it is not {own} and has no data, move {} away",
+                path.display()
+            );
+        }
+        self.check_certificate_age()?;
         ensure!(
-            self.present.is_none() || has_key && !self.differs("advertise"),
+            self.present.is_none() || has_key && advertised.is_some(),
             "{} is not that of this plan's node {host}. Move it away if it is unused",
             path.display()
         );
@@ -153,10 +163,25 @@ impl Installation {
         ensure!(
             self.bundle.files.data_key.split_whitespace().any(|key| Some(key) == used),
             "{} has a key that the bundle lacks. This is another plan, or the kit has missed a \
-             key rotation and CANNOT RESTORE the archive",
+             key rotation and CANNOT RESTORE the archive. If the machine got a wrong bundle and \
+             has no data, move this file and {CONFIG} away",
             path.display()
         );
         Ok(true)
+    }
+
+    /// A stale bundle must not undo a renewal.
+    fn check_certificate_age(&self) -> Result<()> {
+        let path = self.directory.join(CERTIFICATE);
+        let (Some(_), Ok(present)) = (&self.present, Validity::read(&path)) else { return Ok(()) };
+        ensure!(
+            Validity::of_pem(&self.bundle.files.certificate)?.begins_unix_s
+                >= present.begins_unix_s,
+            "the bundle's certificate is older than {}. Use the bundle of the latest plan. To go \
+             back on purpose, move that file away",
+            path.display()
+        );
+        Ok(())
     }
 
     /// A renewal of certificates does not depend on the store.
@@ -220,7 +245,9 @@ impl Installation {
     }
 
     fn report_update(&self, out: &mut impl Write) -> Result<()> {
-        writeln!(out, "{} has the bundle's certificate and keys.", self.bundle.host)?;
+        let until = Validity::read(&self.directory.join(CERTIFICATE))?.last_day;
+        let host = &self.bundle.host;
+        writeln!(out, "{host} has the bundle's certificate, valid until {until}, and its keys.")?;
         let path = self.directory.join(CONFIG);
         for name in self.settings.keys().filter(|name| *name != "join" && self.differs(name)) {
             writeln!(

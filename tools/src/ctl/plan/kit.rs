@@ -53,7 +53,7 @@ pub struct Kit(pub PathBuf);
 
 pub type Texts = BTreeMap<String, String>;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Plan {
     pub hosts: BTreeSet<String>,
@@ -92,7 +92,7 @@ impl Kit {
     }
 
     pub fn save(&self, plan: &Plan) -> Result<()> {
-        files::replace(&self.path(PLAN), &format!("{INSTRUCTIONS}\n{}", toml::to_string(plan)?))
+        files::supersede(&self.path(PLAN), &format!("{INSTRUCTIONS}\n{}", toml::to_string(plan)?))
     }
 
     pub fn create_secrets(&self) -> Result<()> {

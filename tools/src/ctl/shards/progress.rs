@@ -87,7 +87,9 @@ fn list_shards(
     let first = list(numbers.iter().take(LISTED_MAX));
     match numbers.len() {
         0 => None,
-        1..=LISTED_MAX => Some(format!("{label}: {first}")),
+        // A single number would read as a count.
+        1 => Some(format!("{label}: shard {first}")),
+        2..=LISTED_MAX => Some(format!("{label}: {first}")),
         count => Some(format!("{label}: {first} and {} more", count - LISTED_MAX)),
     }
 }
@@ -113,8 +115,8 @@ mod tests {
 
     #[test]
     fn a_removal_names_all_that_it_waits_for() {
-        let expected = "shards that are still on node 1: 1,2; shards that move: 1; shards without \
-                        a leader: 2; nodes that are down: 3";
+        let expected = "shards that are still on node 1: 1,2; shards that move: shard 1; shards \
+                        without a leader: shard 2; nodes that are down: 3";
         assert_eq!(pending_removal(&troubled(), 1).unwrap(), expected);
         assert_eq!(pending_removal(&troubled(), 5), None);
     }
@@ -125,8 +127,8 @@ mod tests {
         placement.shards[0].leader = Some(4);
         assert_eq!(pending_drain(&placement, 2), None);
         placement.shards[1].leader = Some(2);
-        assert!(pending_drain(&placement, 2).unwrap().contains("may lead: 1"));
+        assert!(pending_drain(&placement, 2).unwrap().contains("may lead: shard 1"));
         placement.shards[1].leader = None;
-        assert!(pending_drain(&placement, 2).unwrap().contains("without a leader: 1"));
+        assert!(pending_drain(&placement, 2).unwrap().contains("without a leader: shard 1"));
     }
 }
