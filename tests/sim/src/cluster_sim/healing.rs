@@ -36,6 +36,8 @@ pub struct Incident {
     began_ns: u64,
     /// By shard: the victim's commit index at the start.
     committed: Vec<Index>,
+    /// The machines and shards that lacked those entries even then.
+    lagging: Vec<(usize, u16)>,
     /// The victim has been out of the leader's reach.
     was_unreachable: bool,
     is_being_removed: bool,
@@ -86,7 +88,15 @@ impl World {
         (is_ready && self.members().into_iter().all(has_begun)).then_some(())?;
         let committed =
             self.shards().map(|it| Some(self.inspect(victim, it)?.replica(it)?.committed));
-        let committed = committed.collect::<Option<_>>()?;
+        let committed: Vec<Index> = committed.collect::<Option<_>>()?;
+        let mut lagging = Vec::new();
+        for (shard, index) in self.shards().zip(&committed).filter(|_| !self.plan.spreads) {
+            for machine in self.members() {
+                if self.inspect(machine, shard)?.replica(shard)?.last < *index {
+                    lagging.push((machine, shard));
+                }
+            }
+        }
         let kinds = [Newcomer::Successor, Newcomer::Successor, Newcomer::Spare, Newcomer::Impostor];
         let kind = kinds[self.rng.below(4) as usize];
         if kind != Newcomer::Impostor {
@@ -101,6 +111,7 @@ impl World {
             newcomer: None,
             began_ns,
             committed,
+            lagging,
             was_unreachable,
             is_being_removed,
         })
@@ -172,7 +183,9 @@ impl World {
             let copies =
                 (0..self.machines.len()).filter(|it| *it != victim).filter(has_copy).count();
             let wanted = if self.plan.spreads { 3 } else { self.plan.nodes as usize };
-            if copies < wanted {
+            // Healing replaces the victim's copy. It does not wait for one that never existed.
+            let never_made = incident.lagging.iter().filter(|it| it.1 == shard && !has_copy(&it.0));
+            if copies + never_made.count() < wanted {
                 return Err(format!(
                     "node {} is removed with {copies} copies of shard {shard}",
                     node.0
