@@ -2,8 +2,9 @@
 //! in which log writes took twice as long as they do without it. Pure arithmetic.
 
 use super::limits::{
-    BACKGROUND_BYTES_PER_SECOND, BACKGROUND_SHARES_MAX, BACKGROUND_WAIT_NS_MAX, CALM_PERIODS,
-    CONGESTED_WRITE_NS_MIN, CONGESTION_PERIOD_NS, HALVINGS_MAX,
+    BACKGROUND_BATCH_NS_MAX, BACKGROUND_BYTES_PER_SECOND, BACKGROUND_SHARES_MAX,
+    BACKGROUND_WAIT_NS_MAX, CALM_PERIODS, CONGESTED_WRITE_NS_MIN, CONGESTION_PERIOD_NS,
+    HALVINGS_MAX,
 };
 
 #[derive(Default)]
@@ -39,15 +40,18 @@ impl Congestion {
     pub fn on_latency(&mut self, now_ns: u64, latency_ns: u64, is_saving: bool) -> Option<u32> {
         (self.total_ns, self.samples) = (self.total_ns + latency_ns, self.samples + 1);
         self.has_background |=
-            is_saving || self.paid_ns.is_some_and(|at_ns| now_ns < at_ns + CONGESTION_PERIOD_NS);
+            is_saving || self.paid_ns.is_some_and(|at_ns| now_ns < at_ns + BACKGROUND_BATCH_NS_MAX);
         if now_ns < self.period_end_ns {
             return None;
         }
         let mean_ns = std::mem::take(&mut self.total_ns) / std::mem::take(&mut self.samples);
         self.period_end_ns = now_ns + CONGESTION_PERIOD_NS;
         if !std::mem::take(&mut self.has_background) {
-            self.usual_ns =
-                if self.usual_ns == 0 { mean_ns } else { (7 * self.usual_ns + mean_ns) / 8 };
+            // It rises slowly, since a first batch is charged only after it has delayed the log.
+            self.usual_ns = match self.usual_ns {
+                0 => mean_ns,
+                usual_ns => (7 * usual_ns + mean_ns.min(2 * usual_ns)) / 8,
+            };
         } else if mean_ns > CONGESTED_WRITE_NS_MIN.max(2 * self.usual_ns) {
             (self.halvings, self.calm_periods) = (HALVINGS_MAX.min(self.halvings + 1), 0);
         } else {
@@ -74,6 +78,20 @@ mod tests {
         assert_eq!(congestion.charge(100 * MS, batch / 8), 225 * MS, "a small one is not starved");
         assert_eq!(congestion.charge(100 * MS, 50 * batch), 100 * MS + BACKGROUND_WAIT_NS_MAX);
         assert_eq!(congestion.on_latency(9_000 * MS, 3 * MS, false), Some(1), "another cause");
+    }
+
+    #[test]
+    fn long_batches_do_not_pass_for_the_usual_latency() {
+        let (mut congestion, mut now_ns) = (Congestion::default(), 0);
+        congestion.on_latency(now_ns, 1_000_000, false);
+        for _batch in 0..2 {
+            for _period in 0..10 {
+                now_ns += CONGESTION_PERIOD_NS;
+                congestion.on_latency(now_ns, 12_000_000, false);
+            }
+            congestion.charge(now_ns, 16 << 20);
+        }
+        assert_eq!(congestion.halvings, HALVINGS_MAX);
     }
 
     #[test]

@@ -110,6 +110,9 @@ pub const HALVINGS_MAX: u32 = 4;
 
 /// The budget of a node's other background work, before its first halving.
 pub(super) const BACKGROUND_BYTES_PER_SECOND: u64 = YIELDING_BYTES_PER_SECOND_MIN << HALVINGS_MAX;
+/// A batch may be charged only at its end. So after one is paid for, the next counts as running
+/// for this long.
+pub(super) const BACKGROUND_BATCH_NS_MAX: u64 = 2_000_000_000;
 /// Each user gets at least this part of the budget, however large the batches of others are.
 pub(super) const BACKGROUND_SHARES_MAX: u64 = 4;
 /// The cost of the largest batch, an object of the archive, at the lowest rate.

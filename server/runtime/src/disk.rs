@@ -357,6 +357,12 @@ impl FileReader {
         self.size_bytes
     }
 
+    /// Reads only what is asked for. A log write would otherwise queue behind megabytes.
+    pub fn disable_read_ahead(&self) {
+        // This is only advice.
+        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::Random);
+    }
+
     /// Fills all of `into` from `offset` on; a file that ends before that is a failure.
     pub fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), RuntimeError> {
         let read = self.file.read_exact_at(into, offset);

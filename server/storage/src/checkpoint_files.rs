@@ -68,6 +68,11 @@ impl CheckpointSource for File<'_> {
 pub struct FileSource(FileReader);
 
 impl FileSource {
+    pub(crate) fn without_read_ahead(self) -> FileSource {
+        self.0.disable_read_ahead();
+        self
+    }
+
     pub fn open(path: &Path) -> Result<FileSource, RuntimeError> {
         FileReader::open(path).map(FileSource)
     }

@@ -63,7 +63,7 @@ impl NodeFiles for Files {
             return Ok(None);
         };
         let file = FileSource::open(&folder.join(name)).map_err(|error| error.to_string())?;
-        Ok(Some((index, Box::new(file))))
+        Ok(Some((index, Box::new(file.without_read_ahead()))))
     }
 
     fn open_checkpoint_at(&mut self, shard: ShardId, index: Index) -> Option<OpenCheckpoint> {
