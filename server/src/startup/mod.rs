@@ -157,8 +157,11 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
 
 fn open_unix_socket(config: &Config, listening: &Listening) -> Result<Option<SocketFile>, String> {
     let Some((path, mode)) = config.unix_socket() else { return Ok(None) };
-    let explain = |error| format!("cannot listen on the unixsocket {}: {error}", path.display());
-    SocketFile::listen(&path, mode, listening).map(Some).map_err(explain)
+    SocketFile::listen(&path, mode, listening).map(Some).map_err(|it| unix_socket_error(&path, it))
+}
+
+fn unix_socket_error(path: &std::path::Path, error: std::io::Error) -> String {
+    format!("cannot listen on the unixsocket {}: {error}", path.display())
 }
 
 /// Leaves the data directory complete after an orderly stop, and unlocks it.
@@ -193,6 +196,9 @@ fn open_directory(
     config.archive.policy.parent = parent_of(&config.dir)?;
     // The directory's previous owner has exited by now.
     let locked_at = Instant::now();
+    if let Some((path, _)) = config.unix_socket() {
+        SocketFile::check_path(&path).map_err(|error| unix_socket_error(&path, error))?;
+    }
     let mut reception = Reception::open(config, tls.acceptor.clone())?;
     // With `--port 0`, the kernel has now chosen the port.
     if config.has_plain_port() {

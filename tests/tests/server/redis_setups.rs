@@ -58,6 +58,8 @@ fn own_settings_or_own_data_start_beside_an_export() {
     let site = Site::new().unwrap();
     fs::write(site.path("dump.rdb"), "").unwrap();
     start_in(&site, "--save 60 1 --dir new --loadmodule /lib/redisearch.so").unwrap();
+    fs::write(site.path("redis.conf"), "dir .").unwrap();
+    assert!(start_in(&site, "redis.conf --dir newer").unwrap().contains("quoring-ctl import"));
     assert!(start_in(&site, "--shards 1").unwrap().contains("quoring-ctl import"));
     assert!(!start_in(&site, "--save 60 1").unwrap().contains("quoring-ctl import"));
 }
@@ -87,7 +89,10 @@ fn unix_socket_is_served_and_taken_over_only_after_a_crash() {
     let log = start_in(&site, "--unixsocket only.sock").unwrap();
     assert!(log.contains("listener only.sock") && !log.contains("listener 127."), "{log}");
     fs::write(&path, "notes").unwrap();
-    assert!(site.refuses("data", &flags).unwrap().contains("unixsocket"));
+    assert!(site.refuses("data", &flags).unwrap().contains("is not a socket"));
+    for (path, why) in [(&*"s".repeat(108), "more than 107"), ("none/s", "does not exist")] {
+        assert!(start_in(&site, &format!("--unixsocket {path}")).unwrap_err().contains(why));
+    }
     assert_eq!(fs::read(&path).unwrap(), b"notes");
 }
 

@@ -113,6 +113,7 @@ impl Flags {
             settings::take_all(&mut config, values).map_err(ConfigError)?;
         }
         config.file = self.file.map(|path| std::path::absolute(&path).unwrap_or(path));
+        let dir_of_files = config.dir.clone();
         let rows = self.values.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
         config.told.overrides.flag_names = rows.map(|setting| setting.name).collect();
         settings::take_all(&mut config, self.values).map_err(ConfigError)?;
@@ -134,7 +135,9 @@ impl Flags {
             let here = Path::new(".");
             if !has_dir && self.is_for_redis {
                 redis_files.require_absent(here).map_err(ConfigError)?;
-            } else if !has_dir && let Some(found) = redis_files.describe(here) {
+            } else if let Some(found) =
+                redis_files.describe(if has_dir { &dir_of_files } else { here })
+            {
                 tracing::warn!("starting empty: {found}");
             }
         }
