@@ -120,6 +120,7 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
     let target = Info::parse(&client::command(server, &["INFO"])?);
     ensure!(target.text("quoring_version").is_ok(), "--at does not name a Quoring server");
     let (support, mut refused_count) = (Support::of(Some(server))?, 0);
+    let mut source_users = std::collections::BTreeSet::new();
     let mut check_shard = |shard: &mut Shard| {
         let mut link = shard.connect()?;
         let info = shard::info(&mut link, "default")?;
@@ -131,6 +132,7 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
             paused.context("CLIENT PAUSE fails (see --no-pause)")?;
         }
         survey::check_series_settings(&mut link)?;
+        source_users.extend(users_of(&mut link)?.into_iter().flatten());
         refused_count += survey::run(options, &mut link, &info, &support)?;
         Ok(())
     };
@@ -143,7 +145,18 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
          include writes that the source lacks. To delete them anyway, add --yes-delete-live-data"
     );
     require_supported(refused_count)?;
+    if let Some(target_users) = users_of(&mut Link::open(server)?)? {
+        for user in source_users.iter().filter(|it| !target_users.contains(it)) {
+            eprintln!("warning: users are not copied, and the target lacks {user:?}");
+        }
+    }
     check_omissions(options, &mut shards, support).map(|()| shards)
+}
+
+/// `None` if the server does not tell.
+fn users_of(link: &mut Link) -> Result<Option<Vec<String>>> {
+    link.send(&["ACL", "USERS"])?;
+    Ok(link.read()?.items().ok().map(|names| names.into_iter().flat_map(|it| it.text()).collect()))
 }
 
 /// Looks for what cannot be copied, other than keys.

@@ -119,7 +119,9 @@ fn each_way_brings_all_writes_through_a_lost_connection() {
 fn a_late_extension_finds_its_key_and_a_gap_brings_a_new_snapshot() {
     let (mut redis, mut target) =
         (Redis::start("--enable-debug-command yes --repl-diskless-sync no"), Target::start());
+    redis.run("ACL SETUSER app");
     let migration = Migration::following(redis.address, target.server.address(), "--hold 10s");
+    assert!(migration.log().contains("the target lacks \"app\""));
     migration.while_stopped(|| {
         redis.run("MULTI; SET lease 1 PX 200; SET clock 1 PX 200; PERSIST lease; EXEC");
         redis.client.await_reply("EXISTS clock", "0").unwrap();
