@@ -4,6 +4,8 @@
 //! A cut is a consistent point across all shards, and a mark is a named cut. A step is one
 //! background run of the archiver. A rehearsal is a test restore.
 
+mod pace;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use archive::archiver::{Archiver, Need, OTHER_HISTORY};
@@ -441,42 +443,6 @@ impl Archiving {
             has_access: false,
         };
         context.outputs.push(Output::Log(StorageOperation::Archive(Box::new(step))));
-    }
-
-    /// Handles a finished step. Returns what the base backup in progress needs next.
-    pub fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
-        (self.is_step_running, self.due_ns) = (false, 0);
-        if std::mem::take(&mut self.is_step_obsolete) {
-            return Need::Nothing;
-        }
-        if step.situation.shard_count != context.shard_count() {
-            self.last_step = Some(step);
-            return Need::Nothing;
-        }
-        let stored = step.archiver.stored.as_ref();
-        self.failed_steps = if step.has_access { 0 } else { self.failed_steps + 1 };
-        self.empty_steps = if stored.is_none() { self.empty_steps + 1 } else { 0 };
-        let is_healthy = step.result.is_ok() && stored.is_some_and(Catalogue::is_whole);
-        let (need, has_more) = step.result.clone().unwrap_or_default();
-        // Entries go first, and so does a base without which nothing can be restored.
-        let may_yield = is_healthy && step.archiver.written.objects == self.figures.written.objects;
-        let pause_ns = match need {
-            Need::Step if has_more => {
-                let free_ns =
-                    context.charge_background_io(step.situation.policy.object_bytes as u64);
-                if may_yield { free_ns - context.now.mono_ns } else { 0 }
-            }
-            _ if has_more => 0,
-            Need::Checkpoint(_) if need != self.backup_need => short_pause_ns(context),
-            Need::Checkpoint(_) => 10 * short_pause_ns(context),
-            _ if !is_healthy => step.settings.every_ms * 1_000_000,
-            Need::Nothing | Need::Step | Need::Cut => u64::MAX,
-        };
-        self.next_step_ns = self.next_step_ns.min(context.now.mono_ns.saturating_add(pause_ns));
-        self.backup_need = need;
-        self.record_step_result(&step);
-        self.last_step = Some(step);
-        need
     }
 
     pub fn is_rehearsal_due(&self, context: &Context) -> bool {
