@@ -21,24 +21,24 @@ planted! {
     GroupAnswersBeforeSync 25 LOST_CONFIRMATION
     LargeUnfenced 2 WRONG_DATA
     LargeEntryRepeated 0 NO_PROGRESS
-    LeaseForEver 10 WRONG_DATA
+    LeaseForEver 13 WRONG_DATA
     AnswersUncommitted 0 WRONG_DATA
     RepliesUnleased 100 WRONG_DATA
-    EffectsKept 11 WRONG_DATA
-    AppliesUncommitted 0 WRONG_DATA
+    EffectsKept 25 WRONG_DATA
+    AppliesUncommitted 3 WRONG_DATA
     DecidedAhead 4 "which had been decided"
     ServesAtOnce 0 WRONG_DATA
     FollowerAnswers 1 WRONG_DATA
     EndForgotten 1 WRONG_DATA
     OpenTaken 4 WRONG_DATA
     DirectoriesUnchecked 19 NO_PROGRESS
-    TunnelRepeats 11 WRONG_DATA
-    WatchForgotten 22 WRONG_DATA
-    LeasesToldKept 119 WRONG_DATA
-    RemovesAnyway 31 NO_PROGRESS
-    ReceivedUnchecked 1 "no valid checkpoint reaches it"
+    TunnelRepeats 25 WRONG_DATA
+    WatchForgotten 31 WRONG_DATA
+    LeasesToldKept 236 WRONG_DATA
+    RemovesAnyway 39 NO_PROGRESS
+    ReceivedUnchecked 24 "no valid checkpoint reaches it"
     EmitsUnraised 8 "requires version"
-    VersionsUnchecked 32 "requires version"
+    VersionsUnchecked 45 "requires version"
     CheckpointUnsynced 0 "damaged: "
     HandoverUndrained 7 "its client was cut off"
     ExpiryUnlogged 0 WRONG_DATA
@@ -54,62 +54,62 @@ planted! {
     SearchPartial 0 "search: "
     FollowerExpires 0 WRONG_DATA
     SendsOnlyServing 7 NO_PROGRESS
-    PiecesMixed 121 "no valid checkpoint reaches it"
+    PiecesMixed 394 "no valid checkpoint reaches it"
     FirstEntryIgnored 7 WRONG_DATA
     OwnEntryUncounted 1 "not within|an entry that was never closed"
     FullAwaitsMarker 3 NO_PROGRESS
-    MarkerUnsaid 3 NO_PROGRESS
+    MarkerUnsaid 4 NO_PROGRESS
     ReplayOvertaken 101 "was answered|not a value"
     OutIgnored 5 "has too many holders"
-    LeavesAlone 21 NO_PROGRESS
-    WaitingQueued 36 "was answered"
+    LeavesAlone 44 NO_PROGRESS
+    WaitingQueued 51 "was answered"
     AskersUnseen 3 NO_PROGRESS
-    ShorterAtOnce 722 WRONG_DATA
+    ShorterAtOnce 869 WRONG_DATA
     StartsUnchecked 4 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
     HeardUnreleased 8 "was heard at"
     NotifiedUnreleased 1 "marks, of which"
-    CacheOutlivesLeader 73 "a cache keeps old values"
-    WitnessForgotten 53 "several keys: "
+    CacheOutlivesLeader 76 "a cache keeps old values"
+    WitnessForgotten 112 "several keys: "
     MovedToOwnCore 0 "not core "
     MovedUnnoted 0 "without its redirected commands"
-    DoubtDenied 33 WRONG_DATA
+    DoubtDenied 41 WRONG_DATA
     GrowsUndrained 7 "Raft groups start only after"
     GrowsUndecided 13 WRONG_DATA
-    AsideUnchecked 11 WRONG_DATA
+    AsideUnchecked 53 WRONG_DATA
     RevokedUnconfirmed 0 "was taken away|was granted"
     RevokedOnOneCore 4 "was taken away|was granted"
     ReadsUnaligned 4 "a read sees half a transaction"
-    CheckpointUnaligned 4 "a read sees half a transaction"
+    CheckpointUnaligned 5 "a read sees half a transaction"
     ScriptsUnshared 3 "has lost its script"
     SettingsIgnored 0 "a write ran with"
-    EventRepeated 10 "was recorded twice"
-    WritesUnleased 65 "a write ran with"
+    EventRepeated 13 "was recorded twice"
+    WritesUnleased 83 "a write ran with"
     TokenOutlivesExpiry 4 "has expired, and it is served"
     VotesUnarchived 46 "has a gap"
     GapUnrecorded 15 "and the leader had"
-    BaseTooEarly 3 "is missing"
+    BaseTooEarly 4 "is missing"
     TimeGoesBack 10 "the time of Cut"
     ArchivesUndecided 6 "restored with other data"
     MembershipResetsSettings 4 "the founder's setting"
     NamesForgotten 0 NO_PROGRESS
     VotesUnmet 6 "leads without its directory"
     MembershipUnmarked 1 "without a replica"
-    LivingNodeReplaced 4 "it was always heard"
+    LivingNodeReplaced 14 "it was always heard"
     ReplacedTooEarly 1 "copies of shard"
-    DeadReplicasKept 2 "healing: not within"
+    DeadReplicasKept 7 "healing: not within"
     PinsUnchecked 0 "another key than its pin"
-    ReadsWithoutCopy 0 WRONG_DATA
+    ReadsWithoutCopy 6 WRONG_DATA
     VacantTakesEntries 0 WRONG_DATA
     ShardUnleased 132 WRONG_DATA
-    ShardAnswersKept 12 WRONG_DATA
+    ShardAnswersKept 28 WRONG_DATA
     SpreadUnsettled 94 WRONG_DATA
-    SplitUnawaited 97 WRONG_DATA
-    CutUnheld 14 "is there without"
+    SplitUnawaited 103 WRONG_DATA
+    CutUnheld 31 "is there without"
     SplitTailUnarchived 0 "and the leader had|restored with other data|is there without"
-    SplitLogUnchecked 21 "was split at entry|another had|Register(|Pair(|Counter(|List("
-    SplitSettledEarly 44 "has no valid checkpoint"
-    StandbyRepeats 13 "differs from"
+    SplitLogUnchecked 26 "was split at entry|another had|Register(|Pair(|Counter(|List("
+    SplitSettledEarly 93 "has no valid checkpoint"
+    StandbyRepeats 29 "differs from"
     PromotesEarly 1 "differs from cut"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
     SealUnchecked 1 "a replaced primary takes a write"

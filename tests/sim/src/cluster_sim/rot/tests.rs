@@ -25,7 +25,7 @@ enum Damaged {
 const CHECKPOINTS_NS_MAX: u64 = 60_000_000_000;
 /// How long clients write.
 const LOG_NS: u64 = 2_000_000_000;
-const SEEDS_MAX: u64 = 40;
+const SEEDS_MAX: u64 = 200;
 const START_NS_MAX: u64 = 10_000_000_000;
 
 /// Three nodes that checkpoint often. Unless `keeps_logs`, they delete the log that two checkpoints
