@@ -1,4 +1,4 @@
-//! Turns the `raft` crate's `Ready` into [`Work`], and holds messages until their writes are durable.
+//! Turns the `raft` crate's `Ready` into [`Work`], and holds messages that wait for a write.
 
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, EntryType, Message, MessageType};

@@ -138,8 +138,8 @@ impl Device {
         lowered.max(YIELDING_BYTES_PER_SECOND_MIN).min(bytes_per_second)
     }
 
-    /// Charges a batch of catch-up, cleaning or archiving to the node's budget. Returns the earliest
-    /// start of the caller's next batch, which is now unless background work slows the logs.
+    /// Charges a batch of catch-up, cleaning or archiving to the node's budget. Returns when the
+    /// caller's next batch may start, which is now unless background work slows the logs.
     pub fn charge_background(&self, now_ns: u64, bytes: u64) -> u64 {
         self.lock().congestion.charge(now_ns, if self.is_in_use(now_ns) { bytes } else { 0 })
     }

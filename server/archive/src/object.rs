@@ -141,7 +141,7 @@ impl<'a> Reader<'a> {
     }
 
     fn corruption_error(&self) -> String {
-        format!("{} at offset {}", Loss::Corrupt.of_object(&self.name), self.len - self.rest.len())
+        format!("{} at offset {}", Loss::Corrupt.of_object(self.name), self.len - self.rest.len())
     }
 }
 

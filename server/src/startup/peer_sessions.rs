@@ -363,7 +363,8 @@ mod tests {
         let mut sessions = PeerSessions::over(listen_early(&[address], 0).unwrap());
         let mut client = TcpStream::connect(sessions.address().unwrap()).unwrap();
         let commands = "CLIENT REPLY SKIP,GET 1,GET 2,CLIENT REPLY OFF,CLIENT REPLY SKIP,GET 3,\
-                        GET 4,CLIENT REPLY ON,CLIENT REPLY OFF,RESET,CLIENT REPLY SKIP,RESET,GET 5,";
+                        GET 4,CLIENT REPLY ON,CLIENT REPLY OFF,RESET,CLIENT REPLY SKIP,RESET,\
+                        GET 5,";
         client.write_all(commands.replace(',', "\r\n").as_bytes()).unwrap();
         let auth = StartupAuth::new(&Config::default());
         let reply = |args: &[&[u8]]| format!("-{}", args[1].escape_ascii());

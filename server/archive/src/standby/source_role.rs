@@ -52,7 +52,7 @@ fn judge_base(store: &dyn ObjectStore, base: &Base) -> Result<bool> {
         let records = std::iter::from_fn(|| Record::take(&mut body));
         for block in records.filter(|it| it.kind == Kind::Block) {
             let read = values.read(block.bytes, |_, _| {});
-            read.ok_or_else(|| Loss::Corrupt.of_object(&name))?;
+            read.ok_or_else(|| Loss::Corrupt.of_object(name))?;
             if values.system.revision() > 0 {
                 break 'parts;
             }
