@@ -56,6 +56,9 @@ pub struct PrivateField { pub a: u8, pub(crate) b: u8 }
 pub struct PrivateElement(pub u8, u8);
 """
 NEW_EXHAUSTIVE_TYPES = {"Enum", "Named", "Tuple", "Unit", "Hidden", "private::Payload"}
+# Exhaustive types of dependencies that 0.4.0 re-exported, and that we now define ourselves.
+# The generated list has only a release's own definitions.
+RELEASED_AS_REEXPORTS = {"allocator::MiMalloc"}
 
 
 def check_released_exports(compiler: Compiler) -> None:
@@ -87,7 +90,7 @@ def check_planted_changes(compiler: Compiler, folder: Path) -> None:
 
 def new_exhaustive_types(folder: Path) -> list[str]:
     """A released type may have moved, since one of its paths suffices."""
-    released = set(EXHAUSTIVE.read_text().splitlines())
+    released = set(EXHAUSTIVE.read_text().splitlines()) | RELEASED_AS_REEXPORTS
     return [paths[-1] for paths in Release(folder).exhaustive_types() if released.isdisjoint(paths)]
 
 
