@@ -16,13 +16,15 @@ use crate::value::limits::EncodingLimits;
 /// A reader of the blocks of one shard.
 pub struct Values {
     pub system: Records,
+    /// The shard's position in its source, if it belongs or belonged to a standby.
+    pub upstream: Option<Vec<u8>>,
     hasher: Hasher64,
     unfinished: BTreeMap<u64, Unfinished>,
 }
 
 impl Values {
     pub fn new(hasher: Hasher64) -> Values {
-        Values { system: Records::default(), hasher, unfinished: BTreeMap::new() }
+        Values { system: Records::default(), upstream: None, hasher, unfinished: BTreeMap::new() }
     }
 
     /// Visits each key that is complete with this block. `None` if the block is malformed.
@@ -56,7 +58,7 @@ impl Values {
                 record @ (Record::System { .. } | Record::Revision(_)) => {
                     self.system.load(record)?
                 }
-                Record::Upstream(_) => {}
+                Record::Upstream(position) => self.upstream = Some(position.into()),
                 Record::End { id } => {
                     let Unfinished { db, key, expires_at_ms, parts } =
                         self.unfinished.remove(&id)?;

@@ -93,11 +93,17 @@ impl Load {
         Some(())
     }
 
-    /// Replaces the users, libraries and indexes in one batch.
+    /// Adopts a demoted source's token. Replaces the users, libraries and indexes in one batch.
     fn end_checkpoint(&mut self, lane: &mut Lane, input: &Input) {
-        let Some(Values { system, .. }) = self.values.take().filter(|_| self.shard == 0) else {
+        let Some(Values { system, upstream, .. }) = self.values.take() else { return };
+        // A gap may have taken the entry with the token that a switch awaits. The token of any
+        // other switch may be older than the checkpoint's data.
+        let awaited_id = input.role.switch.filter(|it| !it.is_cancelled).map(|it| it.id);
+        let token = upstream.and_then(|position| Progress::decode(&position)?.token);
+        lane.progress.token = token.filter(|token| Some(token.id) == awaited_id);
+        if self.shard != 0 {
             return;
-        };
+        }
         for section in COPIED_SECTIONS {
             let local = input.system.table(section).iter();
             let removed = local.filter(|(name, _)| system.get(section, name).is_none());
@@ -105,6 +111,50 @@ impl Load {
             for (name, value) in system.table(section).iter() {
                 lane.open_batch.edit_system(section, name, Some(value));
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::role::{Standby, Switch, Token};
+    use super::*;
+
+    const TOKEN: Token = Token { id: 7, history: 1, object: 3, shard_count: 2 };
+
+    /// Loads the checkpoint of a shard that has logged `TOKEN`.
+    fn token_after_load(shard: u16, switch: Option<Switch>) -> Option<Token> {
+        let position = Progress { stage: Stage::Seek, token: Some(TOKEN), ..Progress::default() };
+        let (mut block, mut body) = (Vec::new(), Vec::new());
+        engine::checkpoint::record::put_upstream(&mut block, &position.encode());
+        Record { kind: Kind::Block, shard, index: 0, bytes: &block }.put(&mut body);
+        let input = Input {
+            role: Standby { switch, ..Standby::default() },
+            shards: Vec::new(),
+            shard_count: 2,
+            system: Default::default(),
+            until_ms: i64::MAX,
+            entry: Default::default(),
+            local_history: 1,
+            nonce: 1,
+        };
+        let values = Some(Values::new(Hasher64::new([1; 4])));
+        let mut load = Load { shard, parts: ["part".into()].into(), values };
+        let mut lane = Lane::new(shard, Progress::default(), 1);
+        load.load_part(&mut lane, object::seal("part", &(), &body), &input).unwrap();
+        lane.batched_progress.token
+    }
+
+    #[test]
+    fn a_base_supplies_only_the_token_that_a_switch_awaits() {
+        for shard in [0, 1] {
+            let token =
+                |id, is_cancelled| token_after_load(shard, Some(Switch { id, is_cancelled }));
+            assert_eq!(
+                [token(7, false), token(7, true), token(8, false)],
+                [Some(TOKEN), None, None]
+            );
+            assert_eq!(token_after_load(shard, None), None);
         }
     }
 }
