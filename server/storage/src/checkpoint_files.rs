@@ -157,17 +157,24 @@ pub(crate) fn load_children(
     let Some(identity) = &identity_before_split(plan.identity) else { return Ok(None) };
     let (mut children, parents) = (None, parent.map_or(0..identity.shards, |it| it..it + 1));
     let (cores, no_bases) = (core_directories(data)?, Bases::Alone(Vec::new()));
-    read_logs(&cores, identity, &no_bases, Reading::WhileWritten, |logs| {
-        with_checkpoints(data, |directory, names| {
-            children = Some(recover_children(
-                &LoadPlan { identity, names, ..*plan },
-                directory,
-                logs,
-                parents,
-            )?);
-            Ok(Replayed::default())
+    let mut read = |mode| {
+        read_logs(&cores, identity, &no_bases, mode, |logs| {
+            with_checkpoints(data, |directory, names| {
+                children = Some(recover_children(
+                    &LoadPlan { identity, names, ..*plan },
+                    directory,
+                    logs,
+                    parents.clone(),
+                )?);
+                Ok(Replayed::default())
+            })
         })
-    })?;
+    };
+    match read(Reading::WhileWritten) {
+        // That stops silently at a damaged record. At a start, a full scan can locate it.
+        Err(_) if parent.is_none() => read(Reading::ToRecover)?,
+        result => result?,
+    };
     Ok(children)
 }
 

@@ -119,9 +119,13 @@ fn read_log(
     Ok((Entries(entries.into_iter().peekable()), tail))
 }
 
-fn read_parent_logs(disk: &mut Disk, identity: &Identity) -> Result<Vec<Entries>, String> {
+fn read_parent_logs(
+    disk: &mut Disk,
+    identity: &Identity,
+    live: bool,
+) -> Result<Vec<Entries>, String> {
     let Some(identity) = identity_before_split(identity) else { return Ok(Vec::new()) };
-    (0..disk.log_count()).map(|core| Ok(read_log(disk, &identity, core, true)?.0)).collect()
+    (0..disk.log_count()).map(|core| Ok(read_log(disk, &identity, core, live)?.0)).collect()
 }
 
 fn load_checkpoints(
@@ -135,16 +139,17 @@ fn load_checkpoints(
     let plan = LoadPlan { identity, settings: &settings, hasher: &hasher, names: &names, applied };
     let mut shards = Shards::new(identity.shards, hasher.clone());
     let (mut files, mut bases) = (Vec::new(), Vec::new());
-    let mut inherited = match (identity_before_split(identity), read_parent_logs(disk, identity)?) {
-        (Some(identity), mut logs) => recover_children(
-            &LoadPlan { identity: &identity, ..plan },
-            &disk.files,
-            &mut logs,
-            0..identity.shards,
-        )
-        .map_err(|error| error.to_string())?,
-        (None, _) => Shards::new(identity.shards, hasher.clone()),
-    };
+    let mut inherited =
+        match (identity_before_split(identity), read_parent_logs(disk, identity, false)?) {
+            (Some(identity), mut logs) => recover_children(
+                &LoadPlan { identity: &identity, ..plan },
+                &disk.files,
+                &mut logs,
+                0..identity.shards,
+            )
+            .map_err(|error| error.to_string())?,
+            (None, _) => Shards::new(identity.shards, hasher.clone()),
+        };
     for id in 0..identity.shards as u16 {
         let loaded = plan.load(&disk.files, ShardId(id)).map_err(|error| error.to_string())?;
         let shard = initial_shard(&plan, id, loaded.shard.or(inherited.take(id.into())));
@@ -160,7 +165,7 @@ fn load_checkpoints(
 /// Rebuilds a shard from a running node's disk, as the server does.
 pub fn rebuild(disk: &mut Disk, request: &RebuildOrder) -> Result<Rebuilt, String> {
     let names = disk.files.list();
-    let mut parent_logs = read_parent_logs(disk, &request.identity)?;
+    let mut parent_logs = read_parent_logs(disk, &request.identity, true)?;
     let loaded = load_or_inherit(request, &disk.files, &names, |plan, parent| {
         let Some(identity) = &identity_before_split(plan.identity) else { return Ok(None) };
         recover_children(
