@@ -62,6 +62,8 @@ fn build(root: &Path) -> Result<(), Box<dyn Error>> {
         fs::write(&file, sources(root, library)?.iter().map(include).collect::<String>())?;
         common.file(file);
     }
+    // `mlua-sys` calls it, but is linked later. GNU ld, aarch64's default, never looks back.
+    common.link_lib_modifier("+whole-archive");
     common.opt_level((env::var("OPT_LEVEL")? != "0").into()).compile("luau_compiler");
     Ok(())
 }
