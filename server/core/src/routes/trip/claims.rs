@@ -91,7 +91,12 @@ impl Core {
         // Refuse rather than wait out a reload or long job, which would tie up the other shards.
         let is_unavailable = self.replication.replicas.is_unloaded(shard)
             || !self.store.shards.holds(shard.into()) && self.jobs.is_occupied(&[shard]);
-        (!is_current_epoch || is_unavailable).then_some(Grant::Refused)
+        // A round may start for scatters of an ended epoch. Only a single leader's shards cannot
+        // be replaced while they are reserved.
+        let may_be_replaced = claim.kind == ClaimKind::Reserve
+            && self.replication.replicas.is_grouped()
+            && !self.replication.leadership.is_single_leader();
+        (!is_current_epoch || is_unavailable || may_be_replaced).then_some(Grant::Refused)
     }
 
     fn grant_claim(&mut self, shard: u16, claim: Claim) -> Grant {
