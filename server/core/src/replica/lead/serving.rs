@@ -71,6 +71,8 @@ impl Replication {
                 let elapsed_ns = context.host.monotonic_ns().saturating_sub(context.now.mono_ns);
                 self.serving_at(context, context.lease_now_ns() + elapsed_ns) == Serving::Waits
             }
+            // A stopping node that is merely elected has a follower's replies, and may never serve.
+            && (self.leadership.is_single_leader() || !context.lifecycle.is_draining())
     }
 
     /// Why clients are not served at this node now, if they are not.
