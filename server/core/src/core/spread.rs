@@ -6,6 +6,7 @@
 
 use base::machine::io::ConnId;
 use engine::slot::{shard_of_slot, slot_of};
+use engine::system::SYSTEM_SHARD;
 
 use super::lead::IN_DOUBT;
 use super::notices::notify_leader_moves;
@@ -185,9 +186,8 @@ fn end_leadership(core: &mut Core, shard: u16) {
             Waiter::Connection(_) | Waiter::Parts { .. } => {}
         }
     }
-    let unconfirmed = context.system.unconfirmed.extract_if(.., |_| shard == 0).map(|it| it.conn);
     let in_doubt = clients.connections.iter().filter(|it| it.rests_on(shard, released));
-    let in_doubt: Vec<ConnId> = in_doubt.map(|it| it.id).chain(unconfirmed).collect();
+    let in_doubt: Vec<ConnId> = in_doubt.map(|it| it.id).collect();
     if !in_doubt.is_empty() {
         let clients = in_doubt.len();
         tracing::warn!(
@@ -275,6 +275,9 @@ fn on_leader_state(core: &mut Core, shard: u16, state: LocalLeadState) {
         LocalLeadState::No if previous != LocalLeadState::No => {
             core.replication.spread.schedule_unsubscribe(&core.context, shard);
             detach_clients(core, shard);
+            if shard == SYSTEM_SHARD {
+                super::system::abandon_unconfirmed(core);
+            }
         }
         _ => {}
     }
@@ -360,8 +363,8 @@ fn switch_leader_mode(core: &mut Core, mode: Mode) {
     core.waiting.for_script.clear();
     for conn in core.clients.connections.iter().map(|it| it.id).collect::<Vec<_>>() {
         let Some(mut connection) = core.clients.connections.take(conn) else { continue };
-        let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
-        let depends_on_leader = connection.hears_upstream() || watches;
+        let depends_on_leader = connection.hears_upstream()
+            || connection.tunnel.as_ref().is_some_and(|it| it.queue.leaves_state_at_leader());
         readmit_command(core, &mut connection);
         if !connection.watched.is_empty() {
             core.unwatch_all(&mut connection);

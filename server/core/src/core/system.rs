@@ -65,6 +65,13 @@ pub(crate) fn end_edits(core: &mut Core, connection: &mut Connection, ticket: u6
     core.waiting.enter(connection, Waiting::Answer);
 }
 
+/// Disconnects this core's clients that wait in [`end_edits`]. Only a leader confirms revisions.
+pub(super) fn abandon_unconfirmed(core: &mut Core) {
+    for Unconfirmed { conn, .. } in std::mem::take(&mut core.context.system.unconfirmed) {
+        core.close_in_doubt(conn);
+    }
+}
+
 /// On core 0: distributes newly released records, and renews the leases on them.
 #[inline]
 pub(crate) fn drive(core: &mut Core) {

@@ -7,10 +7,12 @@
 use std::collections::VecDeque;
 
 use engine::args::OwnedArgs;
+use engine::command::table::find_command;
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
 use replication::fault::{ExtraFault, Fault, is_injected};
 
+use super::listens::UpstreamObserver;
 use super::results::ReplyResults;
 use super::words::{find_word, write_command, write_mode, write_say, write_word};
 use crate::connection::timeout::BlockingTimeout;
@@ -108,6 +110,14 @@ impl Queue {
     /// Whether later commands need the same connection to the leader.
     pub fn binds_connection(&self) -> bool {
         self.watches_at_back || self.commands.iter().any(|item| item.kind == Kind::Subscribe)
+    }
+
+    /// Whether keys are watched, or a queued command may begin a subscription, tracking or MONITOR.
+    pub(crate) fn leaves_state_at_leader(&self) -> bool {
+        let mut changes = self.commands.iter().flat_map(|item| &item.after);
+        self.binds_connection()
+            || changes
+                .any(|it| find_command(it.as_args()).is_ok_and(UpstreamObserver::awaits_reply_to))
     }
 
     pub fn has_blocking(&self) -> bool {

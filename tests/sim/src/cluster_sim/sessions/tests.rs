@@ -1,11 +1,12 @@
 //! Searches with these clients, finds planted faults, and scripts cases that they cannot reach.
 
 use replication::fault::ExtraFault;
+use server::mesh::members::MembershipChange;
 
 use crate::cluster_sim::bounds::{MS, leader, others};
 use crate::cluster_sim::plan::{Plan, Trouble};
 use crate::cluster_sim::planted::plan;
-use crate::cluster_sim::scripted::{on_seeds, quiet_plan};
+use crate::cluster_sim::scripted::{TIMEOUT_NS, on_seeds, quiet_plan};
 use crate::cluster_sim::world::{World, run};
 use crate::features::{Feature, Features};
 use crate::planted::is_expected;
@@ -303,4 +304,63 @@ fn leader_restarts_unnoticed(seed: u64) -> Result<(), String> {
 #[test]
 fn a_script_outlives_a_quick_restart_of_the_leader() {
     on_seeds(SEEDS, leader_restarts_unnoticed).unwrap();
+}
+
+/// The commands still wait at the followers when the leaders are spread.
+fn listener_is_queued_at_a_spread(seed: u64) -> Result<(), String> {
+    let mut world = cluster_with_redirects(seed)?;
+    let follower = others(leader(&world))[0];
+    let mut clients = Vec::new();
+    for command in ["SUBSCRIBE news", "CLIENT TRACKING ON", "MONITOR"] {
+        let client = world.open_client(follower);
+        world.send_commands(client, &format!("WAIT 9 0; {command}"))?;
+        clients.push((client, command));
+    }
+    world.pass_time(100 * MS)?;
+    spread(&mut world)?;
+    match clients.iter().find(|(client, _)| world.clients[*client].wire.is_some()) {
+        Some((_, command)) => Err(format!("{command} is left at the former leader")),
+        None => Ok(()),
+    }
+}
+
+fn cluster_with_redirects(seed: u64) -> Result<World, String> {
+    World::with_leader(Plan { shards: 4, cores: 2, redirects: true, ..quiet_plan(seed) })
+}
+
+fn spread(world: &mut World) -> Result<(), String> {
+    world.order(MembershipChange::Spread(3));
+    world.run_until(TIMEOUT_NS, "spread leaders", World::is_placed)?;
+    world.pass_time(1_000 * MS)
+}
+
+#[test]
+fn spreading_leaders_disconnects_clients_that_are_about_to_listen() {
+    on_seeds(SEEDS, listener_is_queued_at_a_spread).unwrap();
+}
+
+/// The changes commit, but await the lease of a follower that is cut off. Then so is the leader.
+fn system_leader_is_lost_before_it_confirms(seed: u64) -> Result<(), String> {
+    let mut world = cluster_with_redirects(seed)?;
+    spread(&mut world)?;
+    let first = world.newest_leader().ok_or("no leader")?;
+    let clients = [(); 6].map(|()| world.open_client(first));
+    world.cut_off(others(first)[0]);
+    for client in clients {
+        world.send_commands(client, &format!("ACL SETUSER user{client} on"))?;
+    }
+    world.pass_time(50 * MS)?;
+    world.cut_off(first);
+    for client in clients {
+        match world.next_reply(client) {
+            Err(error) if world.clients[client].wire.is_some() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn unconfirmed_change_of_users_ends_on_every_core_of_a_deposed_leader() {
+    on_seeds(SEEDS, system_leader_is_lost_before_it_confirms).unwrap();
 }
