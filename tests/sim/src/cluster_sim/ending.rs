@@ -18,6 +18,8 @@ const SETTLE_NS_MAX: u64 = 15_000_000_000;
 const MEMBERS_NS_MAX: u64 = 60_000_000_000;
 /// A failed checkpoint is retried within ten seconds, one shard at a time.
 const CHECKPOINTS_NS_MAX: u64 = 60_000_000_000;
+/// A final cut and a hand-over may each time out first.
+const SHUTDOWN_NS_MAX: u64 = 60_000_000_000;
 /// Operations after the faults.
 const OPERATIONS_AFTER: usize = 30;
 /// Every operation may go to a node that was removed while down, which looks for a leader for three
@@ -75,6 +77,8 @@ impl World {
         self.left = OPERATIONS_AFTER;
         self.wake_clients();
         self.run_until(PROGRESS_NS_MAX, "a write", |world| world.written_ns.is_some())?;
+        // Until then each outcome was made up for, also those of operations that do not count.
+        self.left = self.left.min(OPERATIONS_AFTER);
         self.run_until(SETTLE_NS_MAX, "the last operations", World::are_clients_done)?;
         self.run_until(2 * MEMBERS_NS_MAX, "healing", |world| !world.is_healing)?;
         if self.plan.spreads {
@@ -115,6 +119,13 @@ impl World {
     }
 
     pub fn start_all_again(&mut self) -> Result<(), String> {
+        // Clients give up, so only a shutdown reveals a reply that would never come.
+        if Feature::Sessions.is_selected() && self.plan.seed.is_multiple_of(2) {
+            (0..self.machines.len()).for_each(|machine| self.stop_gracefully(machine));
+        }
+        self.run_until(SHUTDOWN_NS_MAX, "a shutdown", |world| {
+            !world.machines.iter().any(|it| it.is_up() && it.told_to_stop)
+        })?;
         self.history.note(self.now_ns, || "all start again".into());
         for machine in 0..self.machines.len() {
             let downtime_ns = self.rng.below(1_000_000);

@@ -13,9 +13,9 @@ use super::world::World;
 use crate::features::Feature;
 use crate::sim::node::Node;
 
-/// By machine and shard: the keys evicted so far.
+/// By machine and shard: the keys evicted so far, and the memory of its data.
 #[derive(Default)]
-pub(super) struct Evictions(BTreeMap<(usize, u16), u64>);
+pub(super) struct Evictions(BTreeMap<(usize, u16), (u64, usize)>);
 
 impl World {
     /// Call after each turn of the core.
@@ -24,11 +24,16 @@ impl World {
         let Some(node) = host.node().filter(|_| Feature::Eviction.is_selected()) else {
             return Ok(());
         };
-        let mut has_evicted = false;
+        let (mut has_evicted, mut last_key_bytes) = (false, 0);
         for id in (0..host.shards()).filter(|it| host.home_of(*it) == core) {
             if let Some(shard) = node.core(core).see().shard(id) {
-                let before = self.evictions.0.insert((machine, id), shard.stats.evicted);
-                has_evicted |= before.is_some_and(|before| before < shard.stats.evicted);
+                let after = (shard.stats.evicted, shard.data_bytes());
+                let before = self.evictions.0.insert((machine, id), after).unwrap_or(after);
+                has_evicted |= before.0 < after.0;
+                // One large key, such as a stream, may have been the whole cause.
+                if before.0 + 1 == after.0 {
+                    last_key_bytes = last_key_bytes.max(before.1.saturating_sub(after.1) as u64);
+                }
             }
         }
         if !has_evicted || node.shard_count() != Some(host.shards().into()) {
@@ -38,7 +43,9 @@ impl World {
         let measure = |includes_elected| measure(host, node, core, includes_elected);
         // Other cores report their memory late, and may evict at the same time.
         let view_error_bytes = 2 * u64::from(node.cores()) * MEMORY_STEP_BYTES_MIN;
-        let is_full = |(counted, share): (u64, u64)| counted + view_error_bytes >= share / 4 * 3;
+        let is_full = |(counted, share): (u64, u64)| {
+            counted + last_key_bytes + view_error_bytes >= share / 4 * 3
+        };
         match measure(false).zip(measure(true)) {
             Some((serving @ (counted_bytes, share_bytes), led))
                 if !is_full(serving) && !is_full(led) =>

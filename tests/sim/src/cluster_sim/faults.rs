@@ -97,10 +97,10 @@ impl World {
     }
 
     /// If stops are the only fault, keeps a majority up: otherwise writes may be in doubt.
-    fn stop_gracefully(&mut self, machine: usize) {
+    pub(super) fn stop_gracefully(&mut self, machine: usize) {
         let keeps_running = |machine: &Machine| machine.is_up() && !machine.told_to_stop;
         if self.plan.only.is_none() || self.machines.iter().all(keeps_running) {
-            self.machines[machine].told_to_stop = true;
+            self.machines[machine].told_to_stop = self.machines[machine].is_up();
             self.add_to_all(machine, || QueuedInput::Shutdown);
         }
     }

@@ -326,6 +326,7 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         "CROSSSLOT ",
         "ERR Script attempted to access ",
         "TRYAGAIN ",
+        "BUSY ",
         "MASTERDOWN ",
         // A new node, until it knows whether its cluster has a password.
         "LOADING This node is loading its users",

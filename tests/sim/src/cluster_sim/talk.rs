@@ -469,6 +469,10 @@ impl World {
             if is_for_readers && !self.clients[client].reader {
                 return Err(format!("{operation:?} without READONLY was answered {text}"));
             }
+            // The workload's scripts are short, except by a clock that leaps.
+            if text.starts_with("BUSY ") && !self.machines.iter().any(|it| it.has_leapt) {
+                return Err(format!("an error nobody expects: {text}"));
+            }
             self.history.end(number, Completion::Refused);
             self.outcome.refused += 1;
             self.outcome.redirected += usize::from(text.starts_with("MOVED "));
