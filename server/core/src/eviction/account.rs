@@ -53,6 +53,9 @@ pub struct MemoryAccount {
     offload: offload::Offload,
 }
 
+/// [`MemoryReport::led`] of a core with a single leader, which counts all its shards.
+const NOT_SPREAD: u16 = u16::MAX;
+
 impl MemoryAccount {
     pub fn new(shard_count: usize, cores: usize, limit_bytes: u64) -> MemoryAccount {
         MemoryAccount {
@@ -96,6 +99,10 @@ impl MemoryAccount {
     /// Resets the loans. They are unlimited until the shards have reported their sizes.
     pub fn set_spread(&mut self, is_spread: bool) {
         self.loans = vec![(u64::MAX, 0); if is_spread { self.shard_usage.len() } else { 0 }];
+        (self.others_bytes, self.others_garbage_bytes, self.led_shards.1) = (0, 0, 0);
+        for report in self.other_reports.clone() {
+            self.replace_in_sums(MemoryReport::default(), report);
+        }
     }
 
     /// Follows a split. Until all cores have reported again, the total is too low, not too high.
@@ -109,7 +116,11 @@ impl MemoryAccount {
                 MemoryReport { bytes: 0, garbage_bytes: 0, ..self.other_reports[core] },
             )
         });
-        self.set_spread(!self.loans.is_empty());
+        self.set_spread(self.is_spread());
+    }
+
+    fn is_spread(&self) -> bool {
+        !self.loans.is_empty()
     }
 
     /// Sets each shard's loan limit.
@@ -174,6 +185,17 @@ impl MemoryAccount {
         if previous.bytes == 0 {
             self.inherited_excess_bytes = u64::MAX;
         }
+        self.replace_in_sums(previous, report);
+    }
+
+    /// Cores switch to and from spread leaders one by one. A core in the other mode then follows
+    /// all its shards, although it counts them. They must not make this core evict.
+    fn replace_in_sums(&mut self, previous: MemoryReport, report: MemoryReport) {
+        let [previous, report] = [previous, report].map(|it| match it.led {
+            NOT_SPREAD if self.is_spread() => MemoryReport::default(),
+            NOT_SPREAD => MemoryReport { led: 0, ..it },
+            _ => it,
+        });
         self.others_bytes = self.others_bytes + report.bytes - previous.bytes;
         self.others_garbage_bytes =
             self.others_garbage_bytes + report.garbage_bytes - previous.garbage_bytes;
@@ -276,7 +298,7 @@ impl MemoryAccount {
             bytes: self.own_bytes(),
             garbage_bytes: self.shard_totals.1,
             can_evict: self.can_evict,
-            led: self.led_shards.0,
+            led: if self.is_spread() { self.led_shards.0 } else { NOT_SPREAD },
             rank: self.rank,
             uncounted_bytes: if self.offload.is_on {
                 self.used_bytes() - self.own_bytes()
@@ -316,6 +338,25 @@ pub use crate::compat::eviction_account::*;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_core_in_the_other_leader_mode_causes_no_eviction() {
+        let [mut spread, mut single] = [(); 2].map(|()| MemoryAccount::new(4, 2, 1000));
+        single.note_shard(0, 600, 0);
+        single.note_rest(1, 0, 0);
+        let report = single.next_report().unwrap();
+        spread.note_other(0, report);
+        spread.set_spread(true);
+        spread.set_part_count(4);
+        spread.note_shard(1, 100, 0);
+        spread.note_rest(1, 0, 0);
+        assert_eq!(spread.free_bytes(), 150);
+        spread.note_other(0, report);
+        assert_eq!(spread.free_bytes(), 150);
+        spread.set_spread(false);
+        spread.set_part_count(0);
+        assert_eq!(spread.free_bytes(), 300);
+    }
 
     #[test]
     fn reports_only_significant_changes() {

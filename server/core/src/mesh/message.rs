@@ -272,7 +272,7 @@ pub struct MemoryReport {
     pub garbage_bytes: u64,
     /// The core has keys that the eviction policy allows it to evict.
     pub can_evict: bool,
-    /// Shards that it leads. Others are not in `bytes`.
+    /// Shards that it leads. Others are not in `bytes`. `u16::MAX` unless leaders are spread.
     pub led: u16,
     pub rank: engine::keyspace::eviction::Rank,
     /// With tiering: the memory that is not in `bytes`, and whether the core can move no more
