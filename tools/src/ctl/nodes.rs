@@ -248,7 +248,7 @@ pub fn say_how_to_add(out: &mut impl Write) -> Result<bool> {
     writeln!(
         out,
         "To add a node, start quoring with an empty --dir, --join HOST:PEERPORT of any node of \
-         the cluster, the cluster's --cluster-token and --shards. It catches up as a learner, \
+         the cluster, and the cluster's --cluster-token. It catches up as a learner, \
          then becomes a voter; `quoring-ctl nodes` shows the progress.\n\
          With a plan: run `quoring-ctl plan NEW-HOST`, and install its bundle there."
     )?;
