@@ -111,6 +111,11 @@ impl<'a> Inspection<'a> {
         })
     }
 
+    /// The most bytes that one of this core's shards has committed, and not yet applied.
+    pub fn backlog_bytes(self) -> usize {
+        self.0.replication.replicas.iter().map(|(_, it)| it.pending_bytes).max().unwrap_or(0)
+    }
+
     /// Members of a shard's group, as known to this node.
     pub fn members(self, shard: u16) -> Option<&'a Members> {
         self.0.replication.replicas.get(shard).map(|replica| replica.group.members())

@@ -153,6 +153,17 @@ impl World {
         self.run_until(SETTLE_NS_MAX, "equal replicas in the end", World::are_replicas_equal)
     }
 
+    /// Call after each turn. A follower beyond its `catch-up-memory-bytes` is catching up, and may
+    /// delay its readers by two election timeouts.
+    pub(super) fn note_backlog(&mut self, machine: usize, core: u16) {
+        let Some(node) = self.machines[machine].node().filter(|_| self.patient) else { return };
+        let view = node.core(core).see();
+        if view.backlog_bytes() > view.config().shard_backlog_bytes(view.shard_count()) {
+            let delay_ns = 2 * view.config().election_timeout_ns();
+            self.history.backlogs.insert((machine + 1, self.now_ns), delay_ns);
+        }
+    }
+
     pub fn wake_clients(&mut self) {
         for client in 0..self.clients.len() {
             self.after(1, Event::Step { client });

@@ -64,6 +64,8 @@ pub fn last_lines() -> String {
 }
 
 pub struct History {
+    /// By node and time: how long a follower that was catching up could delay a read.
+    pub(super) backlogs: BTreeMap<(usize, u64), u64>,
     records: Vec<Record>,
     /// Intervals in which a clock jump makes leader leases unreliable.
     unreliable_leases: Vec<(u64, u64)>,
@@ -89,6 +91,7 @@ impl History {
     pub fn begin() -> History {
         LINES.with_borrow_mut(VecDeque::clear);
         History {
+            backlogs: BTreeMap::new(),
             records: Vec::new(),
             unreliable_leases: Vec::new(),
             delivered: Vec::new(),
@@ -211,7 +214,12 @@ impl History {
         let late = requests.filter(is_addressed).find(|record| match record.ending {
             Completion::Unknown => true,
             Completion::Refused => false,
-            Completion::Done { at_ns, .. } => at_ns > record.asked_ns + within_ns,
+            Completion::Done { at_ns, .. } => {
+                let follower = record.node.filter(|_| record.stale);
+                let backlog = follower
+                    .and_then(|it| self.backlogs.range((it, record.asked_ns)..=(it, at_ns)).next());
+                at_ns > record.asked_ns + within_ns + backlog.map_or(0, |(_, delay_ns)| *delay_ns)
+            }
         });
         late.map_or(Ok(()), |late| {
             Err(format!("not answered within {} ms: {late:?}", within_ns / 1_000_000))

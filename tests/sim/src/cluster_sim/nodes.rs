@@ -196,6 +196,7 @@ impl World {
         self.look_at_growth(machine)?;
         self.look_at_split(machine);
         self.note_gap_causes(machine);
+        self.note_backlog(machine, core);
         self.check_evictions(machine, core)?;
         if stopped {
             self.history.note(self.now_ns, || format!("node {} has stopped", machine + 1));
