@@ -92,6 +92,8 @@ impl Draft {
     /// Entries that other nodes have stored are left out.
     pub fn skip_stored(&mut self, stored: &Catalogue) {
         self.head.catalogue.advance_to(stored);
+        // A backfill request is named after it, and is deleted if it precedes the newest base.
+        self.head.catalogue.object = stored.object + 1;
     }
 
     /// Reads until the object is full, the logs end, or an entry is awaited from `peers`. Without
@@ -329,5 +331,37 @@ impl Draft {
             self.has_gap = true;
         }
         (self.bases, self.pending_cut, self.is_catalogue_dirty) = (Bases::default(), None, true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backfill::PREFIX;
+    use crate::node::Policy;
+    use crate::store::MemoryStore;
+
+    #[test]
+    fn backfill_request_of_an_old_draft_follows_the_newest_object() {
+        let (parent, copy_id) = Default::default();
+        let input = StepInput {
+            cluster: 1,
+            shard_count: 1,
+            is_grouped: true,
+            is_confirmed: true,
+            cores: Vec::new(),
+            share: None,
+            keyring: Default::default(),
+            values: None,
+            policy: Policy { window_ms: 1, base_every_ms: 1, object_bytes: 1, parent, copy_id },
+            unix_ms: 0,
+            nonce: 0,
+            split: None,
+        };
+        let (mut draft, store) = (Draft::new(None, &input), MemoryStore::default());
+        draft.skip_stored(&Catalogue { object: 8, ..draft.head.catalogue.clone() });
+        Backfill::request(&store, &draft.head.catalogue, 0, &input, &Peers::default()).unwrap();
+        let names = store.list(PREFIX, "", usize::MAX).unwrap();
+        assert!(names[0].starts_with("backfill/0000000000000009-"), "{names:?}");
     }
 }
