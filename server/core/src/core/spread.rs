@@ -363,7 +363,11 @@ fn switch_leader_mode(core: &mut Core, mode: Mode) {
     core.waiting.for_script.clear();
     for conn in core.clients.connections.iter().map(|it| it.id).collect::<Vec<_>>() {
         let Some(mut connection) = core.clients.connections.take(conn) else { continue };
+        // Without read points, this node cannot tell when it has what the leader has shown.
+        let is_ahead = connection.reads_replica
+            && (connection.replies.order.has_read_ahead || connection.is_tunnel_busy());
         let depends_on_leader = connection.hears_upstream()
+            || is_spread && is_ahead
             || connection.tunnel.as_ref().is_some_and(|it| it.queue.leaves_state_at_leader());
         readmit_command(core, &mut connection);
         if !connection.watched.is_empty() {

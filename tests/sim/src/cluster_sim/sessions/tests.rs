@@ -324,6 +324,26 @@ fn listener_is_queued_at_a_spread(seed: u64) -> Result<(), String> {
     }
 }
 
+/// The leader answers one client's read, and the follower the other's.
+fn reader_is_ahead_at_a_spread(seed: u64) -> Result<(), String> {
+    let mut world = cluster_with_redirects(seed)?;
+    let follower = others(leader(&world))[0];
+    let clients = [(); 2].map(|()| world.open_client(follower));
+    world.send_commands(clients[0], "READONLY; MULTI; KEYS *; PUBLISH c m; EXEC")?;
+    world.send_commands(clients[1], "READONLY; GET k")?;
+    world.pass_time(100 * MS)?;
+    spread(&mut world)?;
+    match clients.map(|client| world.clients[client].wire.is_some()) {
+        [false, true] => Ok(()),
+        other => Err(format!("still connected: {other:?}")),
+    }
+}
+
+#[test]
+fn spreading_leaders_disconnects_only_readers_that_may_be_ahead_of_their_node() {
+    on_seeds(SEEDS, reader_is_ahead_at_a_spread).unwrap();
+}
+
 fn cluster_with_redirects(seed: u64) -> Result<World, String> {
     World::with_leader(Plan { shards: 4, cores: 2, redirects: true, ..quiet_plan(seed) })
 }
