@@ -50,6 +50,7 @@ pub struct Actor {
 struct Step {
     grant: u64,
     was_revoked: bool,
+    reads_replica: bool,
     sent_ns: u64,
     reply_count: usize,
     replies: Vec<Reply>,
@@ -115,6 +116,7 @@ impl World {
         actor.step = Some(Step {
             grant,
             was_revoked,
+            reads_replica: lines.first().is_some_and(|line| line == "READONLY"),
             sent_ns: self.now_ns,
             reply_count,
             replies: Vec::new(),
@@ -241,8 +243,8 @@ impl World {
             }
             // A node without a lease still takes logins.
             let is_denied = |text: &str| text.starts_with("NOPERM") || text.contains("not found");
-            // With spread leaders, only that lease stops an isolated node from using old functions.
-            let may_be_outdated = self.plan.spreads && !is_certain;
+            // Only that lease stops a follower or a spread leader from using old functions.
+            let may_be_outdated = (self.plan.spreads || step.reads_replica) && !is_certain;
             let is_granted = self.rights.granted == Some((n, false)) && !may_be_outdated;
             if is_granted && error.is_some_and(is_denied) {
                 return Err(format!("right {n} was granted, and client {client} gets {error:?}"));
