@@ -18,9 +18,7 @@ pub fn settle_io(requested: Option<Io>, cores: usize) -> Result<Io, RuntimeError
     match try_rings(cores) {
         Ok(()) => Ok(Io::Uring),
         Err(error) if requested.is_none() && error.is_lack_of_io_uring() => {
-            tracing::warn!(
-                "falling back to epoll: same guarantees, about 25% more CPU per write. {error}"
-            );
+            tracing::warn!("falling back to epoll: same guarantees, similar speed. {error}");
             Ok(Io::Epoll)
         }
         Err(error) => Err(error),
