@@ -1,6 +1,7 @@
 //! The records of an RDB file.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use super::input::Input;
 use super::{
@@ -63,6 +64,8 @@ pub struct SearchState {
     pub commands: Vec<Vec<Vec<u8>>>,
     /// A module of Redis or Valkey has saved indexes, in a form of its own.
     pub has_foreign_indexes: bool,
+    /// The strings in that form, whose layout varies by version. Redis's aliases are among them.
+    pub foreign_names: BTreeSet<Vec<u8>>,
 }
 
 /// Reads the start of a file and returns its version.
@@ -118,7 +121,7 @@ pub fn record_with_search<'a>(
             }
             MODULE_STATE if module::has_indexes(input.clone())? => {
                 search.has_foreign_indexes = true;
-                module::skip(input)?;
+                module::collect_names(input, &mut search.foreign_names)?;
             }
             MODULE_STATE => match module::read_state(input)? {
                 dictionaries if dictionaries.is_empty() => {}

@@ -1,6 +1,7 @@
 //! Values of Redis modules: a 64-bit id, tagged items, and a zero.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use super::input::Input;
 use super::write::{Format, Output};
@@ -17,6 +18,9 @@ const STRING: u64 = 5;
 /// An id has six bits for each character of the type's name, then the encoding version.
 const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
+
+/// The type under which Redis saves the definitions of its search indexes.
+const REDIS_INDEXES: &str = "ft_index0";
 
 const ERROR_CONTEXT: &str = "data of a module";
 
@@ -130,7 +134,7 @@ pub(super) fn read_state(input: &mut Input<'_>) -> Result<Vec<Dictionary>> {
 /// Valkey the module's version.
 pub(super) fn has_indexes(mut state: Input<'_>) -> Result<bool> {
     let id = state.length()? >> VERSION_BITS << VERSION_BITS;
-    let modules = [("ft_index0", 1), ("Vk-Search", 2)];
+    let modules = [(REDIS_INDEXES, 1), ("Vk-Search", 2)];
     let Some((_, position)) = modules.into_iter().find(|(name, _)| id_of(name, 0) == id) else {
         return Ok(false);
     };
@@ -152,6 +156,25 @@ pub(super) fn find(id: u64) -> Option<(&'static ValueType, u16)> {
 }
 
 pub(super) fn skip(input: &mut Input<'_>) -> Result<()> {
+    walk(input, |input| input.skip_string().map(drop))
+}
+
+/// Skips the indexes of a module. Keeps the strings of Redis's, which end with a zero byte.
+pub(super) fn collect_names(input: &mut Input<'_>, names: &mut BTreeSet<Vec<u8>>) -> Result<()> {
+    // Valkey saves the contents of its indexes too.
+    if input.clone().length()? >> VERSION_BITS != id_of(REDIS_INDEXES, 0) >> VERSION_BITS {
+        return skip(input);
+    }
+    walk(input, |input| {
+        names.extend(input.string()?.strip_suffix(b"\0").map(Vec::from));
+        Ok(())
+    })
+}
+
+fn walk(
+    input: &mut Input<'_>,
+    mut read_string: impl FnMut(&mut Input<'_>) -> Result<()>,
+) -> Result<()> {
     input.length()?;
     loop {
         match input.length()? {
@@ -159,7 +182,7 @@ pub(super) fn skip(input: &mut Input<'_>) -> Result<()> {
             SIGNED | UNSIGNED => input.length().map(drop)?,
             FLOAT => input.take(4).map(drop)?,
             DOUBLE => input.take(8).map(drop)?,
-            STRING => input.skip_string().map(drop)?,
+            STRING => read_string(input)?,
             _ => return Err(RdbError::Malformed(ERROR_CONTEXT)),
         }
     }

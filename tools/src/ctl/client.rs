@@ -317,6 +317,13 @@ impl Value {
         if let Value::Error(refusal) = self { Err(refusal.into()) } else { Ok(self) }
     }
 
+    /// Looks a name up in an array of names and values.
+    pub(super) fn field(&self, name: &str) -> Option<&Value> {
+        let Value::Array(items) = self else { return None };
+        let is_wanted = |key: &Value| matches!(key, Value::Text(text) if text == name.as_bytes());
+        items.as_chunks().0.iter().find(|[key, _]| is_wanted(key)).map(|[_, value]| value)
+    }
+
     pub fn bytes(self) -> Result<Vec<u8>> {
         if let Value::Text(bytes) = self.checked()? { Ok(bytes) } else { bail!(UNEXPECTED) }
     }

@@ -161,7 +161,16 @@ fn users_of(link: &mut Link) -> Result<Option<Vec<String>>> {
 
 /// Looks for what cannot be copied, other than keys.
 fn check_omissions(options: &Options, shards: &mut [Shard], target: Support) -> Result<()> {
-    let indexes = Indexes::read(&mut shards[0].connect()?).context("search indexes")?;
+    let mut source = shards[0].connect()?;
+    // PSYNC finds the aliases later, in the snapshot.
+    let candidates = (!options.scan).then(Default::default);
+    let indexes = Indexes::read(&mut source, candidates).context("search indexes")?;
+    if options.scan && !indexes.is_empty() && survey::has_command(&mut source, "FT.SYNDUMP")? {
+        eprintln!(
+            "warning: --scan cannot list spelling dictionaries, or the aliases of Redis. If you \
+             have any, create them at the target"
+        );
+    }
     let mut omissions = indexes.check(target);
     for shard in shards.iter_mut().filter(|_| options.scan) {
         omissions.extend(survey::beyond_dump(shard.connect()?).context(shard.name())?);
@@ -285,7 +294,12 @@ impl<W: Write> Migration<'_, W> {
 
     fn copy_indexes(&mut self, replay: &mut Replay) -> Result<()> {
         replay.settle()?;
-        let indexes = Indexes::read(&mut self.shards[0].connect()?).context("search indexes")?;
+        let mut candidates = self.feeds[0].take_alias_candidates();
+        if let Some(names) = &mut candidates {
+            names.extend(self.indexes.alias_names());
+        }
+        let source = &mut self.shards[0].connect()?;
+        let indexes = Indexes::read(source, candidates).context("search indexes")?;
         let omissions = replay.failover().retry(|target| indexes.copy(&self.indexes, target));
         indexes.changes(&self.indexes).iter().for_each(|it| self.report(&format!("index: {it}")));
         self.indexes = indexes;

@@ -56,7 +56,7 @@ pub struct Source {
     /// The outcome of decompression, if the file needed it.
     expansion: Option<rdb::Result<()>>,
     /// Known once the snapshot was read.
-    pub(super) search: SearchState,
+    pub(in crate::ctl) search: SearchState,
 }
 
 impl Source {

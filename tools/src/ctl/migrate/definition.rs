@@ -36,7 +36,7 @@ pub fn create_command(name: &[u8], info: &Value) -> CommandArgs {
     let mut args: CommandArgs = vec![b"FT.CREATE".into(), name.into()];
     for (field, option) in OPTIONS {
         let Some(value) =
-            get(info, "index_definition").and_then(|it| get(it, field)).or(get(info, field))
+            info.field("index_definition").and_then(|it| it.field(field)).or(info.field(field))
         else {
             continue;
         };
@@ -50,7 +50,7 @@ pub fn create_command(name: &[u8], info: &Value) -> CommandArgs {
         args.extend(flatten(value));
     }
     args.push(b"SCHEMA".into());
-    if let Some(Value::Array(all)) = get(info, "attributes").or(get(info, "fields")) {
+    if let Some(Value::Array(all)) = info.field("attributes").or(info.field("fields")) {
         all.iter().for_each(|it| add_field(&flatten(it), &mut args));
     }
     args
@@ -104,16 +104,6 @@ fn add_field(parts: &[Vec<u8>], args: &mut CommandArgs) {
             args.push(flag.replace('_', "").into());
         }
     }
-}
-
-fn get<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
-    let Value::Array(items) = map else { return None };
-    items
-        .as_chunks()
-        .0
-        .iter()
-        .find(|[key, _]| matches!(key, Value::Text(text) if text == name.as_bytes()))
-        .map(|[_, value]| value)
 }
 
 pub fn flatten(value: &Value) -> CommandArgs {

@@ -1,5 +1,6 @@
 //! The interface of the two ways to follow a shard.
 
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Result;
@@ -24,6 +25,12 @@ pub trait Feed {
 
     /// The writes so far, except those that expiry may have made.
     fn write_count(&self) -> u64;
+
+    /// The names seen since the last call that may be aliases of indexes. `None` if the feed
+    /// cannot see aliases.
+    fn take_alias_candidates(&mut self) -> Option<BTreeSet<Vec<u8>>> {
+        None
+    }
 
     /// Copies the data whose changes the feed does not see. The source accepts no writes by now.
     fn complete(&mut self, _: &mut Replay) -> Result<()> {

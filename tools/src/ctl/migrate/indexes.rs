@@ -1,13 +1,17 @@
 //! Copies the source's search indexes, with their aliases and synonyms.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 
 use super::definition::{CommandArgs, create_command, flatten};
-use crate::ctl::client::{Link, Refusal, Server, Value, unless_transient};
+use super::survey::{has_run, is_unknown_command};
+use crate::ctl::client::{Link, Server, Value, unless_transient};
 use crate::ctl::import::support::Support;
 use crate::ctl::indexes::create;
+
+/// Requests in flight while aliases are looked up.
+const PIPELINE_DEPTH: usize = 256;
 
 /// The definitions at one moment.
 #[derive(Default)]
@@ -22,7 +26,8 @@ pub struct Indexes {
 }
 
 impl Indexes {
-    pub fn read(source: &mut Link) -> Result<Indexes> {
+    /// Redis cannot list its aliases. `candidates` has their names among others, if they are known.
+    pub fn read(source: &mut Link, candidates: Option<BTreeSet<Vec<u8>>>) -> Result<Indexes> {
         let mut all = Indexes::default();
         for name in all.list(source, &[b"FT._LIST"])?.iter().flat_map(flatten) {
             let info = source.ask(&[b"FT.INFO", &name[..]])?;
@@ -32,19 +37,24 @@ impl Indexes {
         if all.schemas.is_empty() {
             return Ok(all);
         }
-        match all.list(source, &[b"FT._ALIASLIST"])? {
-            Some(pairs) => {
-                for [alias, index] in flatten(&pairs).as_chunks().0 {
-                    let command = vec![b"FT.ALIASUPDATE".into(), alias.clone(), index.clone()];
-                    all.aliases.insert(alias.clone(), command);
-                }
+        if let Some(pairs) = all.list(source, &[b"FT._ALIASLIST"])? {
+            for [alias, index] in flatten(&pairs).as_chunks().0 {
+                all.add_alias(alias, index);
             }
-            None if super::survey::has_run(source, ["ft.aliasadd", "ft.aliasupdate"])? => {
-                all.hidden.push("the aliases of indexes (repeat FT.ALIASADD afterwards)".into());
-            }
-            None => {}
+        } else if let Some(candidates) = candidates {
+            all.resolve_aliases(source, &Vec::from_iter(candidates))?;
+        } else if has_run(source, ["ft.aliasadd", "ft.aliasupdate"])? {
+            all.hidden.push("the aliases of indexes (repeat FT.ALIASADD afterwards)".into());
         }
         Ok(all)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.schemas.is_empty()
+    }
+
+    pub fn alias_names(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.aliases.keys().cloned()
     }
 
     /// Describes what a target would lack, without changing it.
@@ -86,6 +96,28 @@ impl Indexes {
         self.schemas.values().chain(self.aliases.values()).chain(&self.synonyms)
     }
 
+    fn add_alias(&mut self, alias: &[u8], index: &[u8]) {
+        let command = vec![b"FT.ALIASUPDATE".into(), alias.into(), index.into()];
+        self.aliases.insert(alias.into(), command);
+    }
+
+    /// FT.INFO of an alias names its index.
+    fn resolve_aliases(&mut self, source: &mut Link, candidates: &[Vec<u8>]) -> Result<()> {
+        for names in candidates.chunks(PIPELINE_DEPTH) {
+            names.iter().try_for_each(|name| source.send(&[b"FT.INFO", &name[..]]))?;
+            for name in names {
+                if let Ok(info) = unless_transient(source.read()?.checked())?
+                    && let Some(Value::Text(index)) = info.field("index_name")
+                    && index != name
+                    && self.schemas.contains_key(index)
+                {
+                    self.add_alias(name, index);
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn read_synonyms(&mut self, source: &mut Link, index: &[u8]) -> Result<()> {
         let Some(words) = self.list(source, &[b"FT.SYNDUMP", index])? else { return Ok(()) };
         let mut groups = BTreeMap::<_, CommandArgs>::new();
@@ -101,11 +133,11 @@ impl Indexes {
         Ok(())
     }
 
-    /// `None` if the source lacks or refuses the command. Redis has no error code for the former.
+    /// `None` if the source lacks or refuses the command.
     fn list(&mut self, source: &mut Link, args: &[&[u8]]) -> Result<Option<Value>> {
         source.send(args)?;
         match source.read()? {
-            Value::Error(Refusal(why)) if why.contains("unknown command") => {}
+            reply if is_unknown_command(&reply) => {}
             Value::Error(why) => {
                 self.hidden.push(format!("what {} lists ({why})", args[0].escape_ascii()))
             }

@@ -1,5 +1,6 @@
 //! Follows a source as a replica: replays the spooled snapshot, then the spooled stream.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
@@ -32,6 +33,7 @@ pub struct Psync {
     /// A replication id and an offset.
     goal: (Option<String>, u64),
     write_count: u64,
+    alias_candidates: BTreeSet<Vec<u8>>,
 }
 
 impl Psync {
@@ -40,17 +42,17 @@ impl Psync {
         spool: Arc<Mutex<Spool>>,
         (support, skips_dictionaries): (Support, bool),
     ) -> Psync {
-        let (sequence, checked, is_loaded, goal, write_count) = Default::default();
         Psync {
             shard,
             spool,
             support,
             skips_dictionaries,
-            sequence,
-            checked,
-            is_loaded,
-            goal,
-            write_count,
+            sequence: Sequence::default(),
+            checked: None,
+            is_loaded: false,
+            goal: (None, 0),
+            write_count: 0,
+            alias_candidates: BTreeSet::new(),
         }
     }
 
@@ -63,6 +65,7 @@ impl Psync {
         drop(spool);
         let (source, _) = self.checked.insert(snapshot);
         let count = replay.list_unsupported(source, &mut self.support, self.skips_dictionaries);
+        self.alias_candidates.append(&mut source.search.foreign_names);
         count.map(Some).context("the snapshot")
     }
 
@@ -112,6 +115,7 @@ impl Feed for Psync {
             if is_search(command)
                 || self.skips_dictionaries && self.support.lacks_dictionary(command)
             {
+                self.alias_candidates.extend(alias_in(command));
                 replay.skip(command);
                 Ok(())
             } else if has_all_keys {
@@ -155,6 +159,10 @@ impl Feed for Psync {
     fn write_count(&self) -> u64 {
         self.write_count
     }
+
+    fn take_alias_candidates(&mut self) -> Option<BTreeSet<Vec<u8>>> {
+        Some(std::mem::take(&mut self.alias_candidates))
+    }
 }
 
 /// Applies a command of one shard among several.
@@ -175,4 +183,10 @@ fn is_search(command: &Command<'_>) -> bool {
     let name = command.args.at(0).to_ascii_lowercase();
     let is_replayed = name.starts_with(b"ft.sug") || name.starts_with(b"ft.dict");
     !is_replayed && name.strip_prefix(b"_").unwrap_or(&name).starts_with(b"ft.")
+}
+
+/// The alias that a search command names, such as FT.ALIASUPDATE or FT._ALIASADDIFNX.
+fn alias_in(command: &Command<'_>) -> Option<Vec<u8>> {
+    let name = String::from_utf8_lossy(command.args.at(0)).to_lowercase();
+    command.args.iter_from(1).next().filter(|_| name.contains("alias")).map(Vec::from)
 }

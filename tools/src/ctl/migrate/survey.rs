@@ -42,12 +42,23 @@ pub fn beyond_dump(mut link: Link) -> Result<Vec<String>> {
     if has_run(&mut link, ["ft.dict", "ft.spellcheck"])? {
         omissions.push("spelling dictionaries (use FT.DICTDUMP and FT.DICTADD)".into());
     }
-    if has_run(&mut link, ["ts."])?
+    if has_command(&mut link, "TS.INFO")?
         && let Some(rule) = rules::find_any(link)?
     {
         omissions.push(format!("{rule}, and any others (use TS.INFO and TS.CREATERULE)"));
     }
     Ok(omissions)
+}
+
+/// Whether the source knows a command that needs arguments. COMMAND may be forbidden.
+pub fn has_command(link: &mut Link, name: &str) -> Result<bool> {
+    link.send(&[name])?;
+    Ok(!is_unknown_command(&link.read()?))
+}
+
+/// Redis has no error code for this.
+pub fn is_unknown_command(reply: &Value) -> bool {
+    matches!(reply, Value::Error(Refusal(why)) if why.contains("unknown command"))
 }
 
 /// Whether the source has counted a command that begins with one of `prefixes`.
