@@ -261,6 +261,35 @@ fn documents_filters_and_indexes_reach_a_restarted_target() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn target_without_search_stops_the_mirror_when_an_index_appears() {
+    let (mut source, (redis, mut target)) = (Source::start(), start_redis());
+    let tool = mirror(&source, redis.address(), "");
+    tool.await_line("following");
+    source.run("SET k v; FT.CREATE i SCHEMA t TEXT");
+    tool.ends(2, "refuses FT.CREATE \"i\"");
+    converse(&mut target, "FLUSHALL");
+    mirror(&source, redis.address(), "").ends(2, "refuses FT.CREATE \"i\"");
+    converse(&mut target, "DBSIZE => 0");
+}
+
+#[test]
+fn waiver_leaves_out_only_the_refused_index() {
+    let mut source = Source::start();
+    let server = source.site.start("target", "").unwrap();
+    let target = &mut server.client().unwrap();
+    converse(target, "ACL SETUSER u on >p +@all ~d:* ~quoring-ctl:*");
+    source.run("HSET d:1 t x; FT.CREATE a PREFIX 1 secret: SCHEMA t TEXT");
+    mirror(&source, server.address(), "--user u --password p").ends(2, "refuses FT.CREATE \"a\"");
+    let tool = mirror(&source, server.address(), "--user u --password p --skip-unsupported");
+    tool.await_line("following");
+    source.run("FT.CREATE b PREFIX 1 d: SCHEMA t TEXT");
+    source.run("FT.CREATE c TEMPORARY 900 PREFIX 1 d: SCHEMA t TEXT; ARCHIVE MARK mirror-cut-over");
+    tool.ends(0, "; 0 needed repair");
+    converse(target, "FT._LIST => b c; FT.SEARCH b x NOCONTENT => 1 d:1");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn mirror_does_not_cut_over_while_a_client_writes() {
     let (mut source, (redis, _target)) = (Source::start(), start_redis());
     let (mut writer, is_done) =

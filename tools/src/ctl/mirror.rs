@@ -3,7 +3,7 @@
 //! The mirror holds the data in memory. Each new connection begins with a *resync*, which rewrites
 //! the keys that differ. So no command is ever repeated, and no position has to survive a crash.
 //!
-//! - `shadow`: the data in memory. `edits`: effects as commands.
+//! - `shadow`: the data in memory. `edits`: effects as commands. `indexes`: search definitions.
 //! - `resync`: compares and repairs. `support`: what the target can store.
 //! - `target`: the connection, with transactions that a marker key fences.
 //!
@@ -11,6 +11,7 @@
 //! cut. A seal is the cut at which a promoted standby took over.
 
 mod edits;
+mod indexes;
 mod resync;
 mod shadow;
 mod support;
@@ -29,6 +30,7 @@ use archive::standby::role::Role;
 use engine::effect::decode::{Change, Decoder};
 use engine::system::Section;
 use engine::value::stream::Edit;
+use indexes::Indexes;
 use shadow::Shadow;
 use storage::archive::random_hasher;
 use target::Target;
@@ -41,7 +43,6 @@ use super::changes::source::{
     Next, POLL, RETRY_PAUSE_MAX, Source, Tail, describe_seal, is_gap, is_split,
 };
 use super::client::{Refusal, Server, is_transient};
-use super::indexes;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// A source that takes writes uploads within this time, with the default `archive-every`.
@@ -61,7 +62,8 @@ pub struct Options {
     /// Do not compare all keys at the cut-over
     #[arg(long)]
     no_verify: bool,
-    /// Leave out the types, hash field TTLs, databases and libraries that the target cannot store
+    /// Leave out the types, hash field TTLs, databases, libraries and indexes that the target
+    /// cannot store
     #[arg(long)]
     skip_unsupported: bool,
 }
@@ -71,6 +73,7 @@ struct Mirror<'a> {
     server: &'a Server,
     source: Source,
     target: Target,
+    indexes: Indexes,
     /// Only a base of this cut or a later one avoids the last gap.
     base_cut_min: u64,
     /// The cut-over mark has been applied.
@@ -89,8 +92,16 @@ fn mirror(options: &Options, server: &Server, out: &mut dyn Write) -> Result<boo
     let target = Target::connect(server, &catalogue.cluster, options.skip_unsupported)?;
     let retries = !options.source_is_down;
     let source = Source { store, data_id: catalogue.cluster, retries, ignores_seal: false };
-    let mut mirror =
-        Mirror { options, server, source, target, base_cut_min: 0, has_reached_mark: false, out };
+    let mut mirror = Mirror {
+        options,
+        server,
+        source,
+        target,
+        indexes: Indexes::new(options.skip_unsupported),
+        base_cut_min: 0,
+        has_reached_mark: false,
+        out,
+    };
     loop {
         match mirror.load().and_then(|(shadow, tail)| mirror.serve(shadow, tail)) {
             Ok(Some(is_finished)) => return Ok(is_finished),
@@ -176,6 +187,7 @@ impl Mirror<'_> {
         shadow
             .entries()
             .try_for_each(|(db, it)| self.target.support.should_copy(db, it).map(drop))?;
+        self.check_indexes(shadow)?;
         self.target.commit(None)?;
         self.report("comparing and copying")?;
         let count = resync::run(shadow, &mut self.target)?;
@@ -208,6 +220,7 @@ impl Mirror<'_> {
             let began = Instant::now();
             shadow.write_dirty(&mut self.target)?;
             self.target.commit(Some(tail.point))?;
+            self.check_indexes(shadow)?;
             commit_at = Instant::now() + began.elapsed();
             if began >= report_at {
                 let time_ms = tail.point.time_ms;
@@ -246,20 +259,22 @@ impl Mirror<'_> {
             self.report(&format!("verified all keys; {count} needed repair"))?;
         }
         self.check_mark(CUTS_AFTER_MARK)?;
-        if let Some(records) = shadow.records()
-            && let Err(error) = indexes::restore(records, self.server, &mut self.out)
-        {
-            ensure!(
-                self.options.skip_unsupported,
-                "{error:#}. There was no cut-over; --skip-unsupported leaves the indexes out"
-            );
-            self.report(&format!("search indexes are NOT COPIED: {error:#}"))?;
+        if let Some(records) = shadow.records() {
+            self.indexes.create(records, &mut self.target.link, self.out)?;
         }
         self.target.release()?;
         self.report(&format!(
             "the target has the state of {}; move the clients",
             utc(tail.point.time_ms)
         ))
+    }
+
+    fn check_indexes(&mut self, shadow: &mut Shadow) -> Result<()> {
+        if let Some(records) = shadow.records().filter(|_| shadow.has_unchecked_indexes) {
+            self.indexes.check(records, &mut self.target.link)?;
+        }
+        shadow.has_unchecked_indexes = false;
+        Ok(())
     }
 
     /// A standby's archive lacks the primary's last writes, whatever its marks say.

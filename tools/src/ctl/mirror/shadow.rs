@@ -32,6 +32,7 @@ pub struct Shadow {
     /// By database: the keys that must be rewritten or deleted.
     dirty: [BTreeSet<Vec<u8>>; DATABASE_COUNT],
     are_libraries_dirty: bool,
+    pub has_unchecked_indexes: bool,
     /// A random list element, which clients cannot have stored.
     placeholder: String,
 }
@@ -46,7 +47,14 @@ impl Shadow {
         restored.into_iter().for_each(|shard| shards.put(shard));
         let placeholder = format!("{MARKER}:{:x}{:x}", shards.hash(b"0"), shards.hash(b"1"));
         let (settings, dirty) = Default::default();
-        Shadow { shards, settings, dirty, are_libraries_dirty: false, placeholder }
+        Shadow {
+            shards,
+            settings,
+            dirty,
+            are_libraries_dirty: false,
+            has_unchecked_indexes: true,
+            placeholder,
+        }
     }
 
     pub fn entries(&self) -> impl Iterator<Item = (u16, &Entry)> {
@@ -67,7 +75,9 @@ impl Shadow {
         for effect in Decoder::new(&entry.effects) {
             let effect @ Effect { db, key, change } = effect?;
             match change {
-                Change::System(_) if db == Section::Indexes as u16 => {}
+                Change::System(_) if db == Section::Indexes as u16 => {
+                    self.has_unchecked_indexes = true;
+                }
                 Change::System(_) if db == Section::Libraries as u16 => {
                     self.are_libraries_dirty = true;
                 }
