@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::client::{CLOSED, Server, command};
-use super::members::Addresses;
+use super::client::{CLOSED, Link, Server, command};
+use super::members::{Addresses, node_of};
 use super::nodes::tell;
 use super::operator::require_consent;
 use super::rules;
-use super::status::Info;
+use super::status::{Info, bytes};
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// A request that has not appeared by then was lost in a restart or failover.
@@ -25,7 +25,8 @@ pub struct Options {
     /// Time to wait for every node to finish the split
     #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
     wait: u64,
-    /// Split even a standby, or shards whose compaction rules would then span spread leaders
+    /// Split even a standby, shards whose compaction rules would then span spread leaders, or nodes
+    /// that lack the memory for a second copy of their search indexes
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -45,6 +46,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
     if !has_count(&before) {
         if !options.yes {
             check_harmless(server, &info, count)?;
+            check_index_memory(options, server, &info, is_member)?;
         }
         let sent = tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink());
         sent.map_err(|why| match format!("{why:#}").contains(CLOSED) {
@@ -112,6 +114,44 @@ fn check_harmless(server: &Server, info: &Info, count: u16) -> Result<()> {
         rules::check_within_shards(server, info, count.into())?;
     }
     Ok(())
+}
+
+/// An online split builds the new shards' search indexes beside the old ones.
+fn check_index_memory(
+    options: &Options,
+    seed: &Server,
+    info: &Info,
+    is_member: bool,
+) -> Result<()> {
+    if !info.number("shards").is_ok_and(|it| u64::from(options.shards).is_multiple_of(it)) {
+        return Ok(());
+    }
+    let nodes = if is_member {
+        let list = command(seed, &["NODES"])?;
+        options.addresses.survey((seed, info), &list).into_values().flatten().collect()
+    } else {
+        vec![(Link::open(seed)?, info.clone())]
+    };
+    match nodes.into_iter().find_map(|(link, info)| index_shortage(link, &info)) {
+        Some(shortage) => require_consent(false, &shortage),
+        None => Ok(()),
+    }
+}
+
+fn index_shortage(mut node: Link, info: &Info) -> Option<String> {
+    let number = |name| info.number(name).ok();
+    let search = Info::parse(&node.ask(&["INFO", "search"]).ok()?.text().ok()?);
+    let needed = search.number("search_used_memory_bytes").ok()?;
+    let free = number("total_system_memory")
+        .filter(|it| *it > 0)?
+        .saturating_sub(number("used_memory_rss")?);
+    (needed > free).then(|| {
+        let [needed, free] = [needed, free].map(bytes);
+        format!(
+            "the split needs {needed} of memory for search indexes, and node {} has {free} left",
+            node_of(info)
+        )
+    })
 }
 
 fn describe_progress(state: &str) -> Option<String> {
