@@ -29,8 +29,25 @@ fn to_resp<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<String> {
     }
 }
 
-/// Relays to a server, and answers the FT commands as MemoryDB does.
+fn reply_of(words: &str) -> Option<Vec<u8>> {
+    to_resp(&mut words.split(' ')).map(String::into_bytes)
+}
+
+/// Answers the FT commands as MemoryDB does.
 fn memorydb(info: Arc<Mutex<String>>, to: SocketAddr) -> SocketAddr {
+    relay(to, move |args| match args[0] {
+        b"FT._LIST" => reply_of("[ i ]"),
+        b"FT._ALIASLIST" => reply_of("[ a i ]"),
+        b"FT.INFO" => reply_of(&info.lock().unwrap()),
+        _ => None,
+    })
+}
+
+/// Relays to a server the requests for which `answer` has no reply.
+fn relay(
+    to: SocketAddr,
+    answer: impl Fn(&[&[u8]]) -> Option<Vec<u8>> + Clone + Send + 'static,
+) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let serve = move |client: TcpStream| -> anyhow::Result<()> {
@@ -41,18 +58,13 @@ fn memorydb(info: Arc<Mutex<String>>, to: SocketAddr) -> SocketAddr {
         loop {
             let args = read_value(&mut requests)?.items()?.into_iter();
             let args = Vec::from_iter(args.map(|it| it.bytes().unwrap()));
-            let reply = match &args[0][..] {
-                b"FT._LIST" => "[ i ]".into(),
-                b"FT._ALIASLIST" => "[ a i ]".into(),
-                b"FT.INFO" => info.lock().unwrap().clone(),
-                _ => {
-                    let mut request = Vec::new();
-                    encode(&mut request, &args);
-                    server.write_all(&request)?;
-                    continue;
-                }
-            };
-            (&client).write_all(to_resp(&mut reply.split(' ')).unwrap().as_bytes())?;
+            if let Some(reply) = answer(&Vec::from_iter(args.iter().map(Vec::as_slice))) {
+                (&client).write_all(&reply)?;
+            } else {
+                let mut request = Vec::new();
+                encode(&mut request, &args);
+                server.write_all(&request)?;
+            }
         }
     };
     std::thread::spawn(move || {
@@ -87,6 +99,36 @@ fn migration_copies_the_indexes_of_memorydb_or_stops_before_the_pause() {
     Migration::start(from, to, &format!("{flags} --skip-unsupported")).ends(0, "NOT COPIED");
 }
 
+/// The id of `ft_index0`, and the number before the count of indexes.
+const REDIS_INDEXES: &[u8] = b"\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x17\x02\x01";
+
+#[test]
+#[ignore = "needs redis-server"]
+fn migration_finds_the_aliases_of_redis_in_its_snapshot_and_stream() {
+    let (mut redis, mut target) = (Redis::start(""), Target::start());
+    converse(&mut redis.client, "SET k v");
+    let info = redis.client.run("INFO replication").unwrap().flat();
+    let state = b"\x02\x01\x05\x02i\0\x05\x02t\0\x05\x06saved\0\x05\x08deleted\0\0";
+    let snapshot = file_of(&[b"\xf7\x81", REDIS_INDEXES, state].concat());
+    let id = &info.split_once("master_replid:").unwrap().1[..40];
+    let mut psync = format!("+FULLRESYNC {id} 0\r\n${}\r\n", snapshot.len()).into_bytes();
+    psync.extend(snapshot);
+    encode(&mut psync, &["FT._ALIASADDIFNX", "streamed", "i"]);
+    encode(&mut psync, &["SET", "k", "v"]);
+    let from = relay(redis.address, move |args| match args {
+        [b"PSYNC", ..] => Some(psync.clone()),
+        [b"FT._LIST"] => reply_of("[ i ]"),
+        [b"FT.INFO", b"i" | b"saved" | b"streamed"] => reply_of(MEMORYDB_INFO),
+        [b"FT.INFO", _] => Some(b"-Unknown index name\r\n".into()),
+        _ => None,
+    });
+    let migration = Migration::following(from, target.server.address(), "");
+    target.client.await_reply("GET k", "v").unwrap();
+    migration.ask_for_cut_over();
+    migration.ends(0, "move the clients");
+    converse(&mut target.client, "FT._ALIASLIST => saved i streamed i");
+}
+
 #[test]
 fn scan_refuses_what_dump_does_not_carry() {
     let (mut source, target) = (Target::start(), Target::start());
@@ -95,6 +137,7 @@ fn scan_refuses_what_dump_does_not_carry() {
     converse(&mut source.client, "FT.DICTADD d word => 1");
     Migration::start(from, to, "--scan").ends(2, "cannot copy spelling dictionaries");
     converse(&mut source.client, "TS.CREATE a; TS.CREATE b; TS.CREATERULE a b AGGREGATION sum 9");
+    converse(&mut source.client, "CONFIG RESETSTAT");
     Migration::start(from, to, "--scan").ends(2, "the compaction rule from \"a\"");
 }
 
@@ -130,14 +173,45 @@ fn files_of_export_and_sync_carry_the_indexes() {
 #[test]
 fn file_with_the_indexes_of_a_module_needs_a_waiver() {
     let target = Target::start();
-    // The ids of `ft_index0` and `Vk-Search`, and the numbers before the count of indexes.
-    for start in [
-        &b"\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x17\x02\x01"[..],
-        b"\x56\x4f\x92\x79\xaa\xdc\x84\x01\x02\x02\x02\x01",
-    ] {
+    // The second is the id of `Vk-Search`, and its numbers before the count.
+    for start in [REDIS_INDEXES, b"\x56\x4f\x92\x79\xaa\xdc\x84\x01\x02\x02\x02\x01"] {
         let file = |count| file_of(&[b"\xf7\x81", start, &[2, count, 0]].concat());
         target.import(&file(0), &[], 0, "imported 0 keys");
         target.import(&file(1), &[], 1, "search indexes of Redis or Valkey");
         target.import(&file(1), &["--skip-unsupported"], 0, "imported 0 keys");
     }
+}
+
+#[test]
+fn split_needs_memory_for_a_second_copy_of_the_indexes() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--cores 1 --shards 1").unwrap();
+    let client = &mut server.client().unwrap();
+    let info = format!("{}\r\ntotal_system_memory:1\r\n", client.run("INFO").unwrap().flat());
+    let full = relay(server.address(), move |args| {
+        (args == [b"INFO"]).then(|| format!("${}\r\n{info}\r\n", info.len()).into_bytes())
+    });
+    site.ctl(&format!("split --shards 2 --at {full}"), true);
+    converse(client, "FT.CREATE i SCHEMA t TEXT; HSET k t hut; FT.SEARCH i hut NOCONTENT => 1 k");
+    let said = site.ctl(&format!("split --shards 4 --at {full}"), false);
+    assert!(said.contains("of memory for search indexes"), "{said}");
+    site.ctl(&format!("split --shards 4 --at {full} --yes"), true);
+}
+
+#[test]
+fn mirror_lets_redis_index_its_documents_with_their_synonyms() {
+    let (site, target) = (Site::new().unwrap(), Target::start());
+    let source = site.start("data", "--archive @archive --archive-every 1s").unwrap();
+    converse(&mut source.client().unwrap(), "FT.CREATE i SCHEMA t TEXT; FT.SYNUPDATE i g hut");
+    site.run(&source, "archive mark @archive mirror-cut-over", true);
+    let states = Arc::new(Mutex::new(vec!["[ indexing 0 ]", "[ indexing 1 ]", "[ indexing 1 ]"]));
+    let unread = states.clone();
+    let redis = relay(target.server.address(), move |args| match args {
+        [b"FT.INFO", b"i"] => reply_of(states.lock().unwrap().pop()?),
+        [b"FT.SYNUPDATE", _, _, b"SKIPINITIALSCAN", ..] => Some(b"-ERR documents exist\r\n".into()),
+        _ => None,
+    });
+    site.ctl(&format!("mirror @archive --at {redis}"), true);
+    assert!(unread.lock().unwrap().is_empty());
+    converse(&mut target.server.client().unwrap(), "FT.SYNDUMP i => hut g");
 }
