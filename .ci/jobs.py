@@ -225,7 +225,8 @@ SOAK = [
     Job(
         "release files",
         COMPUTE,
-        f"QUORING_BINARIES={BIN} tools/package/release {LOGS}/artifacts",
+        f"DPKG_DEB_COMPRESSOR_LEVEL=0 QUORING_BINARIES={BIN} "
+        f"tools/package/release {LOGS}/artifacts",
         [RELEASE, DEBUG],
     ),
     Job("workflows", INSTALL, ".ci/workflows"),
