@@ -18,7 +18,7 @@ use super::lane::{Batch, Lane, SOURCE_IS_STANDBY, UPGRADE};
 use super::load::Load;
 use super::progress::{NOT_JOINED, Progress, Stage};
 use super::role::{Standby, history};
-use super::source_role::is_standby;
+use super::source_role::{SourceRole, source_role};
 use super::split::{awaits_split, followed_count, next_split, skip_to_split};
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Point};
@@ -261,11 +261,25 @@ impl Follower {
             }
             // A standby's archive never finishes loading, so it must not replace readable data.
             let is_readable = is_unadopted && progress.history != history || is_switching(progress);
-            if is_readable && is_standby(store, &catalogue, is_switching(progress))? {
-                return Err(NOT_PROMOTED.into());
-            }
+            let read_role = || source_role(store, &catalogue, is_switching(progress));
+            let has_last_writes = match is_readable.then(read_role).transpose()? {
+                None | Some(SourceRole::Primary) => false,
+                // It has all the data, and stays a standby until this one is promoted.
+                Some(SourceRole::Demoted(id)) if Some(id) == role.awaited_switch() => {
+                    progress.stage == Stage::Follow && progress.token.is_some_and(|it| it.id == id)
+                }
+                Some(_) => return Err(NOT_PROMOTED.into()),
+            };
             let is_in_gap = gap.is_some();
             match self.plan_after(store, &catalogue, gap, input)? {
+                // The gap has no writes of this shard. The source may already follow it, and must
+                // not see it emptied.
+                Some(plan) if has_last_writes && plan.images.len() == input.shard_count => {
+                    lane.progress.cursor = Cursor::from_base(&plan.base);
+                    lane.progress.reach = progress.reach.max(lane.progress.cursor.cut);
+                    lane.close_batch(None);
+                    continue;
+                }
                 Some(plan) if plan.images.len() == input.shard_count => {
                     self.load = Some(Load::begin(lane, &plan, history, input))
                 }

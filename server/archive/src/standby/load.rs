@@ -98,7 +98,7 @@ impl Load {
         let Some(Values { system, upstream, .. }) = self.values.take() else { return };
         // A gap may have taken the entry with the token that a switch awaits. The token of any
         // other switch may be older than the checkpoint's data.
-        let awaited_id = input.role.switch.filter(|it| !it.is_cancelled).map(|it| it.id);
+        let awaited_id = input.role.awaited_switch();
         let token = upstream.and_then(|position| Progress::decode(&position)?.token);
         lane.progress.token = token.filter(|token| Some(token.id) == awaited_id);
         if self.shard != 0 {

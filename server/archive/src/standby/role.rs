@@ -119,6 +119,11 @@ impl Standby {
         self.until_ms.is_some() || self.until_cut.is_some()
     }
 
+    /// The id of the switch whose token this standby awaits.
+    pub(super) fn awaited_switch(&self) -> Option<u64> {
+        self.switch.filter(|it| !it.is_cancelled).map(|it| it.id)
+    }
+
     /// Ends an unfinished promotion.
     pub fn resumed(&self) -> Standby {
         let switch = self.switch.map(|switch| Switch { is_cancelled: true, ..switch });

@@ -7,7 +7,8 @@ use engine::effect::relay::UPSTREAM;
 use engine::hash::Hasher64;
 use engine::system::{SYSTEM_SHARD, Section};
 
-use super::role::{RECORD, Role};
+use super::progress::Progress;
+use super::role::{RECORD, Role, Token};
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, log_name};
 use crate::failure::Loss;
@@ -15,33 +16,51 @@ use crate::limits::ROLE_OBJECTS_MAX;
 use crate::object::{self, Kind, Record};
 use crate::store::ObjectStore;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SourceRole {
+    Primary,
+    /// A standby since the switch with this id.
+    Demoted(u64),
+    Standby,
+}
+
+impl SourceRole {
+    fn of(role: &Role) -> SourceRole {
+        role.standby().map_or(SourceRole::Primary, |it| SourceRole::with_token(it.handover))
+    }
+
+    fn with_token(token: Option<Token>) -> SourceRole {
+        token.map_or(SourceRole::Standby, |token| SourceRole::Demoted(token.id))
+    }
+}
+
 /// The newest entry with evidence decides. A thorough search goes back to the newest base, which
 /// always has the role. Otherwise a source that has long been idle counts as a primary.
-pub fn is_standby(
+pub fn source_role(
     store: &dyn ObjectStore,
     catalogue: &Catalogue,
     is_thorough: bool,
-) -> Result<bool> {
+) -> Result<SourceRole> {
     let base = catalogue.bases.last().filter(|_| is_thorough);
     let count =
         base.map_or(ROLE_OBJECTS_MAX, |it| (catalogue.object - it.first_object) as usize + 1);
     for name in (0..=catalogue.object).rev().take(count).map(log_name) {
         let Some(bytes) = store.get(&name, None)? else { break };
-        if let Some(is_standby) = judge(&object::body(&name, &bytes)?) {
-            return Ok(is_standby);
+        if let Some(role) = judge(&object::body(&name, &bytes)?) {
+            return Ok(role);
         }
     }
-    base.map_or(Ok(false), |base| judge_base(store, base))
+    base.map_or(Ok(SourceRole::Primary), |base| judge_base(store, base))
 }
 
 /// The first shard's image begins with the system records, and may end with later entries.
-fn judge_base(store: &dyn ObjectStore, base: &Base) -> Result<bool> {
+fn judge_base(store: &dyn ObjectStore, base: &Base) -> Result<SourceRole> {
     let image = base.fetch_images(store)?.into_iter().next().unwrap_or_default();
     let fetch = |name: &String| object::body(name, &store.require(name)?);
     for name in image.parts.iter().rev().filter(|_| image.increment_bytes > 0) {
         let body = fetch(name)?;
         match (judge(&body), Record::take(&mut &body[..])) {
-            (Some(is_standby), _) => return Ok(is_standby),
+            (Some(role), _) => return Ok(role),
             (_, Some(record)) if record.kind != Kind::Entry => break,
             _ => {}
         }
@@ -58,19 +77,22 @@ fn judge_base(store: &dyn ObjectStore, base: &Base) -> Result<bool> {
             }
         }
     }
-    Ok(Role::of(&values.system).is_some_and(|role| role.standby().is_some()))
+    Ok(SourceRole::of(&Role::of(&values.system).unwrap_or_default()))
 }
 
-fn judge(mut body: &[u8]) -> Option<bool> {
+fn judge(mut body: &[u8]) -> Option<SourceRole> {
     let (mut by_first_shard, mut has_own_writes) = (None, false);
     while let Some(Record { kind: Kind::Entry, shard, bytes, .. }) = Record::take(&mut body) {
         let (mut verdict, mut has_writes) = (None, false);
         for effect in Decoder::new(bytes).map_while(|effect| effect.ok()) {
             let is_role = effect.db == Section::Settings as u16 && effect.key == RECORD;
             match effect.change {
-                Change::System(Some(_)) if effect.db == UPSTREAM => verdict = Some(true),
+                Change::System(Some(position)) if effect.db == UPSTREAM => {
+                    let token = Progress::decode(position).and_then(|it| it.token);
+                    verdict = Some(SourceRole::with_token(token))
+                }
                 Change::System(Some(role)) if is_role => {
-                    verdict = Some(Role::decode(role).standby().is_some())
+                    verdict = Some(SourceRole::of(&Role::decode(role)))
                 }
                 Change::System(_) | Change::Cut { .. } => {}
                 _ => has_writes = true,
@@ -81,7 +103,7 @@ fn judge(mut body: &[u8]) -> Option<bool> {
             by_first_shard = verdict.or(by_first_shard);
         }
     }
-    by_first_shard.or(has_own_writes.then_some(false))
+    by_first_shard.or(has_own_writes.then_some(SourceRole::Primary))
 }
 
 #[cfg(test)]
@@ -131,7 +153,7 @@ mod tests {
 
             let catalogue = Catalogue { object: 200, bases: vec![base], ..Catalogue::default() };
             assert_eq!(
-                is_standby(&store, &catalogue, true),
+                source_role(&store, &catalogue, true).map(|it| it == SourceRole::Standby),
                 Ok(was_standby == changed_in.is_none())
             );
         }

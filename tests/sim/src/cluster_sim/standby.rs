@@ -430,10 +430,7 @@ mod tests {
 
     use super::*;
 
-    /// The standby's archive is damaged at the point from which the old primary is to follow it.
-    /// With `has_new_base`, a base lies beyond the damage.
-    fn cancel_switch_at_gap(has_new_base: bool) -> Result<(), String> {
-        let base_every_ms = if has_new_base { 300 } else { u64::MAX };
+    fn pair_without_faults(base_every_ms: u64) -> Result<Pair, String> {
         let is_fit = |plan: &Plan| {
             [plan.seed, plan.seed ^ STANDBY_SEED].into_iter().all(|seed| {
                 let settings = super::super::archives::settings(&Plan { seed, ..*plan });
@@ -444,8 +441,13 @@ mod tests {
         let plan =
             (0..).map(super::super::planted::plan).find(is_fit).expect("the range is endless");
         let plan = Plan { nodes: 3, kinds: 0, archives: true, operations: 0, ..plan };
-        let mut pair = Pair::new(plan)?;
+        let pair = Pair::new(plan)?;
         [&pair.primary, &pair.standby].into_iter().for_each(|it| it.hosts.store().end_faults());
+        Ok(pair)
+    }
+
+    /// Drives a switch up to the demotion, and returns that order.
+    fn prepare_switch(pair: &mut Pair) -> Result<Role, String> {
         let demotion = OnceCell::new();
         pair.drive_to_completion(
             &|standby, primary| match promotion::planned(standby, primary)? {
@@ -456,7 +458,14 @@ mod tests {
                 step => Ok(step),
             },
         )?;
-        let demotion = demotion.into_inner().ok_or("no demotion")?;
+        demotion.into_inner().ok_or("no demotion".into())
+    }
+
+    /// The standby's archive is damaged at the point from which the old primary is to follow it.
+    /// With `has_new_base`, a base lies beyond the damage.
+    fn cancel_switch_at_gap(has_new_base: bool) -> Result<(), String> {
+        let mut pair = pair_without_faults(if has_new_base { 300 } else { u64::MAX })?;
+        let demotion = prepare_switch(&mut pair)?;
         let token = demotion.standby().and_then(|it| it.handover).ok_or("no token")?;
         (0..300).try_for_each(|_| pair.tick())?;
         pair.standby.hosts.store().inner.objects().insert(log_name(token.object), vec![0; 99]);
@@ -474,6 +483,41 @@ mod tests {
         [false, true].into_iter().try_for_each(cancel_switch_at_gap).unwrap();
         let found = ExtraFault::DemotedReloads.plant_in(|| cancel_switch_at_gap(true));
         assert!(found.unwrap_err().contains("given up its data"));
+    }
+
+    /// The primary's archive is damaged from `delay_ticks` after its demotion, until a later base.
+    fn switch_back_across_gap(delay_ticks: u64) -> Result<(), String> {
+        let mut pair = pair_without_faults(300)?;
+        pair.switch()?;
+        let demotion = prepare_switch(&mut pair)?;
+        let (leader, _) = status(&pair.primary).ok_or("no leader")?;
+        pair.primary.add_to_all(leader, || QueuedInput::Role(demotion.clone()));
+        (0..delay_ticks).try_for_each(|_| pair.tick())?;
+        let positions = |pair: &Pair| status(&pair.standby).map_or(Vec::new(), |it| it.1.shards);
+        assert!(positions(&pair).iter().any(|(_, it)| it.token.is_some()));
+
+        let newest = |pair: &Pair| Catalogue::newest_number(&pair.primary.hosts.store().inner);
+        let lost = newest(&pair)?.ok_or("no archive")? + 1;
+        pair.now_ns += 1000 * TICK_NS;
+        pair.primary.run_to(pair.now_ns)?;
+        assert!(newest(&pair)? > Some(lost));
+        pair.primary.hosts.store().inner.objects().insert(log_name(lost), vec![0; 99]);
+        (0..300).try_for_each(|_| pair.tick())?;
+        assert!(positions(&pair).iter().all(|(_, it)| it.cursor.cut_object > lost));
+        pair.switch()?;
+        (0..300).try_for_each(|_| pair.tick())?;
+        assert_eq!(status(&pair.standby).ok_or("no leader")?.1.error, None);
+        pair.primary.check_history()
+    }
+
+    #[test]
+    fn shards_with_an_earlier_token_cross_a_gap_during_a_switch() {
+        switch_back_across_gap(0).unwrap();
+    }
+
+    #[test]
+    fn shards_with_the_awaited_token_cross_a_gap_during_a_switch() {
+        switch_back_across_gap(300).unwrap();
     }
 
     #[test]
