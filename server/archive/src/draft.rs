@@ -91,6 +91,9 @@ impl Draft {
 
     /// Entries that other nodes have stored are left out.
     pub fn skip_stored(&mut self, stored: &Catalogue) {
+        // Another node may have stored the skipped entries, or recorded their gap itself.
+        let mut positions = self.head.catalogue.shards.iter().zip(&stored.shards);
+        self.has_gap &= positions.any(|(own, stored)| own.index > stored.index);
         self.head.catalogue.advance_to(stored);
         // A backfill request is named after it, and is deleted if it precedes the newest base.
         self.head.catalogue.object = stored.object + 1;
@@ -341,10 +344,9 @@ mod tests {
     use crate::node::Policy;
     use crate::store::MemoryStore;
 
-    #[test]
-    fn backfill_request_of_an_old_draft_follows_the_newest_object() {
+    fn input() -> StepInput {
         let (parent, copy_id) = Default::default();
-        let input = StepInput {
+        StepInput {
             cluster: 1,
             shard_count: 1,
             is_grouped: true,
@@ -357,7 +359,24 @@ mod tests {
             unix_ms: 0,
             nonce: 0,
             split: None,
+        }
+    }
+
+    #[test]
+    fn skipped_entries_are_a_gap_only_if_no_other_node_has_stored_them() {
+        let has_gap = |index| {
+            let mut draft = Draft::new(None, &input());
+            draft.head.catalogue.shards[0].index = 7;
+            let shards = vec![Position { index, ..Position::default() }];
+            draft.skip_stored(&Catalogue { shards, ..Catalogue::default() });
+            draft.has_gap
         };
+        assert_eq!([6, 7, 8].map(has_gap), [true, false, false]);
+    }
+
+    #[test]
+    fn backfill_request_of_an_old_draft_follows_the_newest_object() {
+        let input = input();
         let (mut draft, store) = (Draft::new(None, &input), MemoryStore::default());
         draft.skip_stored(&Catalogue { object: 8, ..draft.head.catalogue.clone() });
         Backfill::request(&store, &draft.head.catalogue, 0, &input, &Peers::default()).unwrap();

@@ -140,10 +140,13 @@ impl Archiver {
             newest if newest == stored_number => {}
             Some(number) if Some(number) > stored_number => {
                 let newest = Catalogue::fetch_newest(store, number)?.continued_by(input)?;
+                let has_other_shards = newest.shards.len() != input.shard_count;
                 // A replaced (remounted) store may lack entries that the draft has skipped.
                 let mut before = self.stored.iter().flat_map(|it| &it.shards).zip(&newest.shards);
-                let has_other_shards = newest.shards.len() != input.shard_count;
-                match has_other_shards || before.any(|(before, new)| new.index < before.index) {
+                let is_replaced = before.any(|(before, new)| new.index < before.index);
+                // The draft of an empty archive has skipped entries that this one needs.
+                let has_begun = self.stored.is_none() && newest.is_whole();
+                match has_other_shards || is_replaced || has_begun {
                     true => self.reset(),
                     false => self.set_stored(newest),
                 }
