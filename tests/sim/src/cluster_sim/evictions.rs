@@ -18,8 +18,13 @@ use crate::sim::node::Node;
 pub(super) struct Evictions(BTreeMap<(usize, u16), (u64, usize)>);
 
 impl World {
-    /// Call after each turn of the core.
-    pub(super) fn check_evictions(&mut self, machine: usize, core: u16) -> Result<(), String> {
+    /// Call after each turn of the core, with its `maxmemory` before that turn.
+    pub(super) fn check_evictions(
+        &mut self,
+        machine: usize,
+        core: u16,
+        limit_before: u64,
+    ) -> Result<(), String> {
         let host = &self.machines[machine];
         let Some(node) = host.node().filter(|_| Feature::Eviction.is_selected()) else {
             return Ok(());
@@ -39,8 +44,12 @@ impl World {
         if !has_evicted || node.shard_count() != Some(host.shards().into()) {
             return Ok(());
         }
+        // CONFIG SET may have raised the limit later in the turn.
+        let limit_after = node.core(core).see().config().maxmemory_bytes;
+        let limit_bytes =
+            if limit_before == 0 { limit_after } else { limit_before.min(limit_after) };
         // A shard counts from some moment between its election and its first command.
-        let measure = |includes_elected| measure(host, node, core, includes_elected);
+        let measure = |includes_elected| measure(host, node, core, limit_bytes, includes_elected);
         // Other cores report their memory late, and may evict at the same time.
         let view_error_bytes = 2 * u64::from(node.cores()) * MEMORY_STEP_BYTES_MIN;
         let is_full = |(counted, share): (u64, u64)| {
@@ -61,7 +70,13 @@ impl World {
 }
 
 /// The memory of a node's led shards, and their share of the limit. `None` while one is on loan.
-fn measure(host: &Machine, node: &Node, core: u16, includes_elected: bool) -> Option<(u64, u64)> {
+fn measure(
+    host: &Machine,
+    node: &Node,
+    core: u16,
+    limit_bytes: u64,
+    includes_elected: bool,
+) -> Option<(u64, u64)> {
     let config = node.core(core).see().config();
     let (mut led_count, mut counted_bytes) = (0, 0);
     for id in 0..host.shards() {
@@ -80,7 +95,7 @@ fn measure(host: &Machine, node: &Node, core: u16, includes_elected: bool) -> Op
         let used_bytes = |core| node.core(core).see().memory_use().used_bytes;
         counted_bytes = (0..node.cores()).map(used_bytes).sum();
     }
-    Some((counted_bytes, config.maxmemory_bytes * led_count / u64::from(host.shards())))
+    Some((counted_bytes, limit_bytes * led_count / u64::from(host.shards())))
 }
 
 fn fixed_bytes(shard: &Shard, tiering: &Tiering) -> u64 {

@@ -164,6 +164,7 @@ impl World {
         let rebuilding = |node: &Node| node.core(core).see().rebuilding();
         let rebuilding_before = rebuilding(node);
         let before = node.core(core).see().handover();
+        let limit_before = node.core(core).see().config().maxmemory_bytes;
         let effects = node.turn(core, began_ns);
         let after = node.core(core).see().handover();
         self.outcome.rebuilds += rebuilding(node).saturating_sub(rebuilding_before);
@@ -197,7 +198,7 @@ impl World {
         self.look_at_split(machine);
         self.note_gap_causes(machine);
         self.note_backlog(machine, core);
-        self.check_evictions(machine, core)?;
+        self.check_evictions(machine, core, limit_before)?;
         if stopped {
             self.history.note(self.now_ns, || format!("node {} has stopped", machine + 1));
             self.outcome.stops += 1;
