@@ -287,3 +287,28 @@ fn check_small_writes(cores: &str, count: u64) {
     check(&mut client, "GET busy", Value::bulk(&(written - 1).to_string()));
     server.stop().unwrap();
 }
+
+/// The second shard has entries in the first core's log, and is idle at its new core.
+#[test]
+fn shard_that_moved_to_another_core_does_not_pin_its_former_log() {
+    let directory = tempfile::tempdir().unwrap();
+    let flags = [&ONE_CORE[..], &["--shards", "2"]].concat();
+    let server = Server::start(directory.path(), &flags).unwrap();
+    write(&mut server.client().unwrap(), 0..20);
+    server.kill().unwrap();
+
+    let server = Server::start(directory.path(), &TWO_CORES).unwrap();
+    let mut client = server.client().unwrap();
+    let first_segment = directory.path().join("core-0/0000000000000001.log");
+    assert!(first_segment.exists());
+    // The key is in the first shard.
+    let set = encode(&["SET", "b", &value(0, 50_000)]);
+    for _ in (0..2_000).take_while(|_| first_segment.exists()) {
+        client.send_raw(&set).unwrap();
+        assert_eq!(client.read().unwrap(), Value::ok());
+    }
+    assert!(!first_segment.exists(), "the log has kept 100 MB");
+    server.kill().unwrap();
+    let server = Server::start(directory.path(), &ONE_CORE).unwrap();
+    read(&mut server.client().unwrap(), 0..20);
+}

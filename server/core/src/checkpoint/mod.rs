@@ -18,7 +18,7 @@ pub mod space;
 mod split;
 mod stagger;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use active::ActiveCheckpoint;
 use archiving::Archiving;
@@ -186,6 +186,9 @@ impl Checkpoints {
         if is_injected(Fault::SegmentsReleasedEarly) {
             return Index(u64::MAX);
         }
+        if let Some(index) = self.log_growth.covered_elsewhere.get(&shard) {
+            return *index;
+        }
         let is_space_low = self.space.is_low;
         self.files
             .get(usize::from(shard.0))
@@ -250,6 +253,8 @@ pub struct LogGrowth {
     empty_entry_shards: Vec<u16>,
     /// Shards that need a further index for a checkpoint, if this node leads them.
     unadvanced_shards: Vec<u16>,
+    /// Shards that have moved to other cores: the index that their checkpoints are known to cover.
+    covered_elsewhere: BTreeMap<ShardId, Index>,
 }
 
 impl LogGrowth {

@@ -5,11 +5,17 @@
 //! Two checkpoints cannot have the same index, so the older one never covers a shard's last entry.
 //! An idle shard therefore gets an empty entry, which allows a second checkpoint after its last
 //! change.
+//!
+//! After a start with another number of cores, a log has entries of shards that other cores own.
+//! Its core asks those about their checkpoints.
 
 use base::limits::{LOG_LOOKS, LOG_PER_CHECKPOINT};
+use replication::ids::{Index, ShardId};
 
 use super::Checkpoints;
 use crate::context::Context;
+use crate::mesh::internal::InternalMessage;
+use crate::mesh::message::Message;
 use crate::store::Store;
 
 impl Checkpoints {
@@ -70,9 +76,59 @@ impl Checkpoints {
                 self.advance_idle_shard(store, shard);
             }
         }
+        if written_bytes > total_threshold_bytes {
+            self.ask_new_owners(context, store);
+        }
         // A shard that gets an empty entry is due for a checkpoint at the next check.
         if self.log_growth.empty_entry_shards.is_empty() {
             self.log_growth.next_check_bytes = log_bytes + total_threshold_bytes / LOG_LOOKS;
+        }
+    }
+
+    /// Asks about the shards of other cores that pin the oldest segment.
+    pub(super) fn ask_new_owners(&self, context: &mut Context, store: &Store) {
+        let Some(log) = &store.log else { return };
+        for shard in log.pinned_by(&|shard| self.covered_index(shard)) {
+            let owner = context.shard_owners()[usize::from(shard.0)];
+            if owner != context.id {
+                let covered = self.covered_index(shard);
+                let question = InternalMessage::LogPinned { from: context.id, shard, covered };
+                context.outbox.send(owner, Message::internal(question));
+            }
+        }
+    }
+
+    /// Answers, or takes a step towards the next checkpoint. The other core asks again.
+    pub(crate) fn on_log_pinned(
+        &mut self,
+        context: &mut Context,
+        from: u16,
+        shard: ShardId,
+        known: Index,
+    ) {
+        // During a split, the two cores may mean different shards.
+        let is_owned = context.shard_owners().get(usize::from(shard.0)) == Some(&context.id);
+        if !is_owned || context.splits.needs_parents || context.lifecycle.is_draining() {
+            return;
+        }
+        let covered = self.covered_index(shard);
+        if covered > known {
+            context
+                .outbox
+                .send(from, Message::internal(InternalMessage::LogCovered(shard, covered)));
+        } else if !self.is_scheduled(shard.0) {
+            match self.logged_bytes[usize::from(shard.0)] {
+                0 => self.request_advance(shard.0),
+                _ => self.schedule(shard.0),
+            }
+        }
+    }
+
+    pub(crate) fn on_log_covered(&mut self, shard: ShardId, index: Index) {
+        // An answer from before a split is below the first index of the new shards.
+        if index > self.covered_index(shard) {
+            self.log_growth.covered_elsewhere.insert(shard, index);
+            self.may_release = true;
         }
     }
 
@@ -99,7 +155,7 @@ impl Checkpoints {
 #[cfg(test)]
 mod tests {
     use base::directory::catalogue::Files;
-    use replication::ids::{Incarnation, Index};
+    use replication::ids::Incarnation;
 
     use super::*;
 

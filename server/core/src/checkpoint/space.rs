@@ -244,6 +244,7 @@ impl Checkpoints {
             log.set_segment_bytes(fitting.max(SEGMENT_BYTES_LEAST));
         }
         self.unpin_oldest_segment(context, store);
+        self.ask_new_owners(context, store);
         self.verify_newest(context);
         self.may_release = true;
         // Reserve the space for a due checkpoint, including the retry of a failed one.

@@ -28,6 +28,7 @@ impl Checkpoints {
         let log_bytes =
             self.log_growth.startup_bytes + store.log.as_ref().map_or(0, |log| log.written_bytes());
         self.log_growth.size_at_checkpoint = vec![log_bytes; count];
+        self.log_growth.covered_elsewhere.clear();
         self.archiving.on_split();
         if store.log.is_some() {
             self.resume_split(context);

@@ -477,6 +477,14 @@ impl Core {
                     self.release_barrier(Reason::Subscribers);
                 }
             }
+            // A shard that is being reloaded reads the logs of all cores.
+            InternalMessage::LogPinned { .. } if self.replication.replicas.is_rebuilding() => {}
+            InternalMessage::LogPinned { from, shard, covered } => {
+                self.checkpoints.on_log_pinned(&mut self.context, from, shard, covered)
+            }
+            InternalMessage::LogCovered(shard, index) => {
+                self.checkpoints.on_log_covered(shard, index)
+            }
             InternalMessage::Loaded(read) => cold::reads::install(self, read),
             InternalMessage::Peer { from, body } => cold::peers::on_message(self, from, &body),
         }

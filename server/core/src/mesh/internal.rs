@@ -3,6 +3,7 @@
 
 use engine::tier::Read;
 use replication::group::NodeId;
+use replication::ids::{Index, ShardId};
 
 use crate::mesh::lead::{LeaderEpoch, SubscriberStep};
 
@@ -18,6 +19,14 @@ impl ColdMessage {
 pub(crate) enum InternalMessage {
     Backfill(crate::mesh::archive::BackfillMessage),
     Subscribers(LeaderEpoch, SubscriberStep),
+    /// The sender's log has entries of the receiver's shard after `covered`, from an earlier start.
+    LogPinned {
+        from: u16,
+        shard: ShardId,
+        covered: Index,
+    },
+    /// The answer: the shard's checkpoints cover its entries up to this index.
+    LogCovered(ShardId, Index),
     /// Another core has read a value for its client.
     Loaded(Read),
     /// A message about cold values from another node.
