@@ -55,6 +55,8 @@ impl Version {
     pub const ROLLBACK: Version = Version(9);
     /// Every leader logs a value again for a follower that cannot read it.
     pub const REWRITES: Version = Version(10);
+    /// Every leader logs an empty entry for a follower whose log an idle shard pins.
+    pub const REQUESTED_ENTRIES: Version = Version(10);
     /// Subscribers move to the next leader in a planned hand-over.
     pub const MOVED_SUBSCRIBERS: Version = Version(10);
 

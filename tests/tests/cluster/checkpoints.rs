@@ -31,3 +31,37 @@ fn save_outlasts_a_change_of_members_and_counts_as_no_failure() {
     let info = operator.run("INFO persistence").unwrap().flat();
     assert!(info.contains("rdb_last_bgsave_status:ok"), "{info}");
 }
+
+/// At the leader, the idle shard has a core of its own, whose log does not grow.
+#[test]
+fn idle_shard_does_not_pin_the_log_of_a_follower_with_fewer_cores() {
+    let flags = ["--cores", "2", "--shards", "2", "--election-timeout-ms", "3000"];
+    let mut cluster = Cluster::start_with(3, &flags).unwrap();
+    let leader = cluster.leader().unwrap();
+    let follower = (leader + 1) % 3;
+    cluster.stop(follower).unwrap();
+    cluster.more[1] = "1".into();
+    cluster.start_node(follower).unwrap();
+
+    // In the first rounds, late changes of the membership may give the shard further entries.
+    for _ in 0..3 {
+        // `a` is in the second shard, and `b` in the first.
+        cluster.await_reply(leader, "SET a 1", "OK").unwrap();
+        cluster.await_equal().unwrap();
+        let segments = std::fs::read_dir(cluster.directory(follower).join("core-0")).unwrap();
+        let newest = segments
+            .map(|it| it.unwrap().path())
+            .filter(|it| it.extension().is_some_and(|it| it == "log"))
+            .max()
+            .unwrap();
+        let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
+        let set = format!("SET b {}", "x".repeat(50_000));
+        for _ in (0..4_000).take_while(|_| newest.exists()) {
+            assert_eq!(client.run(&set).unwrap(), Value::ok());
+        }
+        assert!(!newest.exists(), "the log has kept 200 MB");
+    }
+    cluster.kill(follower).unwrap();
+    cluster.start_node(follower).unwrap();
+    cluster.await_equal().unwrap();
+}

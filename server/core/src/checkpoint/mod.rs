@@ -18,7 +18,7 @@ pub mod space;
 mod split;
 mod stagger;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use active::ActiveCheckpoint;
 use archiving::Archiving;
@@ -253,6 +253,8 @@ pub struct LogGrowth {
     empty_entry_shards: Vec<u16>,
     /// Shards that need a further index for a checkpoint, if this node leads them.
     unadvanced_shards: Vec<u16>,
+    /// Idle shards that pin a log, so that their leaders are to be asked for a further index.
+    idle_followed: BTreeSet<u16>,
     /// Shards that have moved to other cores: the index that their checkpoints are known to cover.
     covered_elsewhere: BTreeMap<ShardId, Index>,
 }

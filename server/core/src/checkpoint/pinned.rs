@@ -4,10 +4,12 @@
 //!
 //! Two checkpoints cannot have the same index, so the older one never covers a shard's last entry.
 //! An idle shard therefore gets an empty entry, which allows a second checkpoint after its last
-//! change.
+//! change. A follower asks the leader for it, whose own log may not be growing.
 //!
 //! After a start with another number of cores, a log has entries of shards that other cores own.
 //! Its core asks those about their checkpoints.
+
+use std::collections::BTreeSet;
 
 use base::limits::{LOG_LOOKS, LOG_PER_CHECKPOINT};
 use replication::ids::{Index, ShardId};
@@ -63,6 +65,8 @@ impl Checkpoints {
         let threshold = local_shards.iter().map(|shard| self.threshold_bytes(*shard, min_bytes));
         // The log is freed in whole segments only.
         let total_threshold_bytes = threshold.sum::<u64>().max(segment_bytes);
+        let pinning = store.log.as_ref().map(|log| log.pinned_by(&|it| self.covered_index(it)));
+        let pinning = pinning.unwrap_or_default();
         for shard in local_shards {
             let size_at_checkpoint = self.log_growth.size_at_checkpoint[usize::from(shard)];
             if log_bytes.saturating_sub(size_at_checkpoint)
@@ -74,6 +78,8 @@ impl Checkpoints {
                 self.schedule(shard);
             } else if may_write(shard) {
                 self.advance_idle_shard(store, shard);
+            } else if pinning.contains(&ShardId(shard)) {
+                self.log_growth.idle_followed.insert(shard);
             }
         }
         if written_bytes > total_threshold_bytes {
@@ -116,12 +122,18 @@ impl Checkpoints {
             context
                 .outbox
                 .send(from, Message::internal(InternalMessage::LogCovered(shard, covered)));
-        } else if !self.is_scheduled(shard.0) {
-            match self.logged_bytes[usize::from(shard.0)] {
-                0 => self.request_advance(shard.0),
-                _ => self.schedule(shard.0),
-            }
+        } else if self.is_scheduled(shard.0) {
+            // That checkpoint may be enough.
+        } else if self.logged_bytes[usize::from(shard.0)] > 0 {
+            self.schedule(shard.0);
+        } else {
+            self.request_advance(shard.0);
+            self.log_growth.idle_followed.insert(shard.0);
         }
+    }
+
+    pub(crate) fn take_idle_followed(&mut self) -> BTreeSet<u16> {
+        std::mem::take(&mut self.log_growth.idle_followed)
     }
 
     pub(crate) fn on_log_covered(&mut self, shard: ShardId, index: Index) {

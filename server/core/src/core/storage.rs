@@ -355,6 +355,7 @@ impl Core {
         if buggify::takes_rare_path(Point::CheckpointSoon) {
             self.context.local_shards().for_each(|it| self.checkpoints.request_advance(it));
         }
+        self.replication.request_empty_entries(&self.context, &mut self.checkpoints);
         self.record_shard_roles();
         self.record_totals();
         self.store.end_stalled_exports(&self.context);

@@ -485,6 +485,11 @@ impl Core {
             InternalMessage::LogCovered(shard, index) => {
                 self.checkpoints.on_log_covered(shard, index)
             }
+            InternalMessage::EntryRequested(shard) => {
+                if self.replication.replicas.get(shard).is_some() {
+                    self.checkpoints.request_advance(shard);
+                }
+            }
             InternalMessage::Loaded(read) => cold::reads::install(self, read),
             InternalMessage::Peer { from, body } => cold::peers::on_message(self, from, &body),
         }

@@ -27,6 +27,8 @@ pub(crate) enum InternalMessage {
     },
     /// The answer: the shard's checkpoints cover its entries up to this index.
     LogCovered(ShardId, Index),
+    /// A follower needs a further index of the shard for a checkpoint.
+    EntryRequested(u16),
     /// Another core has read a value for its client.
     Loaded(Read),
     /// A message about cold values from another node.

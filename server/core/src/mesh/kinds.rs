@@ -37,6 +37,7 @@
 //! | 36 | hot keys, or the repair of a cold value | see `routes/cold/peers.rs` |
 //! | 37 | subscribers follow this hand-over | the sender's term, their number: u64 each |
 //! | 38 | the size of a shard's values on disk, sent before its checkpoint | u64 |
+//! | 39 | asks the leader of an idle shard for an empty entry; from version 10 | none |
 //!
 //! Kinds 32 and 33 carry a search request and its result.
 
@@ -78,6 +79,7 @@ pub(crate) const ONLINE_SPLIT: u8 = 35;
 pub(crate) const COLD_VALUES: u8 = 36;
 pub(crate) const SUBSCRIBERS: u8 = 37;
 pub(crate) const VALUE_BYTES: u8 = 38;
+pub(crate) const EMPTY_ENTRY: u8 = 39;
 
 /// Whether a message refers to shards by their numbers, which a split changes.
 pub(crate) fn names_shards(message: &[u8]) -> bool {
@@ -88,6 +90,7 @@ pub(crate) fn names_shards(message: &[u8]) -> bool {
                 | CHECKPOINT_CHUNK
                 | TRANSFER_PROGRESS
                 | VALUE_BYTES
+                | EMPTY_ENTRY
                 | SHARD_REPORTS
                 | TARGET_PLACEMENT
                 | FOLLOWER_READY

@@ -10,8 +10,8 @@ use crate::context::{COORDINATOR, Context};
 use crate::mesh::internal::InternalMessage;
 use crate::mesh::kinds::{
     ADDRESS_CHANGED, ANNOUNCEMENT, CHECKPOINT_CHUNK, CLIENT_ENDPOINT, COMMIT_INDEX_QUERY,
-    CORE_PORTS, CUT, DISK_FULL, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, READ_POINT, REMOVED,
-    REPLICA_PORT, ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SHARD_REPORTS,
+    CORE_PORTS, CUT, DISK_FULL, EMPTY_ENTRY, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, READ_POINT,
+    REMOVED, REPLICA_PORT, ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SHARD_REPORTS,
     SPLIT_VOTE, STALL_WARNING, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS,
     VALUE_BYTES,
 };
@@ -59,6 +59,9 @@ impl Replication {
                 context.id,
                 Message::internal(InternalMessage::Peer { from, body: body.into() }),
             ),
+            EMPTY_ENTRY => context
+                .outbox
+                .send(context.id, Message::internal(InternalMessage::EntryRequested(shard.0))),
             SPLIT_VOTE => self.membership.on_split_vote(from, body),
             TLS_PORT | REPLICA_PORT => self.membership.on_port(context, from, kind, body),
             CORE_PORTS => self.membership.on_core_ports(context, from, body),

@@ -11,12 +11,14 @@ use base::limits::{CATCH_UP_PIECE_BYTES, TRANSFER_PIECE_BYTES};
 use base::machine::io::Output;
 use replication::ids::{Index, ShardId};
 use replication::log::{FollowerRetention, LogIdentity, LogReader, Readable, Shortage};
+use replication::version::Version;
 
 use super::CatchUp;
 use super::{LogCursor, RemoteReplica};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::links::Links;
+use crate::mesh::kinds::EMPTY_ENTRY;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
@@ -67,6 +69,22 @@ impl Replication {
             self.for_each_replica(|_, shard, replica| {
                 mark_entries_unavailable(context, store, shard, replica)
             });
+        }
+    }
+
+    /// Asks the leaders of idle shards that pin a log of this node for an empty entry.
+    pub(crate) fn request_empty_entries(
+        &mut self,
+        context: &Context,
+        checkpoints: &mut Checkpoints,
+    ) {
+        for shard in checkpoints.take_idle_followed() {
+            if let Some(replica) = self.replicas.get(shard)
+                && replica.group.version() >= Version::REQUESTED_ENTRIES
+                && let Some(leader) = replica.group.leader().filter(|it| it.0 != context.node.node)
+            {
+                self.links.send(leader, ShardId(shard), &[EMPTY_ENTRY]);
+            }
         }
     }
 
