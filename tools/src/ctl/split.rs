@@ -46,7 +46,10 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
     if !has_count(&before) {
         if !options.yes {
             check_harmless(server, &info, count)?;
-            check_index_memory(options, server, &info, is_member)?;
+            // A split that is under way has taken part of that memory already.
+            if !before.contains(" split=asked ") {
+                check_index_memory(options, server, &info, is_member)?;
+            }
         }
         let sent = tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink());
         sent.map_err(|why| match format!("{why:#}").contains(CLOSED) {
