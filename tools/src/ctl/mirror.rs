@@ -262,6 +262,8 @@ impl Mirror<'_> {
         if let Some(records) = shadow.records() {
             self.indexes.create(records, &mut self.target.link, self.out)?;
         }
+        // Building indexes may take minutes, in which a forgotten client can write.
+        self.check_mark(0)?;
         self.target.release()?;
         self.report(&format!(
             "the target has the state of {}; move the clients",

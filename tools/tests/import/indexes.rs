@@ -215,3 +215,23 @@ fn mirror_lets_redis_index_its_documents_with_their_synonyms() {
     assert!(unread.lock().unwrap().is_empty());
     converse(&mut target.server.client().unwrap(), "FT.SYNDUMP i => hut g");
 }
+
+#[test]
+fn mirror_notices_a_write_while_the_target_builds_its_indexes() {
+    let (site, target) = (Arc::new(Site::new().unwrap()), Target::start());
+    let source = site.start("data", "--archive @archive --archive-every 1s").unwrap();
+    converse(&mut source.client().unwrap(), "FT.CREATE i SCHEMA t TEXT");
+    site.run(&source, "archive mark @archive mirror-cut-over", true);
+    // The relay outlives the test, and must not keep the site's files.
+    let operator = Arc::downgrade(&site);
+    let address = source.address();
+    let redis = relay(target.server.address(), move |args| {
+        if args[0] == b"FT.INFO" {
+            converse(&mut harness::Client::connect(address).unwrap(), "SET late 1");
+            operator.upgrade()?.ctl(&format!("archive mark @archive late --at {address}"), true);
+        }
+        None
+    });
+    let said = site.ctl(&format!("mirror @archive --at {redis}"), false);
+    assert!(said.contains("\"late\" was written after it"), "{said}");
+}

@@ -51,6 +51,9 @@ impl Indexes {
                 args.remove(3);
             }
             let outcome = create(target, &args);
+            if matches!((&outcome, args[0]), (Ok(true), b"FT.CREATE" | b"FT.ALIASADD")) {
+                writeln!(out, "index       {}", args[1].escape_ascii())?;
+            }
             if outcome.is_ok() && args[0] == b"FT.CREATE" {
                 names.push(args[1]);
             }
