@@ -263,7 +263,7 @@ impl Mirror<'_> {
             self.indexes.create(records, &mut self.target.link, self.out)?;
         }
         // Building indexes may take minutes, in which a forgotten client can write.
-        self.check_mark(0)?;
+        self.check_mark(0).inspect_err(|_| self.indexes.drop_created(&mut self.target.link))?;
         self.target.release()?;
         self.report(&format!(
             "the target has the state of {}; move the clients",
@@ -358,6 +358,9 @@ fn check_no_writes(effects: &[u8]) -> Result<()> {
         let effect = effect?;
         match effect.change {
             Change::Delete | Change::HashDelete(_) | Change::Cut { .. } => {}
+            Change::System(Some(_)) if effect.db == Section::Indexes as u16 => {
+                bail!("a search index, alias, synonym or dictionary was changed after it")
+            }
             Change::System(_) if effect.db != Section::Libraries as u16 => {}
             Change::Stream(edit) if matches!(edit.unpack(), Edit::Forget { .. }) => {}
             _ => bail!("\"{}\" was written after it", effect.key.escape_ascii()),

@@ -234,4 +234,34 @@ fn mirror_notices_a_write_while_the_target_builds_its_indexes() {
     });
     let said = site.ctl(&format!("mirror @archive --at {redis}"), false);
     assert!(said.contains("\"late\" was written after it"), "{said}");
+
+    let (client, to) = (&mut source.client().unwrap(), target.server.address());
+    converse(client, "FT.ALTER i SCHEMA ADD n NUMERIC");
+    site.run(&source, "archive mark @archive altered", true);
+    let said = site.ctl(&format!("mirror @archive --at {to} --cut-over-mark late"), false);
+    assert!(said.contains("a search index"), "{said}");
+    site.ctl(&format!("mirror @archive --at {to} --cut-over-mark altered"), true);
+    let sorted = "HSET k n 1; FT.SEARCH i * NOCONTENT SORTBY n => 1 k";
+    converse(&mut target.server.client().unwrap(), sorted);
+}
+
+#[test]
+fn mirror_notices_an_index_that_expires_while_another_is_built() {
+    let (site, mut target) = (Site::new().unwrap(), Target::start());
+    let source = site.start("data", "--archive @archive --archive-every 1s").unwrap();
+    let indexes = "FT.CREATE a TEMPORARY 900 SCHEMA t TEXT; FT.CREATE b SCHEMA t TEXT";
+    converse(&mut source.client().unwrap(), indexes);
+    converse(&mut target.client, "FT.CREATE b SCHEMA t TAG");
+    site.run(&source, "archive mark @archive mirror-cut-over", true);
+    let address = target.server.address();
+    let redis = relay(address, move |args| {
+        let expire = || harness::Client::connect(address).unwrap().run("FT.DROPINDEX a").unwrap();
+        match args {
+            [b"FT.INFO", b"b"] if expire().flat() == "OK" => reply_of("[ indexing 1 ]"),
+            _ => None,
+        }
+    });
+    let said = site.ctl(&format!("mirror @archive --at {redis}"), false);
+    assert!(said.contains("FT.INFO failed at the target"), "{said}");
+    assert!(said.contains("keeps its own definition of the index b"), "{said}");
 }

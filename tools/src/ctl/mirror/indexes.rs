@@ -17,11 +17,13 @@ pub struct Indexes {
     skips_unsupported: bool,
     /// The commands that were checked. Only those of FT.CREATE have arguments here.
     checked: BTreeSet<Vec<Vec<u8>>>,
+    /// The indexes that this process has created at the target.
+    created: BTreeSet<Vec<u8>>,
 }
 
 impl Indexes {
     pub fn new(skips_unsupported: bool) -> Indexes {
-        Indexes { skips_unsupported, checked: BTreeSet::new() }
+        Indexes { skips_unsupported, checked: BTreeSet::new(), created: BTreeSet::new() }
     }
 
     /// Fails if the target would refuse a definition at the cut-over.
@@ -40,7 +42,12 @@ impl Indexes {
     }
 
     /// Returns once the indexes are built. Until then, Redis gives partial results.
-    pub fn create(&self, records: &Records, target: &mut Link, out: &mut dyn Write) -> Result<()> {
+    pub fn create(
+        &mut self,
+        records: &Records,
+        target: &mut Link,
+        out: &mut dyn Write,
+    ) -> Result<()> {
         target.ask(&["SELECT", "0"])?;
         let mut names = Vec::new();
         for mut args in Catalog::commands(records) {
@@ -51,22 +58,30 @@ impl Indexes {
                 args.remove(3);
             }
             let outcome = create(target, &args);
+            let name = args[1].escape_ascii();
             if matches!((&outcome, args[0]), (Ok(true), b"FT.CREATE" | b"FT.ALIASADD")) {
-                writeln!(out, "index       {}", args[1].escape_ascii())?;
+                writeln!(out, "index       {name}")?;
             }
-            if outcome.is_ok() && args[0] == b"FT.CREATE" {
+            if let (Ok(is_new), b"FT.CREATE") = (&outcome, args[0]) {
                 names.push(args[1]);
+                if *is_new {
+                    self.created.insert(args[1].to_vec());
+                } else if !self.created.contains(args[1]) {
+                    eprintln!("warning: the target keeps its own definition of the index {name}");
+                }
             }
             self.require_waiver(&args, outcome.map(drop))?;
         }
-        for name in names {
-            writeln!(out, "waiting for the target to build the index {}", name.escape_ascii())?;
-            out.flush()?;
-            while is_building(name, target)? {
-                std::thread::sleep(POLL);
+        await_built(&names, target, out)
+    }
+
+    /// After a failed cut-over, so that the next one can define them anew.
+    pub fn drop_created(&mut self, target: &mut Link) {
+        for name in std::mem::take(&mut self.created) {
+            if let Err(why) = target.ask(&[&b"FT.DROPINDEX"[..], &name]) {
+                eprintln!("warning: cannot drop the index {}: {why:#}", name.escape_ascii());
             }
         }
-        Ok(())
     }
 
     fn require_waiver(&self, args: &[&[u8]], outcome: Result<()>) -> Result<()> {
@@ -96,6 +111,25 @@ fn try_command(args: &[&[u8]], target: &mut Link) -> Result<()> {
     target.write(&requests)?;
     let [_, created, dropped] = [target.read()?, target.read()?, target.read()?];
     created.checked().and(dropped.checked()).map(drop)
+}
+
+/// Polls finished indexes too. That restarts the timer of a TEMPORARY one, or shows its expiry.
+fn await_built(names: &[&[u8]], target: &mut Link, out: &mut dyn Write) -> Result<()> {
+    let mut reported = None;
+    loop {
+        let mut unfinished = None;
+        for name in names {
+            if is_building(name, target)? {
+                unfinished = Some(name);
+            }
+        }
+        let Some(name) = unfinished else { return Ok(()) };
+        if reported.replace(name) != Some(name) {
+            writeln!(out, "waiting for the target to build the index {}", name.escape_ascii())?;
+            out.flush()?;
+        }
+        std::thread::sleep(POLL);
+    }
 }
 
 /// Redis and Valkey name the field differently.
