@@ -15,7 +15,7 @@ use crate::catalogue::{Base, Catalogue, Cut, End, Head, log_name};
 use crate::failure::Loss;
 use crate::limits::{IDLE_READS_PER_LISTING, READ_AHEAD_BYTES_MAX};
 use crate::object::{self, Kind, Record};
-use crate::split::WERE_SPLIT;
+use crate::split::were_split;
 use crate::store::ObjectStore;
 
 /// A position between two cuts. With an index for each shard, a reader can resume from it.
@@ -197,7 +197,7 @@ impl Reader {
         let head = head.checked(number)?;
         let stored_count = head.catalogue.shards.len();
         if head.catalogue.cluster == self.cluster && stored_count > count {
-            return Err(Error::Gap(format!("{WERE_SPLIT} from {count} into {stored_count}")));
+            return Err(Error::Gap(were_split(count, stored_count)));
         }
         let has_all_shards = |cut: &Cut| [cut.indexes.len(), cut.keys.len()] == [count; 2];
         if head.catalogue.cluster != self.cluster || !head.cuts.iter().all(has_all_shards) {

@@ -15,8 +15,29 @@ pub const FIRST_INDEX: u64 = 1;
 /// Begins a reader's error at a split.
 pub const WERE_SPLIT: &str = "the shards were split";
 
+// Released tools find the source's number of shards after these, so they never change.
+const SPLIT_INTO: &str = " into ";
+const SOURCE_HAS: &str = "the source has ";
+
 const ORIGIN: &str = "a split of the ";
 const ARCHIVED_AT: &str = " archived at ";
+
+pub(crate) fn were_split(old_count: usize, new_count: usize) -> String {
+    format!("{WERE_SPLIT} from {old_count}{SPLIT_INTO}{new_count}")
+}
+
+pub(crate) fn counts_differ(source: usize, standby: usize) -> String {
+    format!("{SOURCE_HAS}{source} shards, and the standby {standby}. Split the one with fewer")
+}
+
+/// The source's number of shards, if a standby has stopped because its own differs.
+pub fn source_count_in(standby_error: &str) -> Option<u16> {
+    let (_, rest) = match standby_error.split_once(WERE_SPLIT) {
+        Some((_, counts)) => counts.split_once(SPLIT_INTO)?,
+        None => standby_error.split_once(SOURCE_HAS)?,
+    };
+    rest.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
+}
 
 /// The `parent` of a directory after a split. `entries` is the sum of the old shards' indexes.
 /// `archive` is known to have all their writes.
@@ -121,6 +142,19 @@ impl Catalogue {
 mod tests {
     use super::*;
     use crate::catalogue::{Point, Range};
+
+    #[test]
+    fn source_count_is_found_in_current_and_released_errors() {
+        for error in [
+            &were_split(2, 12),
+            &counts_differ(12, 2),
+            "at the source the shards were split from 2 into 12. Split",
+            "the source has 12 shards, and the standby 2",
+        ] {
+            assert_eq!(source_count_in(error), Some(12), "{error}");
+        }
+        assert_eq!(source_count_in("the object has 12 bytes"), None);
+    }
 
     #[test]
     fn split_hides_no_gap_that_was_in_progress() {

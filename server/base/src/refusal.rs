@@ -1,5 +1,5 @@
-//! The refusals of administrative commands on which tools act. The server prints them from this
-//! table, and the tools recognize them by it.
+//! The refusals on which tools act. The server prints them from this table, and the tools
+//! recognize them by it.
 
 /// [`RefusalKind::Removed`] as the reply to a data command, with a code that clients know.
 pub const REMOVED_REPLY: &str = "READONLY This node was removed from the cluster";
@@ -95,9 +95,31 @@ impl RefusalKind {
     }
 }
 
+/// The text around the failed command's number. Clients parse it, so it never changes.
+const ROLLED_BACK: (&str, &str) =
+    ("EXECABORT Transaction rolled back because command ", " failed: ");
+
+/// Precedes the error that has rolled a transaction back. Commands are numbered from 1.
+pub fn rollback_prefix(command_number: usize) -> String {
+    format!("{}{command_number}{}", ROLLED_BACK.0, ROLLED_BACK.1)
+}
+
+/// The number of the command that has rolled a transaction back, and its error.
+pub fn rollback_in(message: &str) -> Option<(usize, &str)> {
+    let (number, error) = message.strip_prefix(ROLLED_BACK.0)?.split_once(ROLLED_BACK.1)?;
+    Some((number.parse().ok()?, error))
+}
+
 #[cfg(test)]
 mod tests {
     use super::RefusalKind::*;
+
+    #[test]
+    fn rollback_keeps_its_command_and_error() {
+        let message = super::rollback_prefix(12) + "ERR it failed: twice";
+        assert_eq!(super::rollback_in(&message), Some((12, "ERR it failed: twice")));
+        assert_eq!(super::rollback_in("EXECABORT Transaction discarded"), None);
+    }
 
     #[test]
     fn each_refusal_is_recognized_as_itself_only() {

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use archive::split::source_count_in;
 
 use super::client::{CLOSED, Link, Server, command};
 use super::members::{Addresses, node_of};
@@ -104,9 +105,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
 fn check_harmless(server: &Server, info: &Info, count: u16) -> Result<()> {
     // After a split with a restart, a standby stops, and its error names the new count.
     let error = info.text("standby_last_error").unwrap_or_default();
-    let words: Vec<_> = error.split([' ', '.', ',', ':']).collect();
-    let is_awaited =
-        words.windows(2).any(|it| ["into", "has"].contains(&it[0]) && it[1].parse() == Ok(count));
+    let is_awaited = source_count_in(error) == Some(count);
     if info.text("standby_role").ok() == Some("standby") && !is_awaited {
         require_consent(
             false,

@@ -196,6 +196,14 @@ fn split_needs_memory_for_a_second_copy_of_the_indexes() {
     let said = site.ctl(&format!("split --shards 4 --at {full}"), false);
     assert!(said.contains("of memory for search indexes"), "{said}");
     site.ctl(&format!("split --shards 4 --at {full} --yes"), true);
+
+    // A split that is under way has that memory already.
+    let first_state = Arc::new(Mutex::new(Some(b"+shards=4 split=asked to=8\r\n".to_vec())));
+    let splitting = relay(full, move |args| match args {
+        [b"NODES", b"SPLIT"] => first_state.lock().unwrap().take(),
+        _ => None,
+    });
+    site.ctl(&format!("split --shards 8 --at {splitting}"), true);
 }
 
 #[test]

@@ -26,7 +26,7 @@ use crate::limits::{BATCH_BYTES, OBJECT_BYTES, STEP_CUTS_MAX, STEPS_PER_SEAL_CHE
 use crate::plan::{Plan, Target};
 use crate::reader::{Cursor, Error, Reader};
 use crate::seal::Seal;
-use crate::split::WERE_SPLIT;
+use crate::split::{WERE_SPLIT, counts_differ};
 use crate::store::ObjectStore;
 
 pub const HAS_OWN_DATA: &str = "--standby-of needs an empty data directory, and this one has keys \
@@ -454,9 +454,7 @@ fn fetch_source(store: &dyn ObjectStore, input: &Input) -> Result<(Catalogue, u6
         // The source has split. Its earlier cuts can still be applied, and promoted.
         id if count > local_count && is_followed(id) => Ok((catalogue, id)),
         id if next_split(&catalogue, input).is_some() => Ok((catalogue, id)),
-        _ if count != local_count => Err(format!(
-            "the source has {count} shards, and the standby {local_count}. Split the one with fewer"
-        )),
+        _ if count != local_count => Err(counts_differ(count, local_count)),
         history => Ok((catalogue, history)),
     }
 }

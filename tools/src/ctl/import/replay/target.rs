@@ -10,6 +10,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use base::refusal::rollback_in;
 use engine::args::Args;
 use engine::rdb::aof;
 use engine::types::bloom;
@@ -266,9 +267,8 @@ impl Batch {
 /// The index of the command that has rolled a transaction back, and its error.
 fn parse_rollback(reply: &Value) -> Option<(usize, &str)> {
     let Value::Error(Refusal(text)) = reply else { return None };
-    let rest = text.strip_prefix("EXECABORT Transaction rolled back because command ")?;
-    let (number, why) = rest.split_once(" failed: ")?;
-    Some((number.parse::<usize>().ok()?.checked_sub(1)?, why))
+    let (number, why) = rollback_in(text)?;
+    Some((number.checked_sub(1)?, why))
 }
 
 /// Tries new connections until the work succeeds or fails permanently.

@@ -3,13 +3,12 @@
 //! Invariant: the error may show data that the job has read, so it waits like the reply of a read.
 
 use base::placement::ShardSet;
+use base::refusal::rollback_prefix;
 use engine::reply::Reply;
 use replication::fault::{Fault, is_injected};
 
 use super::{Halt, JobSlice};
 use crate::long_jobs::job::Rollback;
-
-const ROLLED_BACK: &str = "EXECABORT Transaction rolled back because command";
 
 impl JobSlice<'_> {
     /// Marks the job for a rollback if the reply of its current command is, or contains, an error.
@@ -47,7 +46,7 @@ impl JobSlice<'_> {
                 .into_iter()
                 .for_each(|it| it.observe_all());
         }
-        let prefix = format!("{ROLLED_BACK} {} failed: ", rollback.command_number);
+        let prefix = rollback_prefix(rollback.command_number);
         let prefix = if is_transaction { prefix.as_bytes() } else { b"" };
         Reply::new(&mut self.job.replies, self.client.protocol())
             .error([prefix, &rollback.error].concat());
