@@ -2,12 +2,15 @@
 //!
 //! A score falls with the square root of the length that remains to be typed. A fuzzy search also
 //! takes the prefixes that are one edit away, at a lower score.
+//!
+//! The search always opens the branch that may hold the highest score, so it reaches the
+//! suggestions in the order of the reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use search::fold_characters;
 
-use super::tree::{Suggestion, Tree, character_count};
+use super::tree::{Key, Node, Suggestion, Tree, with_prefix};
 
 /// The score of a suggestion that equals the prefix, before its length counts.
 const EXACT_SCORE: f32 = i32::MAX as f32;
@@ -18,11 +21,8 @@ const LOOKUP_WORK: usize = 8;
 struct Search<'a> {
     folded: Vec<u8>,
     typed_bytes: usize,
-    count: usize,
-    /// The search has reached the prefixes that differ from the typed one.
-    is_misspelled: bool,
-    /// The best so far, by descending score and then in the order of their discovery.
-    best: BTreeMap<(u32, usize), (&'a Suggestion, f32)>,
+    /// The nodes to visit: by descending score, then by the number of their prefix, then by text.
+    queue: BTreeMap<(u32, usize, Key<'a>), (&'a Node, f32)>,
     work: usize,
     work_max: usize,
 }
@@ -34,60 +34,72 @@ pub fn complete<'a>(
     (count, is_fuzzy): (usize, bool),
     work_max: usize,
 ) -> Option<Vec<(&'a Suggestion, f32)>> {
-    let (folded, best) = (fold_characters(prefix), BTreeMap::new());
-    let typed_bytes = prefix.len();
     let mut search = Search {
-        folded: folded.to_vec(),
-        typed_bytes,
-        count,
-        is_misspelled: false,
-        best,
+        folded: fold_characters(prefix).to_vec(),
+        typed_bytes: prefix.len(),
+        queue: BTreeMap::new(),
         work: 0,
         work_max,
     };
-    tree.visit(&folded, &mut search, Search::wants, Search::offer);
+    let mut prefixes = vec![search.folded.clone()];
     if is_fuzzy {
-        search.is_misspelled = true;
-        for prefix in search.similar_prefixes(tree) {
-            search.work += LOOKUP_WORK;
-            tree.visit(&prefix, &mut search, Search::wants, Search::offer);
+        prefixes.extend(search.similar_prefixes(tree));
+    }
+    for (number, prefix) in prefixes.iter().enumerate() {
+        search.enqueue(with_prefix(tree.roots(), prefix), number)?;
+    }
+    let mut best = Vec::new();
+    while best.len() < count
+        && let Some(((_, number, _), (node, score))) = search.queue.pop_first()
+    {
+        match node {
+            Node::Leaf(suggestion) => best.push((suggestion, score)),
+            Node::Branch { children, .. } => {
+                search.enqueue(with_prefix(children, &prefixes[number]), number)?
+            }
         }
     }
-    (search.work <= work_max).then(|| search.best.into_values().collect())
+    Some(best)
 }
 
 impl<'a> Search<'a> {
-    /// Whether a branch with this best score can improve the result. Suggestions that equal the
-    /// prefix come first of all, so none is skipped for a worse one.
-    fn wants(&mut self, top_score: f32) -> bool {
-        self.work += 1;
-        let worst = self.best.last_key_value().filter(|_| self.best.len() == self.count);
-        self.work <= self.work_max
-            && worst.is_none_or(|(_, (_, worst))| self.lowered(top_score.max(0.0)) > *worst)
+    /// The typed prefix has the number 0. `None` beyond the limit of work.
+    fn enqueue(&mut self, nodes: &'a [Node], prefix_number: usize) -> Option<()> {
+        let is_misspelled = prefix_number > 0;
+        for node in nodes {
+            // The typed prefix finds these too.
+            if is_misspelled
+                && matches!(node, Node::Leaf(it) if it.folded().starts_with(&self.folded))
+            {
+                continue;
+            }
+            let score = self.score(node, is_misspelled);
+            let bits = (score + 0.0).to_bits();
+            let rank = if score < 0.0 { bits } else { !bits << 1 >> 1 };
+            self.queue.insert((rank, prefix_number, node.first().key()), (node, score));
+        }
+        self.work += 1 + nodes.len();
+        (self.work <= self.work_max).then_some(())
     }
 
-    fn offer(&mut self, suggestion: &'a Suggestion) {
-        self.work += 1;
-        if self.is_misspelled && suggestion.folded().starts_with(&self.folded) {
-            return;
-        }
-        let own = if suggestion.folded() == self.folded { EXACT_SCORE } else { suggestion.score() };
+    /// The score of a leaf, or an upper bound for the scores in a branch.
+    fn score(&self, node: &Node, is_misspelled: bool) -> f32 {
+        let may_be_exact = !is_misspelled && node.first().folded() <= &self.folded[..];
         // Redis counts the suggestion in characters, and the prefix in bytes.
-        let remaining = character_count(suggestion.text()).abs_diff(self.typed_bytes);
-        let score = (f64::from(self.lowered(own)) / (1.0 + remaining as f64).sqrt()) as f32;
-        let bits = (score + 0.0).to_bits();
-        let rank = if score < 0.0 { bits } else { !bits << 1 >> 1 };
-        let is_full = self.best.len() == self.count;
-        if !is_full || self.best.last_key_value().is_some_and(|(worst, _)| rank < worst.0) {
-            self.best.insert((rank, self.work), (suggestion, score));
-        }
-        if self.best.len() > self.count {
-            self.best.pop_last();
-        }
-    }
-
-    fn lowered(&self, score: f32) -> f32 {
-        if self.is_misspelled { (f64::from(score) * (-2.0_f64).exp()) as f32 } else { score }
+        let length = usize::from(node.fewest_characters());
+        let (own, remaining) = match node {
+            Node::Leaf(it) => {
+                let own = if may_be_exact { EXACT_SCORE } else { it.score() };
+                (own, length.abs_diff(self.typed_bytes))
+            }
+            Node::Branch { top_score, .. } => {
+                // A negative score rises towards 0 with the length.
+                let floor = if may_be_exact { EXACT_SCORE } else { 0.0 };
+                (top_score.max(floor), length.saturating_sub(self.typed_bytes))
+            }
+        };
+        let lowered = if is_misspelled { (f64::from(own) * (-2.0_f64).exp()) as f32 } else { own };
+        (f64::from(lowered) / (1.0 + remaining as f64).sqrt()) as f32
     }
 
     /// The prefixes that are one edit away. None is a prefix of another.

@@ -24,6 +24,7 @@ fn completions_equal_a_scan_through_random_edits() {
     let (mut tree, mut model, mut rng) = (Tree::default(), BTreeMap::new(), Rng::new(1));
     for round in 0..12_000 {
         let (text, score) = (random_text(&mut rng, 5), rng.below(1000) as f32 - 100.0);
+        let score = if round < 2000 { score.signum() } else { score };
         let is_added = rng.below(12_000) >= round;
         tree.set(
             text.as_bytes(),
@@ -42,13 +43,15 @@ fn completions_equal_a_scan_through_random_edits() {
             let own = if folded(text) == folded(&typed) { i32::MAX as f32 } else { *score };
             let lowered = (f64::from(own) * f64::from(-2 * edits).exp()) as f32;
             let remaining = text.chars().count().abs_diff(typed.len());
-            Some((f64::from(lowered) / (1.0 + remaining as f64).sqrt()) as f32)
+            let score = (f64::from(lowered) / (1.0 + remaining as f64).sqrt()) as f32;
+            Some((score, (edits, text.to_lowercase(), text.clone())))
         };
         let mut wanted = Vec::from_iter(model.iter().filter_map(score_of));
-        wanted.sort_by(|a, b| b.total_cmp(a));
-        wanted.truncate(7);
+        wanted.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+        let wanted = wanted.iter().take(7).map(|(score, (_, _, text))| (text.as_bytes(), *score));
         let found = complete(&tree, typed.as_bytes(), (7, is_fuzzy), usize::MAX).unwrap();
-        assert_eq!(Vec::from_iter(found.iter().map(|it| it.1)), wanted, "{typed} {is_fuzzy}");
+        let found = found.iter().map(|(it, score)| (it.text(), *score));
+        assert_eq!(Vec::from_iter(found), Vec::from_iter(wanted), "{typed} {is_fuzzy}");
     }
     model.keys().for_each(|text| tree.set(text.as_bytes(), None));
     assert_eq!(tree.memory_bytes(), Tree::default().memory_bytes());
@@ -64,6 +67,24 @@ fn a_search_skips_branches_with_low_scores_and_stops_at_its_bound() {
     }
     assert_eq!(complete(&tree, b"a", (5, false), 1000).unwrap()[4].0.text(), b"a16000");
     assert!(complete(&tree, b"a", (5000, false), 1000).is_none());
+}
+
+#[test]
+fn a_search_skips_most_suggestions_if_scores_are_equal_or_rise() {
+    // With rising scores, a branch's best and shortest texts differ, which loosens its bound.
+    for (step, work_max, wanted) in
+        [(0.0, 400, ["word0", "word1"]), (1.0, 4000, ["word19999", "word19998"])]
+    {
+        let mut tree = Tree::default();
+        for number in 0..20_000 {
+            let (text, score) = (format!("word{number}"), 1.0 + step * number as f32);
+            tree.set(text.as_bytes(), Suggestion::new(text.as_bytes(), score, b""));
+        }
+        for (typed, is_fuzzy) in [("wo", false), ("wo", true), ("wrd", true)] {
+            let found = complete(&tree, typed.as_bytes(), (2, is_fuzzy), work_max).unwrap();
+            assert_eq!([found[0].0.text(), found[1].0.text()], wanted.map(str::as_bytes));
+        }
+    }
 }
 
 /// The payload is Redis 7.4's.

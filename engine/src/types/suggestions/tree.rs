@@ -1,7 +1,8 @@
 //! Suggestions in an immutable B-tree, ordered by their text in lower case.
 //!
 //! An edit copies the path to its suggestion, so a snapshot takes constant time. Each branch knows
-//! its best score, which lets a search skip it. Branches split, but are removed only when empty.
+//! its best score and its shortest text, which let a search skip it. Branches split, but are
+//! removed only when empty.
 
 use std::sync::Arc;
 
@@ -33,11 +34,12 @@ pub struct Tree {
 }
 
 #[derive(Clone)]
-enum Node {
+pub enum Node {
     Leaf(Suggestion),
     /// Invariant: it has children, unless the tree is being freed.
     Branch {
         top_score: f32,
+        fewest_characters: u8,
         children: Arc<[Node]>,
     },
 }
@@ -45,7 +47,7 @@ enum Node {
 /// Iterates over a snapshot: the nodes of each level, with the position of the next one.
 pub struct Suggestions(Vec<(Arc<[Node]>, usize)>);
 
-type Key<'a> = (&'a [u8], &'a [u8]);
+pub type Key<'a> = (&'a [u8], &'a [u8]);
 
 impl Suggestion {
     /// `None` for an empty or long text, or a score that is not a number.
@@ -80,7 +82,7 @@ impl Suggestion {
         u16::from_le_bytes([self.0[at], self.0[at + 1]]).into()
     }
 
-    fn key(&self) -> Key<'_> {
+    pub fn key(&self) -> Key<'_> {
         (self.folded(), self.text())
     }
 }
@@ -116,32 +118,8 @@ impl Tree {
         self.roots = roots.into();
     }
 
-    /// Visits the suggestions that have a folded prefix, in order. It skips the branches whose best
-    /// score is not `wanted`. Both calls get `state`.
-    pub fn visit<'a, S>(
-        &'a self,
-        prefix: &[u8],
-        state: &mut S,
-        wanted: fn(&mut S, f32) -> bool,
-        visit: fn(&mut S, &'a Suggestion),
-    ) {
-        let mut levels = vec![self.roots[start_of(&self.roots, (prefix, b""))..].iter()];
-        while let Some(nodes) = levels.last_mut() {
-            let Some(node) = nodes.next() else {
-                levels.pop();
-                continue;
-            };
-            let first = node.first().folded();
-            match node {
-                _ if first > prefix && !first.starts_with(prefix) => return,
-                Node::Leaf(suggestion) if first >= prefix => visit(state, suggestion),
-                Node::Branch { top_score, children } if wanted(state, *top_score) => {
-                    let start = if first < prefix { start_of(children, (prefix, b"")) } else { 0 };
-                    levels.push(children[start..].iter());
-                }
-                _ => {}
-            }
-        }
+    pub fn roots(&self) -> &[Node] {
+        &self.roots
     }
 
     /// The nodes after an edit. There may be one too many for a branch.
@@ -175,17 +153,26 @@ impl Tree {
         let branch = |children: &[Node]| {
             self.bytes += arc_bytes(children);
             let top_score = children.iter().map(Node::top_score).fold(f32::NEG_INFINITY, f32::max);
-            Node::Branch { top_score, children: children.into() }
+            let fewest_characters = children.iter().map(Node::fewest_characters).min().unwrap_or(0);
+            Node::Branch { top_score, fewest_characters, children: children.into() }
         };
         nodes.chunks(len).map(branch).collect()
     }
 }
 
 impl Node {
-    fn first(&self) -> &Suggestion {
+    pub fn first(&self) -> &Suggestion {
         match self {
             Node::Leaf(suggestion) => suggestion,
             Node::Branch { children, .. } => children[0].first(),
+        }
+    }
+
+    pub fn fewest_characters(&self) -> u8 {
+        const { assert!(TEXT_CHARACTERS_MAX <= u8::MAX as usize) };
+        match self {
+            Node::Leaf(suggestion) => character_count(suggestion.text()) as u8,
+            Node::Branch { fewest_characters, .. } => *fewest_characters,
         }
     }
 
@@ -216,6 +203,16 @@ impl Iterator for Suggestions {
 /// Counts the bytes that do not continue a character of UTF-8.
 pub fn character_count(text: &[u8]) -> usize {
     text.iter().filter(|byte| **byte >> 6 != 2).count()
+}
+
+/// The leaves that have a folded prefix, and the branches that may contain such leaves.
+pub fn with_prefix<'a>(nodes: &'a [Node], prefix: &[u8]) -> &'a [Node] {
+    let nodes = match &nodes[start_of(nodes, (prefix, b""))..] {
+        [Node::Leaf(first), rest @ ..] if first.folded() < prefix => rest,
+        all => all,
+    };
+    let is_in_range = |text: &[u8]| text < prefix || text.starts_with(prefix);
+    &nodes[..nodes.partition_point(|it| is_in_range(it.first().folded()))]
 }
 
 /// The position of the last node that does not begin after `key`, or 0.
