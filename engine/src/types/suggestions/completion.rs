@@ -66,11 +66,11 @@ impl<'a> Search<'a> {
     /// The typed prefix has the number 0. `None` beyond the limit of work.
     fn enqueue(&mut self, nodes: &'a [Node], prefix_number: usize) -> Option<()> {
         let is_misspelled = prefix_number > 0;
-        for node in nodes {
-            // The typed prefix finds these too.
-            if is_misspelled
-                && matches!(node, Node::Leaf(it) if it.folded().starts_with(&self.folded))
-            {
+        for (at, node) in nodes.iter().enumerate() {
+            // Skip what the typed prefix finds too. A branch ends where the next one begins.
+            let is_typed = |it: &Node| it.first().folded().starts_with(&self.folded);
+            let end = if let Node::Leaf(_) = node { Some(node) } else { nodes.get(at + 1) };
+            if is_misspelled && is_typed(node) && end.is_some_and(is_typed) {
                 continue;
             }
             let score = self.score(node, is_misspelled);
@@ -85,18 +85,19 @@ impl<'a> Search<'a> {
     /// The score of a leaf, or an upper bound for the scores in a branch.
     fn score(&self, node: &Node, is_misspelled: bool) -> f32 {
         let may_be_exact = !is_misspelled && node.first().folded() <= &self.folded[..];
+        let own = match node {
+            Node::Leaf(_) if may_be_exact => EXACT_SCORE,
+            _ if may_be_exact => node.top_score().max(EXACT_SCORE),
+            _ => node.top_score(),
+        };
         // Redis counts the suggestion in characters, and the prefix in bytes.
-        let length = usize::from(node.fewest_characters());
-        let (own, remaining) = match node {
-            Node::Leaf(it) => {
-                let own = if may_be_exact { EXACT_SCORE } else { it.score() };
-                (own, length.abs_diff(self.typed_bytes))
-            }
-            Node::Branch { top_score, .. } => {
-                // A negative score rises towards 0 with the length.
-                let floor = if may_be_exact { EXACT_SCORE } else { 0.0 };
-                (top_score.max(floor), length.saturating_sub(self.typed_bytes))
-            }
+        let (shortest, longest) = node.lengths();
+        let distance = |length: usize| length.abs_diff(self.typed_bytes);
+        let remaining = if own < 0.0 {
+            // A negative score rises with the distance.
+            distance(shortest.into()).max(distance(longest.into()))
+        } else {
+            distance(self.typed_bytes.clamp(shortest.into(), longest.into()))
         };
         let lowered = if is_misspelled { (f64::from(own) * (-2.0_f64).exp()) as f32 } else { own };
         (f64::from(lowered) / (1.0 + remaining as f64).sqrt()) as f32

@@ -24,7 +24,12 @@ fn completions_equal_a_scan_through_random_edits() {
     let (mut tree, mut model, mut rng) = (Tree::default(), BTreeMap::new(), Rng::new(1));
     for round in 0..12_000 {
         let (text, score) = (random_text(&mut rng, 5), rng.below(1000) as f32 - 100.0);
-        let score = if round < 2000 { score.signum() } else { score };
+        // The first rounds have only negative scores, and the next ones many ties.
+        let score = match round {
+            ..1000 => -1.0 - score.abs(),
+            1000..3000 => score.signum(),
+            _ => score,
+        };
         let is_added = rng.below(12_000) >= round;
         tree.set(
             text.as_bytes(),
@@ -70,14 +75,16 @@ fn a_search_skips_branches_with_low_scores_and_stops_at_its_bound() {
 }
 
 #[test]
-fn a_search_skips_most_suggestions_if_scores_are_equal_or_rise() {
+fn a_search_skips_most_suggestions_with_equal_negative_or_rising_scores() {
     // With rising scores, a branch's best and shortest texts differ, which loosens its bound.
-    for (step, work_max, wanted) in
-        [(0.0, 400, ["word0", "word1"]), (1.0, 4000, ["word19999", "word19998"])]
-    {
+    for (step, work_max, wanted) in [
+        (0.0, 400, ["word0", "word1"]),
+        (-1.0, 400, ["word0", "word1"]),
+        (1.0, 4000, ["word19999", "word19998"]),
+    ] {
         let mut tree = Tree::default();
         for number in 0..20_000 {
-            let (text, score) = (format!("word{number}"), 1.0 + step * number as f32);
+            let (text, score) = (format!("word{number}"), f32::signum(step) + step * number as f32);
             tree.set(text.as_bytes(), Suggestion::new(text.as_bytes(), score, b""));
         }
         for (typed, is_fuzzy) in [("wo", false), ("wo", true), ("wrd", true)] {

@@ -1,8 +1,8 @@
 //! Suggestions in an immutable B-tree, ordered by their text in lower case.
 //!
 //! An edit copies the path to its suggestion, so a snapshot takes constant time. Each branch knows
-//! its best score and its shortest text, which let a search skip it. Branches split, but are
-//! removed only when empty.
+//! its best score and the lengths of its texts, which let a search skip it. Branches split,
+//! but are removed only when empty.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ pub enum Node {
     /// Invariant: it has children, unless the tree is being freed.
     Branch {
         top_score: f32,
-        fewest_characters: u8,
+        lengths: (u8, u8),
         children: Arc<[Node]>,
     },
 }
@@ -153,8 +153,9 @@ impl Tree {
         let branch = |children: &[Node]| {
             self.bytes += arc_bytes(children);
             let top_score = children.iter().map(Node::top_score).fold(f32::NEG_INFINITY, f32::max);
-            let fewest_characters = children.iter().map(Node::fewest_characters).min().unwrap_or(0);
-            Node::Branch { top_score, fewest_characters, children: children.into() }
+            let lengths = children.iter().map(Node::lengths);
+            let lengths = lengths.fold((u8::MAX, 0), |a, b| (a.0.min(b.0), a.1.max(b.1)));
+            Node::Branch { top_score, lengths, children: children.into() }
         };
         nodes.chunks(len).map(branch).collect()
     }
@@ -168,15 +169,16 @@ impl Node {
         }
     }
 
-    pub fn fewest_characters(&self) -> u8 {
+    /// The characters of its shortest and its longest text.
+    pub fn lengths(&self) -> (u8, u8) {
         const { assert!(TEXT_CHARACTERS_MAX <= u8::MAX as usize) };
         match self {
-            Node::Leaf(suggestion) => character_count(suggestion.text()) as u8,
-            Node::Branch { fewest_characters, .. } => *fewest_characters,
+            Node::Leaf(suggestion) => [character_count(suggestion.text()) as u8; 2].into(),
+            Node::Branch { lengths, .. } => *lengths,
         }
     }
 
-    fn top_score(&self) -> f32 {
+    pub fn top_score(&self) -> f32 {
         match self {
             Node::Leaf(suggestion) => suggestion.score(),
             Node::Branch { top_score, .. } => *top_score,
