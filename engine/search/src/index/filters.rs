@@ -1,6 +1,6 @@
 //! Matches tags, and the clauses that give no score: numbers, places, shapes and vector ranges.
 
-use super::matching::{Candidates, Match, Matcher, union, unscored};
+use super::matching::{Candidates, Match, Matcher, combine, union, unscored};
 use super::segment::DocId;
 use crate::limits::SEGMENT_DOCUMENTS_MAX;
 use crate::query::Pattern;
@@ -28,6 +28,13 @@ impl Matcher<'_> {
         };
         let term = query.terms.len() + tag;
         if term < self.scoring.idfs.len() {
+            // Each score costs a cache miss, so score few documents, and overlap the misses.
+            if let Some(candidates) = candidates.filter(|it| it.len() < 16 * matches.len()) {
+                matches = combine(matches, candidates, |score| score.map(|_| 0.0));
+            }
+            for it in &matches {
+                prefetch(&self.segment.lengths[it.doc.into()..][..1]);
+            }
             for it in &mut matches {
                 it.score = self.scoring.weigh(term, 1.0, self.segment, it.doc, 0);
             }

@@ -523,7 +523,7 @@ fn merge(mut matches: Vec<Match>, score: impl Fn(f32, f32) -> f32) -> Vec<Match>
 }
 
 /// `rule` maps a document's score in `other`, if it is there, to its gain, if it stays.
-fn combine(
+pub(super) fn combine(
     mut matches: Vec<Match>,
     mut other: &[Match],
     rule: impl Fn(Option<f32>) -> Option<f32>,

@@ -42,6 +42,8 @@ pub struct Segment {
     min_ordinals: Vec<u64>,
     pub states: Vec<State>,
     pub norms: Vec<Norms>,
+    /// The lengths in `norms` as bfloat16. Scoring a tag reads only these, from fewer cache lines.
+    pub(super) lengths: Vec<u16>,
     pub terms: Dictionary<Postings>,
     /// By field.
     pub columns: Vec<Column>,
@@ -219,6 +221,7 @@ impl Segment {
             + push(&mut self.ordinals, ordinal)
             + push(&mut self.sizes, new.size(key) as u32)
             + push(&mut self.norms, Norms { score: new.score, ..Norms::default() })
+            + push(&mut self.lengths, 0)
             + push(
                 &mut self.states,
                 State { removed_at: LIVE, expires_at_ms: 0, fingerprint: new.fingerprint },
@@ -259,6 +262,7 @@ impl Segment {
                         let position = POSITION_MAX.min(cursor.field_start + cursor.position);
                         found.push((word, number << 25 | position << 1));
                         self.norms[doc].length += weight;
+                        self.lengths[doc] = (self.norms[doc].length.to_bits() >> 16) as u16;
                         cursor.position += 1;
                     }
                 }
@@ -295,7 +299,7 @@ impl Segment {
     }
 
     fn length_bf16(&self, doc: u16) -> u16 {
-        (self.norms[usize::from(doc)].length.to_bits() >> 16) as u16
+        self.lengths[usize::from(doc)]
     }
 
     /// Frees the dictionaries. Returns true once they are empty.
