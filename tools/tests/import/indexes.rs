@@ -229,12 +229,14 @@ fn mirror_notices_a_write_while_the_target_builds_its_indexes() {
     let (site, target) = (Arc::new(Site::new().unwrap()), Target::start());
     let source = site.start("data", "--archive @archive --archive-every 1s").unwrap();
     converse(&mut source.client().unwrap(), "FT.CREATE i SCHEMA t TEXT");
+    let temporary = "FT.CREATE brief PREFIX 1 kept TEMPORARY 900 SCHEMA t TEXT; HSET kept t x";
+    converse(&mut source.client().unwrap(), temporary);
     site.run(&source, "archive mark @archive mirror-cut-over", true);
     // The relay outlives the test, and must not keep the site's files.
     let operator = Arc::downgrade(&site);
     let address = source.address();
     let redis = relay(target.server.address(), move |args| {
-        if args[0] == b"FT.INFO" {
+        if let [b"FT.INFO", b"i"] = args {
             converse(&mut harness::Client::connect(address).unwrap(), "SET late 1");
             operator.upgrade()?.ctl(&format!("archive mark @archive late --at {address}"), true);
         }
@@ -242,6 +244,7 @@ fn mirror_notices_a_write_while_the_target_builds_its_indexes() {
     });
     let said = site.ctl(&format!("mirror @archive --at {redis}"), false);
     assert!(said.contains("\"late\" was written after it"), "{said}");
+    converse(&mut target.server.client().unwrap(), "FT._LIST => brief; HGET kept t => x");
 
     let (client, to) = (&mut source.client().unwrap(), target.server.address());
     converse(client, "FT.ALTER i SCHEMA ADD n NUMERIC");
@@ -249,7 +252,7 @@ fn mirror_notices_a_write_while_the_target_builds_its_indexes() {
     let said = site.ctl(&format!("mirror @archive --at {to} --cut-over-mark late"), false);
     assert!(said.contains("a search index"), "{said}");
     site.ctl(&format!("mirror @archive --at {to} --cut-over-mark altered"), true);
-    let sorted = "HSET k n 1; FT.SEARCH i * NOCONTENT SORTBY n => 1 k";
+    let sorted = "DEL kept; HSET k n 1; FT.SEARCH i * NOCONTENT SORTBY n => 1 k";
     converse(&mut target.server.client().unwrap(), sorted);
 }
 

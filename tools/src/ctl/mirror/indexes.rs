@@ -17,7 +17,7 @@ pub struct Indexes {
     skips_unsupported: bool,
     /// The commands that were checked. Only those of FT.CREATE have arguments here.
     checked: BTreeSet<Vec<Vec<u8>>>,
-    /// The indexes that this process has created at the target.
+    /// The indexes that this process has created at the target, and may drop.
     created: BTreeSet<Vec<u8>>,
 }
 
@@ -64,9 +64,9 @@ impl Indexes {
             }
             if let (Ok(is_new), b"FT.CREATE") = (&outcome, args[0]) {
                 names.push(args[1]);
-                if *is_new {
+                if *is_new && !is_temporary(&args) {
                     self.created.insert(args[1].to_vec());
-                } else if !self.created.contains(args[1]) {
+                } else if !is_new && !self.created.contains(args[1]) {
                     eprintln!("warning: the target keeps its own definition of the index {name}");
                 }
             }
@@ -98,8 +98,7 @@ impl Indexes {
 fn try_command(args: &[&[u8]], target: &mut Link) -> Result<()> {
     let is_known = target.ask(&[&b"COMMAND"[..], b"INFO", args[0]])?.items()? != [Value::Null];
     ensure!(is_known, "it lacks that command");
-    // Dropping a TEMPORARY index would delete its documents.
-    if args[0] != b"FT.CREATE" || args[2..].iter().any(|it| it.eq_ignore_ascii_case(b"TEMPORARY")) {
+    if args[0] != b"FT.CREATE" || is_temporary(args) {
         return Ok(());
     }
     target.ask(&["SELECT", "0"])?;
@@ -111,6 +110,11 @@ fn try_command(args: &[&[u8]], target: &mut Link) -> Result<()> {
     target.write(&requests)?;
     let [_, created, dropped] = [target.read()?, target.read()?, target.read()?];
     created.checked().and(dropped.checked()).map(drop)
+}
+
+/// Such an index is never dropped, because that would delete its documents.
+fn is_temporary(definition: &[&[u8]]) -> bool {
+    definition[2..].iter().any(|it| it.eq_ignore_ascii_case(b"TEMPORARY"))
 }
 
 /// Polls finished indexes too. That restarts the timer of a TEMPORARY one, or shows its expiry.
