@@ -39,12 +39,15 @@ fn a_filter_accepts_a_doubled_equals_sign() {
 }
 
 #[test]
-#[ignore = "a long search"]
 fn a_large_label_query_is_counted_before_it_is_kept() {
     let mut fixture = Fixture::new(1);
     let samples = String::from_iter((0..100_000).map(|time| format!(" 0 {time} 1")));
     run_all(&mut fixture, &format!("TS.CREATE 0 LABELS e 2;TS.MADD{samples}"));
-    (1..170).for_each(|key| run_all(&mut fixture, &format!("COPY 0 {key}")));
+    // `run` compares all data with its replay, so only the last copy uses it.
+    for key in 1..169 {
+        assert_eq!(fixture.call(&[b"COPY", b"0", key.to_string().as_bytes()]).unwrap(), b":1\r\n");
+    }
+    run_all(&mut fixture, "COPY 0 169");
     for (range, expected) in
         [("- +", None), ("- + FILTER_BY_VALUE 0 2", None), ("1 20000", Some(20_000))]
     {
