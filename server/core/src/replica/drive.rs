@@ -10,6 +10,7 @@ use replication::link::frame::Received;
 use replication::log::LogWriter;
 
 use super::Replication;
+use super::apply_budget::ApplyBudget;
 use super::catchup::log::log_covers_transfers;
 use super::catchup::transfer::ensure_checkpoint;
 use super::lead::Handover;
@@ -137,7 +138,7 @@ impl Replication {
             self.retry_member_changes(context, store, &checkpoints.archiving);
         }
         self.send_commit_notices(context);
-        self.replicas.applied_bytes = 0;
+        self.replicas.apply_budget = ApplyBudget::default();
     }
 
     /// Drives the groups that may have something to do.

@@ -7,7 +7,8 @@
 //!
 //! - [`leadership`]: the role of this node. Read first.
 //! - [`shard`]: one replica. [`replicas`]: all of a core. [`drive`]: their event loop, timed by
-//!   `clock` and `commit_notices`. [`work`]: writes, messages and entries to apply.
+//!   `clock` and `commit_notices`. [`work`]: writes, messages and entries to apply, within
+//!   `apply_budget`.
 //! - [`release`]: making committed entries visible. [`durability`]: the nodes that store them.
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
@@ -15,6 +16,7 @@
 //! - [`events`]: the cluster's event history. `apply_limit`: a follower's read point.
 
 mod alignment;
+mod apply_budget;
 pub(crate) mod apply_limit;
 pub mod catchup;
 mod clock;

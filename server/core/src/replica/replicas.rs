@@ -11,6 +11,7 @@ use base::limits::{
 use engine::keyspace::ShardBits;
 use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Role, Work};
 
+use super::apply_budget::ApplyBudget;
 use super::clock::Clock;
 use super::commit_notices::CommitNotices;
 use super::dependencies::Dependencies;
@@ -43,8 +44,7 @@ pub struct Replicas {
     pub(super) spare_work: Option<Box<Work>>,
     /// Cached summary, cleared whenever a replica may have changed.
     summary: Cell<Option<ReplicaSummary>>,
-    /// Bytes of entries that this turn has applied, of all shards.
-    pub(super) applied_bytes: usize,
+    pub(super) apply_budget: ApplyBudget,
     /// Shards whose next entry is large, and how many such entries threads apply now.
     pub(super) large_entry_shards: Vec<u16>,
     large_entries_in_flight: usize,

@@ -155,7 +155,8 @@ impl Replicas {
         let bytes_max = buggify::limit(Point::AppliesLittle, APPLIED_BYTES_PER_TURN_MAX, 1);
         let mut is_waiting = false;
         while !is_waiting
-            && (self.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)
+            && (self.apply_budget.has_room(bytes_max, || context.host.monotonic_ns())
+                || replica.applied_ns != context.now.mono_ns)
             && store.shards.holds(position)
             && let Some(next) = replica.pending.front().filter(|entry| entry.index <= released)
         {
@@ -177,7 +178,7 @@ impl Replicas {
                 break;
             }
             let Some(entry) = replica.pending.pop_front() else { break };
-            self.applied_bytes += entry_bytes(&entry) + rewritten * REWRITTEN_ELEMENT_BYTES;
+            self.apply_budget.spend(entry_bytes(&entry) + rewritten * REWRITTEN_ELEMENT_BYTES);
             replica.applied_ns = context.now.mono_ns;
             replica.pending_bytes -= entry_bytes(&entry);
             if let Err(message) = apply_entry(context, store, shard, &entry) {
