@@ -187,6 +187,8 @@ def memory(section: Section) -> Iterator[Row]:
     for label, (command, counter) in ENTRIES.items():
         grown = {}
         for name, server in section.start_all(False).items():
+            # Network buffers become resident on first use, and are not a cost of the entries.
+            fill(server, count, "EXISTS key:__rand_int__")
             before = resident_bytes(server.pid)
             fill(server, count, command)
             expect_count(server, counter, count)
