@@ -17,6 +17,8 @@ KEYS = [f"k{number}" for number in range(10 * MAXMEMORY // VALUE_BYTES)]
 NAMES = " ".join(KEYS)
 EACH_KEY = f"for i=0,{len(KEYS) - 1} do"
 TIMEOUT_S = 300
+# On a loaded machine the script outlasts the default threshold, and other clients would get BUSY.
+FLAGS = f"{CACHE} --tiering yes --busy-reply-threshold {TIMEOUT_S * 1000}"
 
 # A string stands for its length.
 Reply = int | str | None | list["Reply"]
@@ -103,7 +105,7 @@ def run(_: ExitStack) -> None:
     Path("key").write_text("1" * 64)
     for cores in (2, 16):
         with ExitStack() as stack:
-            node = Node(stack, f"cores{cores}", f"{CACHE} --tiering yes", cores, role="")
+            node = Node(stack, f"cores{cores}", FLAGS, cores, role="")
             if not node.cgroup:
                 sys.exit("a cgroup with a memory limit is needed: run this as root")
             print(f"{cores} cores, under a limit of {node.plan_bytes // 10**6} MB")
