@@ -53,6 +53,10 @@ impl World {
         for wire in self.wires.of_machine(machine) {
             let Some(connection) = self.wires.get_mut(wire) else { continue };
             let end = usize::from(connection.machine(1) == Some(machine));
+            // A node may have dialled itself. Its next process reuses the connection ids.
+            if connection.machine(1 - end) == Some(machine) {
+                self.wires.leave(wire, 1 - end);
+            }
             self.wires.leave(wire, end);
             if silent {
                 let delay_ns = self.rng.below(4_000_000_000);
