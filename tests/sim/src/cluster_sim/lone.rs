@@ -45,8 +45,10 @@ impl World {
     }
 
     /// A standalone server would answer all operations of a run before the others have joined.
+    ///
+    /// A standby gets none: its clients' writes would be missing from the history that it inherits.
     pub fn allow_operations(&mut self, count: usize) {
-        if !self.calm {
+        if !self.calm && !self.hosts.begins_as_standby {
             self.left = self.left.max(count);
             self.wake_clients();
         }

@@ -446,6 +446,16 @@ mod tests {
         Ok(pair)
     }
 
+    #[test]
+    fn standby_runs_no_operations_while_it_splits() {
+        let mut pair = pair_without_faults(300).unwrap();
+        pair.standby.splits_into = Some(2 * pair.standby.plan.shards);
+        pair.standby.after(0, Event::Split);
+        (0..100).try_for_each(|_| pair.tick()).unwrap();
+        assert!(pair.primary.last_value > 0);
+        assert_eq!(pair.standby.last_value, 0);
+    }
+
     /// Drives a switch up to the demotion, and returns that order.
     fn prepare_switch(pair: &mut Pair) -> Result<Role, String> {
         let demotion = OnceCell::new();
