@@ -67,7 +67,6 @@ REGRESSIONS = {
     "a reader ahead of its follower": "--seed 1798712453906416312 --nodes 3",
     "a READONLY read that evicted": "--swarm --with sessions --seed 14000284 --seeds 2",
     "a redirect that a follower hid": "--swarm --with sessions --seed 14000192",
-    "a crash of a node that had dialled itself": "--swarm --seed 151228840722242383",
     "a restart of the last voter": "--seed 1798716271169004706 --nodes 3",
     "a script that its leader never got": "--seed 1798711446033525250 --nodes 3",
 }

@@ -266,3 +266,21 @@ impl World {
         self.let_go()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::planted::plan;
+    use super::*;
+
+    #[test]
+    fn crash_closes_both_ends_of_a_connection_to_the_same_node() {
+        for is_silent in [false, true] {
+            let mut world = World::new(plan(0)).unwrap();
+            world.run_until(1_000_000_000, "a start", |it| it.machines[0].is_up()).unwrap();
+            let ends = [world.new_end((0, 0)).1, world.new_end((0, 0)).1];
+            let wire = world.wires.join(ends);
+            world.stop(0, is_silent, 0);
+            assert!(world.wires.get_mut(wire).is_none());
+        }
+    }
+}
