@@ -312,6 +312,25 @@ fn mirror_does_not_cut_over_while_a_client_writes() {
     });
 }
 
+#[test]
+fn deletions_after_the_mark_reach_the_target() {
+    let mut source = Source::start();
+    let server = source.site.start("target", "").unwrap();
+    let tool = mirror(&source, server.address(), "");
+    tool.await_line("following");
+    tool.signal(Signal::STOP);
+    source.run("MSET kept 1 session 1; RPUSH jobs a; HSET h f 1 g 2; FT.CREATE i SCHEMA t TEXT");
+    source.run("ARCHIVE MARK mirror-cut-over");
+    source.mark();
+    source.run("DEL session; LPOP jobs; HDEL h f; FT.DROPINDEX i");
+    source.mark();
+    tool.signal(Signal::CONT);
+    tool.ends(0, "move the clients");
+    let target = &mut server.client().unwrap();
+    converse(target, "EXISTS session jobs => 0; HKEYS h => g; DBSIZE => 2");
+    assert_eq!(target.run("FT._LIST").unwrap(), source.client.run("FT._LIST").unwrap());
+}
+
 /// Redis 8.8 and Valkey 9.1 changed the encoding of these lengths, and abort on the other form.
 #[test]
 #[ignore = "needs redis-server"]

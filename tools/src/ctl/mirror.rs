@@ -21,7 +21,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use archive::catalogue::Cut;
 use archive::limits::CUTS_AFTER_MARK;
 use archive::plan::Target as Moment;
@@ -66,6 +66,23 @@ pub struct Options {
     /// cannot store
     #[arg(long)]
     skip_unsupported: bool,
+}
+
+impl Options {
+    /// The final error for a write that follows the cut-over's moment.
+    fn explain_write(&self, cause: anyhow::Error) -> anyhow::Error {
+        match self.source_is_down {
+            true => anyhow!(
+                "the source is not down: its archive has grown. Stop its clients, and cut over \
+                 with a mark: {cause:#}"
+            ),
+            false => anyhow!(
+                "no cut-over at the mark {}: {cause:#}. Run this again with a new \
+                 --cut-over-mark, and stop all clients before creating it",
+                self.cut_over_mark
+            ),
+        }
+    }
 }
 
 struct Mirror<'a> {
@@ -249,7 +266,7 @@ impl Mirror<'_> {
         self.finish(shadow, tail).map(|()| Some(true))
     }
 
-    fn finish(&mut self, shadow: &mut Shadow, tail: &Tail) -> Result<()> {
+    fn finish(&mut self, shadow: &mut Shadow, tail: &mut Tail) -> Result<()> {
         if !self.options.no_verify {
             let count = resync::run(shadow, &mut self.target)?;
             ensure!(
@@ -259,16 +276,37 @@ impl Mirror<'_> {
             self.report(&format!("verified all keys; {count} needed repair"))?;
         }
         self.check_mark(CUTS_AFTER_MARK)?;
-        if let Some(records) = shadow.records() {
-            self.indexes.create(records, &mut self.target.link, self.out)?;
-        }
+        self.apply_late_deletions(shadow, tail)?;
+        let definitions = shadow.records().cloned().unwrap_or_default();
+        self.indexes.create(&definitions, &mut self.target.link, self.out)?;
         // Building indexes may take minutes, in which a forgotten client can write.
-        self.check_mark(0).inspect_err(|_| self.indexes.drop_created(&mut self.target.link))?;
+        let outcome = self.apply_late_deletions(shadow, tail).and_then(|()| {
+            let current = shadow.records().unwrap_or(&definitions);
+            indexes::check_kept(&definitions, current).map_err(|it| self.options.explain_write(it))
+        });
+        if outcome.as_ref().is_err_and(|error| !is_transient(error)) {
+            self.indexes.drop_created(&mut self.target.link);
+        }
+        outcome?;
         self.target.release()?;
         self.report(&format!(
             "the target has the state of {}; move the clients",
             utc(tail.point.time_ms)
         ))
+    }
+
+    /// Follows the archive to its end, and fails at any write other than a deletion. A deletion may
+    /// be an expiry or an eviction, so it is no sign of a client.
+    fn apply_late_deletions(&mut self, shadow: &mut Shadow, tail: &mut Tail) -> Result<()> {
+        while let Next::Cut(cut) = tail.peek()? {
+            tail.read(&cut, |entry| {
+                check_no_writes(&entry.effects).map_err(|it| self.options.explain_write(it))?;
+                shadow.apply(entry, &mut self.target)
+            })?;
+            shadow.check_counts(&cut)?;
+        }
+        shadow.write_dirty(&mut self.target)?;
+        self.target.commit(Some(tail.point))
     }
 
     fn check_indexes(&mut self, shadow: &mut Shadow) -> Result<()> {
@@ -300,10 +338,9 @@ impl Mirror<'_> {
         self.report("checking that the source has stopped")?;
         loop {
             match ahead.peek_across_splits()? {
-                Next::Cut(cut) => ahead.read(&cut, |it| check_no_writes(&it.effects)).context(
-                    "the source is not down: its archive has grown. Stop its clients, and cut \
-                     over with a mark",
-                )?,
+                Next::Cut(cut) => ahead.read(&cut, |entry| {
+                    check_no_writes(&entry.effects).map_err(|it| self.options.explain_write(it))
+                })?,
                 _ if Instant::now() >= until => return Ok(()),
                 _ => std::thread::sleep(POLL),
             }
@@ -314,8 +351,8 @@ impl Mirror<'_> {
         Ok(self.source.plan(&self.source.catalogue()?, &Moment::Cut(tail.point.number))?.cut)
     }
 
-    /// Fails if the archive has writes after the cut-over mark, other than those of expiry. Waits
-    /// until it has `cuts_min` cuts after the mark.
+    /// Fails if the archive has writes after the cut-over mark, other than deletions. Waits until
+    /// it has `cuts_min` cuts after the mark.
     fn check_mark(&mut self, cuts_min: u64) -> Result<()> {
         if !self.has_reached_mark {
             return Ok(());
@@ -339,12 +376,7 @@ impl Mirror<'_> {
                 }
             }
         };
-        check().map_err(|error| {
-            anyhow!(
-                "no cut-over at the mark {name}: {error:#}. Run this again with a new \
-                 --cut-over-mark, and stop all clients before creating it"
-            )
-        })
+        check().map_err(|error| self.options.explain_write(error))
     }
 
     fn report(&mut self, line: &str) -> Result<()> {

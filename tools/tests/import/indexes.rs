@@ -257,6 +257,43 @@ fn mirror_notices_a_write_while_the_target_builds_its_indexes() {
 }
 
 #[test]
+fn mirror_applies_or_refuses_deletions_while_the_target_builds_its_indexes() {
+    for (deletion, is_applied) in [
+        ("DEL k", true),
+        ("FT.DROPINDEX brief", true),
+        ("FT.ALIASDEL a", false),
+        ("FT.DICTDEL d word", false),
+        ("FT.DROPINDEX i", false),
+    ] {
+        let (site, mut target) = (Arc::new(Site::new().unwrap()), Target::start());
+        let source = site.start("data", "--archive @archive --archive-every 1s").unwrap();
+        converse(
+            &mut source.client().unwrap(),
+            "HSET k t x; FT.CREATE i SCHEMA t TEXT; FT.ALIASADD a i; FT.DICTADD d word; \
+             FT.CREATE brief TEMPORARY 900 SCHEMA t TEXT; FT.ALIASADD b brief",
+        );
+        site.run(&source, "archive mark @archive mirror-cut-over", true);
+        let operator = Arc::new(Mutex::new(Some(Arc::downgrade(&site))));
+        let address = source.address();
+        let redis = relay(target.server.address(), move |args| {
+            if let [b"FT.INFO", b"i"] = args {
+                let site = operator.lock().unwrap().take()?.upgrade()?;
+                converse(&mut harness::Client::connect(address).unwrap(), deletion);
+                site.ctl(&format!("archive mark @archive late --at {address}"), true);
+            }
+            None
+        });
+        let said = site.ctl(&format!("mirror @archive --at {redis}"), is_applied);
+        if is_applied {
+            converse(&mut target.client, "EXISTS k => 0");
+        } else {
+            assert!(said.contains("was removed after it"), "{deletion}: {said}");
+            converse(&mut target.client, "EXISTS k => 1; FT._LIST => brief");
+        }
+    }
+}
+
+#[test]
 fn mirror_notices_an_index_that_expires_while_another_is_built() {
     let (site, mut target) = (Site::new().unwrap(), Target::start());
     let source = site.start("data", "--archive @archive --archive-every 1s").unwrap();

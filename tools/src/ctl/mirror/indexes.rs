@@ -94,6 +94,27 @@ impl Indexes {
     }
 }
 
+/// Fails if a definition was removed, unless it belongs to a TEMPORARY index, which may expire.
+pub fn check_kept(created: &Records, current: &Records) -> Result<()> {
+    ensure!(
+        permanent_definitions(created) == permanent_definitions(current),
+        "a search index, alias or dictionary was removed after it"
+    );
+    Ok(())
+}
+
+fn permanent_definitions(records: &Records) -> Vec<Vec<&[u8]>> {
+    let mut commands = Catalog::commands(records);
+    let temporary = commands.iter().filter(|args| args[0] == b"FT.CREATE" && is_temporary(args));
+    let temporary = BTreeSet::from_iter(temporary.map(|args| args[1]));
+    commands.retain(|args| match args[0] {
+        b"FT.DICTADD" => true,
+        b"FT.ALIASADD" => !temporary.contains(args[2]),
+        _ => !temporary.contains(args[1]),
+    });
+    commands
+}
+
 /// Creates and drops an index under a trial name. Other commands need only exist.
 fn try_command(args: &[&[u8]], target: &mut Link) -> Result<()> {
     let is_known = target.ask(&[&b"COMMAND"[..], b"INFO", args[0]])?.items()? != [Value::Null];
