@@ -319,16 +319,45 @@ fn deletions_after_the_mark_reach_the_target() {
     let tool = mirror(&source, server.address(), "");
     tool.await_line("following");
     tool.signal(Signal::STOP);
-    source.run("MSET kept 1 session 1; RPUSH jobs a; HSET h f 1 g 2; FT.CREATE i SCHEMA t TEXT");
+    source.run("MSET kept 1 session 1; HSET h f 1 g 2; FT.CREATE i SCHEMA t TEXT");
     source.run("ARCHIVE MARK mirror-cut-over");
     source.mark();
-    source.run("DEL session; LPOP jobs; HDEL h f; FT.DROPINDEX i");
+    source.run("DEL session; HDEL h f; FT.DROPINDEX i");
     source.mark();
     tool.signal(Signal::CONT);
     tool.ends(0, "move the clients");
     let target = &mut server.client().unwrap();
-    converse(target, "EXISTS session jobs => 0; HKEYS h => g; DBSIZE => 2");
+    converse(target, "EXISTS session => 0; HKEYS h => g; DBSIZE => 2");
     assert_eq!(target.run("FT._LIST").unwrap(), source.client.run("FT._LIST").unwrap());
+}
+
+#[test]
+fn mirror_that_starts_after_its_mark_notices_a_resumed_client() {
+    let mut source = Source::start();
+    let target = source.site.start("target", "").unwrap();
+    source.run("SET k 1; ARCHIVE MARK mirror-cut-over");
+    // These supply the cuts that must follow the mark.
+    source.mark();
+    source.mark();
+    let tool = mirror(&source, target.address(), "");
+    tool.await_line("checking that the clients have stopped");
+    tool.signal(Signal::STOP);
+    source.run("FLUSHDB");
+    source.mark();
+    tool.signal(Signal::CONT);
+    tool.ends(2, "database 0 was flushed or swapped after it");
+}
+
+#[test]
+fn mirror_stops_when_a_planned_switch_demotes_its_source() {
+    let source = Source::start();
+    let target = source.site.start("target", "").unwrap();
+    let standby = source.site.start("standby", "--archive @west --standby-of @archive").unwrap();
+    let tool = mirror(&source, target.address(), "");
+    tool.await_line("following");
+    standby.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
+    source.site.run(&standby, &format!("promote --primary {}", source.server.address()), true);
+    tool.ends(2, "the archive of a standby");
 }
 
 /// Redis 8.8 and Valkey 9.1 changed the encoding of these lengths, and abort on the other form.

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
-use archive::catalogue::Cut;
 use archive::limits::CUTS_AFTER_MARK;
 use archive::plan::Target as Moment;
 use archive::seal::Seal;
@@ -95,6 +94,8 @@ struct Mirror<'a> {
     base_cut_min: u64,
     /// The cut-over mark has been applied.
     has_reached_mark: bool,
+    /// The mark was there at the last load, so the clients may have resumed since.
+    is_mark_old: bool,
     out: &'a mut dyn Write,
 }
 
@@ -117,6 +118,7 @@ fn mirror(options: &Options, server: &Server, out: &mut dyn Write) -> Result<boo
         indexes: Indexes::new(options.skip_unsupported),
         base_cut_min: 0,
         has_reached_mark: false,
+        is_mark_old: false,
         out,
     };
     loop {
@@ -157,6 +159,7 @@ impl Mirror<'_> {
         };
         let has_mark = catalogue.marks.iter().any(|mark| mark.0 == self.options.cut_over_mark);
         self.has_reached_mark = has_mark && seal.is_none() && !self.options.source_is_down;
+        self.is_mark_old = self.has_reached_mark;
         self.check_mark(0)?;
         self.base_cut_min = catalogue.bases.last().map_or(0, |base| base.from.number + 1);
         // A gap is normally bridged by a later base backup. That cannot restore the seal's cut, so
@@ -257,7 +260,7 @@ impl Mirror<'_> {
                     break;
                 }
                 Next::Idle if self.options.source_is_down => {
-                    self.check_silence(tail)?;
+                    self.report("checking that the source has stopped")?;
                     break;
                 }
                 Next::Idle => std::thread::sleep(POLL),
@@ -276,11 +279,11 @@ impl Mirror<'_> {
             self.report(&format!("verified all keys; {count} needed repair"))?;
         }
         self.check_mark(CUTS_AFTER_MARK)?;
-        self.apply_late_deletions(shadow, tail)?;
+        self.apply_late_deletions(shadow, tail, self.required_silence(tail))?;
         let definitions = shadow.records().cloned().unwrap_or_default();
         self.indexes.create(&definitions, &mut self.target.link, self.out)?;
         // Building indexes may take minutes, in which a forgotten client can write.
-        let outcome = self.apply_late_deletions(shadow, tail).and_then(|()| {
+        let outcome = self.apply_late_deletions(shadow, tail, Duration::ZERO).and_then(|()| {
             let current = shadow.records().unwrap_or(&definitions);
             indexes::check_kept(&definitions, current).map_err(|it| self.options.explain_write(it))
         });
@@ -295,15 +298,30 @@ impl Mirror<'_> {
         ))
     }
 
-    /// Follows the archive to its end, and fails at any write other than a deletion. A deletion may
-    /// be an expiry or an eviction, so it is no sign of a client.
-    fn apply_late_deletions(&mut self, shadow: &mut Shadow, tail: &mut Tail) -> Result<()> {
-        while let Next::Cut(cut) = tail.peek()? {
-            tail.read(&cut, |entry| {
-                check_no_writes(&entry.effects).map_err(|it| self.options.explain_write(it))?;
-                shadow.apply(entry, &mut self.target)
-            })?;
-            shadow.check_counts(&cut)?;
+    /// Follows the archive to its end, and for at least `wait`. Fails at any write other than a
+    /// deletion, which may be an expiry or an eviction.
+    fn apply_late_deletions(
+        &mut self,
+        shadow: &mut Shadow,
+        tail: &mut Tail,
+        wait: Duration,
+    ) -> Result<()> {
+        let began = Instant::now();
+        loop {
+            let is_waiting = began.elapsed() < wait;
+            match tail.peek()? {
+                Next::Cut(cut) => {
+                    tail.read(&cut, |entry| {
+                        let checked = check_no_writes(&entry.effects);
+                        checked.map_err(|cause| self.options.explain_write(cause))?;
+                        shadow.apply(entry, &mut self.target)
+                    })?;
+                    shadow.check_counts(&cut)?;
+                    self.check_role(shadow)?;
+                }
+                Next::Idle if is_waiting => std::thread::sleep(POLL),
+                Next::Idle | Next::Sealed(_) => break,
+            }
         }
         shadow.write_dirty(&mut self.target)?;
         self.target.commit(Some(tail.point))
@@ -330,25 +348,16 @@ impl Mirror<'_> {
         }
     }
 
-    /// Fails if the source still archives writes, although it is said to be down.
-    fn check_silence(&mut self, tail: &Tail) -> Result<()> {
-        let mut ahead = self.source.tail(&self.source.catalogue()?, &self.last_cut(tail)?)?;
-        let wait_ms = SILENCE_MS - (now_ms() - tail.point.time_ms).clamp(0, SILENCE_MS);
-        let until = Instant::now() + Duration::from_millis(wait_ms as u64);
-        self.report("checking that the source has stopped")?;
-        loop {
-            match ahead.peek_across_splits()? {
-                Next::Cut(cut) => ahead.read(&cut, |entry| {
-                    check_no_writes(&entry.effects).map_err(|it| self.options.explain_write(it))
-                })?,
-                _ if Instant::now() >= until => return Ok(()),
-                _ => std::thread::sleep(POLL),
-            }
-        }
-    }
-
-    fn last_cut(&self, tail: &Tail) -> Result<Cut> {
-        Ok(self.source.plan(&self.source.catalogue()?, &Moment::Cut(tail.point.number))?.cut)
+    /// How long the archive must stay without writes, unless the mirror saw the mark arrive.
+    fn required_silence(&self, tail: &Tail) -> Duration {
+        let wait_ms = if self.options.source_is_down {
+            SILENCE_MS - (now_ms() - tail.point.time_ms).clamp(0, SILENCE_MS)
+        } else if self.is_mark_old {
+            SILENCE_MS
+        } else {
+            0
+        };
+        Duration::from_millis(wait_ms as u64)
     }
 
     /// Fails if the archive has writes after the cut-over mark, other than deletions. Waits until
@@ -393,7 +402,13 @@ fn check_no_writes(effects: &[u8]) -> Result<()> {
             Change::System(Some(_)) if effect.db == Section::Indexes as u16 => {
                 bail!("a search index, alias, synonym or dictionary was changed after it")
             }
-            Change::System(_) if effect.db != Section::Libraries as u16 => {}
+            Change::System(_) if effect.db == Section::Libraries as u16 => {
+                bail!("a function library was changed after it")
+            }
+            Change::System(_) => {}
+            Change::FlushDatabase | Change::SwapDatabases { .. } => {
+                bail!("database {} was flushed or swapped after it", effect.db)
+            }
             Change::Stream(edit) if matches!(edit.unpack(), Edit::Forget { .. }) => {}
             _ => bail!("\"{}\" was written after it", effect.key.escape_ascii()),
         }

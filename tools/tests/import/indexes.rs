@@ -258,13 +258,7 @@ fn mirror_notices_a_write_while_the_target_builds_its_indexes() {
 
 #[test]
 fn mirror_applies_or_refuses_deletions_while_the_target_builds_its_indexes() {
-    for (deletion, is_applied) in [
-        ("DEL k", true),
-        ("FT.DROPINDEX brief", true),
-        ("FT.ALIASDEL a", false),
-        ("FT.DICTDEL d word", false),
-        ("FT.DROPINDEX i", false),
-    ] {
+    let check = |deletion: &'static str, is_applied| {
         let (site, mut target) = (Arc::new(Site::new().unwrap()), Target::start());
         let source = site.start("data", "--archive @archive --archive-every 1s").unwrap();
         converse(
@@ -290,7 +284,15 @@ fn mirror_applies_or_refuses_deletions_while_the_target_builds_its_indexes() {
             assert!(said.contains("was removed after it"), "{deletion}: {said}");
             converse(&mut target.client, "EXISTS k => 1; FT._LIST => brief");
         }
-    }
+    };
+    // Each mirror waits for a silent archive, so they run together.
+    std::thread::scope(|scope| {
+        scope.spawn(|| check("DEL k", true));
+        scope.spawn(|| check("FT.DROPINDEX brief", true));
+        scope.spawn(|| check("FT.ALIASDEL a", false));
+        scope.spawn(|| check("FT.DICTDEL d word", false));
+        scope.spawn(|| check("FT.DROPINDEX i", false));
+    });
 }
 
 #[test]

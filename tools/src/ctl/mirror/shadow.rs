@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use archive::catalogue::Cut;
 use archive::reader;
+use archive::standby::role;
 use engine::effect::apply::apply_effects;
 use engine::effect::decode::{Change, Decoder, Effect};
 use engine::hash::Hasher64;
@@ -81,6 +82,7 @@ impl Shadow {
                 Change::System(_) if db == Section::Libraries as u16 => {
                     self.are_libraries_dirty = true;
                 }
+                Change::System(_) if db == Section::Settings as u16 && key == role::RECORD => {}
                 Change::System(_) | Change::Cut { .. } => continue,
                 // `apply_effects` rejects it.
                 _ if usize::from(db) >= DATABASE_COUNT => {}
