@@ -202,13 +202,24 @@ fn check_failed_exec(nodes: &Nodes, shard: usize, from: usize, to: usize) {
     lead(nodes, 3, LEADERS[3]);
 }
 
+/// A move looks like a failover, and causes no notice, if the new leader's report arrives before
+/// the old leader's last one.
 fn check_notice(nodes: &Nodes) {
     let listener = &mut nodes.client(2);
     run(listener, "HELLO 3");
     assert_eq!(run(listener, "CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none"), "OK");
-    lead(nodes, 1, 3);
-    let (notice, [from, to]) =
-        (listener.read().unwrap().flat(), [2, 3].map(|it| nodes.address(it)));
-    assert!(notice.starts_with("SMIGRATED "), "{notice}");
-    assert!(notice.ends_with(&format!(" {from} {to} 4096-8191")), "{notice}");
+    let expected = format!(" {} {} 4096-8191", nodes.address(2), nodes.address(3));
+    for _ in 0..5 {
+        lead(nodes, 1, 3);
+        lead(nodes, 1, 2);
+        let mut reply = run(listener, "PING");
+        while reply != "PONG" {
+            assert!(reply.starts_with("SMIGRATED "), "{reply}");
+            if reply.ends_with(&expected) {
+                return;
+            }
+            reply = listener.read().unwrap().flat();
+        }
+    }
+    panic!("five moves caused no notice");
 }
