@@ -197,7 +197,7 @@ fn each_workload_runs_without_errors() {
     let (_, presets) = finish(&mut program("workloads"));
     let names = presets.lines().filter_map(|line| line.strip_prefix('[')?.strip_suffix(']'));
     let names: Vec<&str> = names.filter(|name| !name.starts_with('[')).collect();
-    assert_eq!(names.len(), 23);
+    assert_eq!(names.len(), 25);
     std::thread::scope(|scope| {
         for (db, name) in names.iter().enumerate() {
             let (at, db) = (server.address(), db % 16);

@@ -41,6 +41,8 @@ pub struct Shared {
     pub pipeline: usize,
     pub timeout_ns: u64,
     pub seed: u64,
+    /// Open loops have independent arrivals.
+    pub is_poisson: bool,
     /// With `--verify`: identifies this run's values.
     pub stamp: Option<u64>,
     pub routes: Mutex<Routes>,

@@ -119,7 +119,9 @@ impl<'a> Worker<'a> {
             }
             Task::Measure(Window { rate: None, .. }) => Source::ClosedLoop,
             Task::Measure(Window { rate: Some(rate), .. }) => {
-                Source::OpenLoop(Schedule::new(&window, rate, self.thread_index, shared.threads))
+                let random = shared.is_poisson.then(|| Random(self.random.next()));
+                let (index, threads) = (self.thread_index, shared.threads);
+                Source::OpenLoop(Schedule::new(&window, rate, index, threads, random))
             }
         };
         let slots_per_client = if window.rate.is_some() { shared.pipeline } else { 1 };
