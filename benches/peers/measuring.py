@@ -23,6 +23,8 @@ NAMES = [OWN, *PEERS]
 KEYS = 1_000_000
 SET, GET = "SET key:__rand_int__ __data__", "GET key:__rand_int__"
 ANY_CPU = ""
+# The share of a measurement's time that precedes it as a warm-up.
+WARM_UP = 0.1
 
 Servers = dict[str, Server]
 
@@ -44,10 +46,12 @@ class Section:
     def rounds(self, count: int) -> range:
         return range(1 if self.options.smoke else count)
 
+    def new_directory(self) -> str:
+        parent = self.folder or self.options.dir
+        return self.stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
+
     def command(self, name: str, durable: bool, cpus: str = "0") -> list[object]:
         """With `ANY_CPU`, Quoring has its default number of cores, and otherwise one."""
-        parent = self.folder or self.options.dir
-        folder = self.stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
         words = pinned(cpus)
         if name == OWN:
             words += [self.options.programs / "quoring"] + ["--cores", 1] * (cpus != ANY_CPU)
@@ -56,7 +60,7 @@ class Section:
             words += [peer_path(PEERS[name]), "--save", "", "--appendfsync", "always"]
             words += ["--appendonly", "yes" if durable else "no"]
             words += ["--auto-aof-rewrite-percentage", 0, "--repl-diskless-sync-delay", 0]
-        return [*words, "--dir", folder]
+        return [*words, "--dir", self.new_directory()]
 
     def start(self, name: str, durable: bool, flags: str = "", cpus: str = "0") -> Server:
         return await_ready(*spawn(self.stack, [*self.command(name, durable, cpus), *flags.split()]))
@@ -64,15 +68,18 @@ class Section:
     def start_all(self, durable: bool, cpus: str = "0") -> Servers:
         return {name: self.start(name, durable, cpus=cpus) for name in NAMES}
 
-    def bench(self, address: str, flags: str, cpus: str = "1") -> dict[str, Figures]:
+    def bench(
+        self, address: str, flags: str, cpus: str = "1", seconds: float = 1
+    ) -> dict[str, Figures]:
         """Runs quoring-bench. Returns its figures by operation, with times in µs."""
         words = [*pinned(cpus), self.options.programs / "quoring-bench", "-q", "--at", address]
-        words += ["-d", "100ms" if self.options.smoke else "1s", "--warm-up", "100ms"]
+        words += ["-d", 0.1 if self.options.smoke else seconds, "--warm-up", WARM_UP * seconds]
         with tempfile.NamedTemporaryFile() as file:
             words += [*shlex.split(flags), "--csv", file.name]
             subprocess.check_output(list(map(str, words)))
             rows = list(csv.DictReader(Path(file.name).read_text().splitlines()))
         kinds = {"rate": "per_second", "p50": "p50_us", "p90": "p90_us", "p99": "p99_us"}
+        kinds["errors"] = "errors"
         return {it["operation"]: {a: float(it[b]) for a, b in kinds.items()} for it in rows}
 
     def compare(
@@ -119,10 +126,16 @@ def expect_count(server: Server, command: str, count: int) -> None:
 def start_cluster(
     section: Section, cores: int = 1, cpus: str = "0,1"
 ) -> tuple[list[list[object]], list[Server]]:
+    return start_nodes(section, lambda: [*section.command(OWN, True, cpus), "--cores", cores])
+
+
+def start_nodes(
+    section: Section, command: Callable[[], list[object]]
+) -> tuple[list[list[object]], list[Server]]:
     """Returns the command line and the server of each of three nodes."""
     members = ",".join(f"{node}=127.0.0.1:{free_port()}" for node in (1, 2, 3))
-    flags = ["--cores", cores, "--cluster-token", os.urandom(16).hex(), "--nodes", members]
-    lines = [[*section.command(OWN, True, cpus), *flags, "--node", node] for node in (1, 2, 3)]
+    flags = ["--cluster-token", os.urandom(16).hex(), "--nodes", members]
+    lines = [[*command(), *flags, "--node", node] for node in (1, 2, 3)]
     started = [spawn(section.stack, line) for line in lines]
     return lines, [await_ready(*each) for each in started]
 

@@ -65,12 +65,14 @@ def limit_iops(section: Section) -> Path:
     return group / "cgroup.procs"
 
 
-def with_writes(section: Section, requests: int, server: Server) -> Figures:
-    def writes() -> int:
-        return int(Path("/sys/dev/block", device_of(section), "stat").read_text().split()[4])
+def device_writes(section: Section) -> int:
+    return int(Path("/sys/dev/block", device_of(section), "stat").read_text().split()[4])
 
-    before = writes()
-    return {**load(requests, f"-P 1 {SET}", server), "writes": (writes() - before) / requests}
+
+def with_writes(section: Section, requests: int, server: Server) -> Figures:
+    before = device_writes(section)
+    figures = load(requests, f"-P 1 {SET}", server)
+    return {**figures, "writes": (device_writes(section) - before) / requests}
 
 
 def volumes(section: Section) -> Iterator[Row]:
