@@ -9,6 +9,8 @@ The result holds:
     NAME-archive        its archive, with the marks round-1 to round-3
     standby             a standby of plain-archive, stopped after the second round
     node-1 to node-3    a cluster after kill -9, with a cluster setting; 0.3.0 does not split it
+    plan                since 0.5.0: the kit, bundle and profile of one node. `key` is the kit's
+                        key. A test must replace the ports and the archive of PLAN_FLAGS
     NAME.commands       commands for a later program: reads-N reads the data of N rounds, writes-4
                         is a fourth round, and NAME-journal reads the last writes before the kill,
                         which since 0.4.0 only the journal has
@@ -33,6 +35,10 @@ from make import PATIENCE_S, Server, encode, pack, start_cluster, wait_for
 from workload import OK, Release, Step, reads, serialize, words, writes
 
 FLAGS = ["--cores", "4", "--log-segment-bytes", "262144"]
+PLAN_FLAGS = (
+    "127.0.0.1 --archive /replaced/archive --set tls-port=1001 --set peer-port=1002"
+    " --set shards=2 --set cores=1 --set archive-every=200ms"
+)
 CLIENTS = 32
 BURSTS_MAX = 200
 
@@ -107,6 +113,15 @@ class Maker:
         if turn < 2:
             for node in nodes:
                 node.save()
+
+    def create_key(self) -> None:
+        key = bytes(range(32)).hex()
+        if self.release >= (0, 5):
+            command = [str(self.programs / "quoring-ctl"), "plan", "--out", "plan"]
+            subprocess.run([*command, *PLAN_FLAGS.split()], check=True)
+            key = Path("plan/kit/data.key").read_text()
+        Path("key").touch(0o600)
+        Path("key").write_text(key)
 
     def check_workload(self) -> None:
         """Shows that the release itself gives the expected replies, also in the fourth round."""
@@ -186,9 +201,8 @@ def main() -> None:
         for rounds in range(1, 5):
             record(f"reads-{rounds}", reads(release, rounds))
         record("writes-4", writes(release, 3))
-        Path("key").touch(0o600)
-        Path("key").write_text(bytes(range(32)).hex())
         maker = Maker(stack, programs, release)
+        maker.create_key()
         maker.check_workload()
         maker.standalone("plain")
         maker.standalone("encrypted", "--encryption-key", "file:key")

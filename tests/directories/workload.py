@@ -17,6 +17,8 @@ OK = b"OK"
 # The stream of the shard with slot 0, before and after a split. Only lists cause events.
 EVENTS, QUEUE = "__events__:{3560}", "{3560}:queue"
 SAMPLES = 100
+# A sum of squares loses the variance of values that are this large and close together.
+LARGE = 10**9
 DOCUMENT_ITEMS = {"json:small": 3, "json:large": 600}
 
 
@@ -157,6 +159,50 @@ def read_0_4(rounds: int) -> Iterator[Step]:
     yield f"EVAL_RO {script}\treturn(t) 1 {EVENTS}", [["event", "rpush", "key", QUEUE]] * rounds
 
 
+def create_0_5() -> Iterator[Step]:
+    yield from ((f"TS.CREATE {key}", OK) for key in ("merged", "{close}", "{close}:variance"))
+    # All rounds fall into the first bucket, which stays open.
+    yield "TS.CREATERULE {close} {close}:variance AGGREGATION var.p 1000", OK
+    yield "FT.CREATE shelves PREFIX 1 shelf: SCHEMA kind TAG", OK
+    # The stored definition needs SCHEMA ADD before this name, which is also an option.
+    yield "FT.ALTER shelves SCHEMA ADD sortable TAG", OK
+
+
+def write_0_5(turn: int) -> Iterator[Step]:
+    # The even times arrive late, and are logged as one Merge (edit 6).
+    times = range(turn * SAMPLES, (turn + 1) * SAMPLES)
+    for batch in (times[1::2], times[::2]):
+        yield "TS.MADD " + words("merged {0} {0}", batch), batch
+
+    # The short retention removes the sample at 10, which is logged as an Expire (edit 7).
+    source = f"{{raised{turn}}}"
+    yield from ((f"TS.CREATE {key}", OK) for key in (source, f"{source}:sums"))
+    yield f"TS.CREATERULE {source} {source}:sums AGGREGATION sum 100", OK
+    yield from ((f"TS.ADD {source} {time} {time}", time) for time in (10, 90, 100))
+    yield from ((f"TS.ALTER {source} RETENTION {retention}", OK) for retention in (20, 0))
+    # Without that record, these late samples would drop the expired one from its bucket's sum.
+    yield from ((f"TS.ADD {{raised{it}}} {90 + turn} 1", 90 + turn) for it in range(turn))
+
+    yield from ((f"TS.ADD {{close}} {n} {LARGE + 3 * n}", n) for n in range(4 * turn, 4 * turn + 4))
+    # This puts the open bucket of the variance (state 3) into the log, as well as the checkpoint.
+    yield f"TS.ALTER {{close}} LABELS turn {turn}", OK
+    yield f"HSET shelf:{turn} kind wood sortable value{turn}", 2
+
+
+def read_0_5(rounds: int) -> Iterator[Step]:
+    def sample(time: int, value: float) -> Reply:
+        return [time, str(value).encode()]
+
+    yield "TS.RANGE merged - +", [sample(n, n) for n in range(rounds * SAMPLES)]
+    for turn in range(rounds):
+        late = [sample(90 + it, 1) for it in range(turn + 1, rounds)]
+        yield f"TS.RANGE {{raised{turn}}} - +", [sample(90, 90), *late, sample(100, 100)]
+        yield f"TS.RANGE {{raised{turn}}}:sums - +", [sample(0, 10 + 90 + len(late))]
+        yield f"FT.SEARCH shelves @sortable:{{value{turn}}} NOCONTENT", [1, f"shelf:{turn}"]
+    # The variance of n values that are d apart is d^2 (n^2 - 1) / 12.
+    yield "TS.GET {close}:variance LATEST", sample(0, 3**2 * ((4 * rounds) ** 2 - 1) / 12)
+
+
 def writes(release: Release, turn: int) -> Iterator[Step]:
     """The writes of one round, counted from 0. Each round changes what earlier ones wrote."""
     if turn == 0:
@@ -166,10 +212,16 @@ def writes(release: Release, turn: int) -> Iterator[Step]:
         if turn == 0:
             yield from create_0_4()
         yield from write_0_4(turn)
+    if release >= (0, 5):
+        if turn == 0:
+            yield from create_0_5()
+        yield from write_0_5(turn)
 
 
 def reads(release: Release, rounds: int) -> Iterator[Step]:
     """The reads of all that so many rounds have written."""
+    if release >= (0, 5):
+        yield from read_0_5(rounds)
     if release >= (0, 4):
         yield from read_0_4(rounds)
     yield from read_0_3(rounds)

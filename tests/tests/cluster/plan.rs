@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use harness::archive::Archive;
 use harness::cases::converse;
 use harness::certificates::Authority;
 use harness::ports::Port;
@@ -86,6 +87,37 @@ fn planned_cluster_grows_and_is_restored_from_its_kit() {
     assert!(repeated.contains(&site.expand("restore @first")), "{repeated}");
     let refusal = site.ctl("install @plan/127.0.0.1.bundle --prefix @1", false);
     assert!(refusal.contains("another archive"), "{refusal}");
+}
+
+/// The files are those of `tests/directories/features.py`.
+#[test]
+fn plan_of_an_earlier_release_reads_its_archive_and_forms_a_cluster() {
+    let _own_key = encryption::exempt("the plan has its own key");
+    let (site, files) = (Site::new().unwrap(), Archive::unpack("65366cce-features").unwrap());
+    for name in ["plan", "encrypted-archive"] {
+        fs::rename(files.path(name), site.path(name)).unwrap();
+    }
+    let ports = Port::reserve_row(2).unwrap();
+    for name in ["plan/kit/plan.toml", "plan/127.0.0.1.bundle", "plan/profile.toml"] {
+        let mut text = fs::read_to_string(site.path(name)).unwrap();
+        text = text.replace("/replaced/", &site.expand("@"));
+        for (old, new) in [(1001, ports[0].number), (1002, ports[1].number)] {
+            for before in ['"', ':'] {
+                text = text.replace(&format!("{before}{old}\""), &format!("{before}{new}\""));
+            }
+        }
+        fs::write(site.path(name), text).unwrap();
+    }
+    site.ctl(&format!("archive verify @encrypted-archive {PROFILE}"), true);
+    install(&site, 1);
+
+    // The old certificate lasts only two years. The renewal also rewrites the profile.
+    site.copy("plan/profile.toml", "plan/old.toml");
+    plan(&site, "--renew", true);
+    let node = start(&site, 1);
+    let output = site.ctl("--profile @plan/old.toml init", true);
+    assert!(output.contains("ok: the archive restores"), "{output}");
+    converse(&mut log_in(&site, &node), "SET k v => OK");
 }
 
 #[test]

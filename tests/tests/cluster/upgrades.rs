@@ -83,10 +83,10 @@ fn an_earlier_cluster_opens_whole_and_takes_writes() {
 /// The files are those of `tests/directories/features.py`.
 #[test]
 fn earlier_cluster_with_features_keeps_its_data_and_settings() {
-    for_each_release(&["ea21a0a", "bdab2cfc"], |commit| {
+    for_each_release(&["ea21a0a", "bdab2cfc", "65366cce"], |commit| {
         let archive = Archive::unpack(&format!("{commit}-features")).unwrap();
         let mut cluster = copy_cluster(commit, &archive);
-        if commit == "bdab2cfc" {
+        if commit != "ea21a0a" {
             for directory in (0..NODES).map(|place| cluster.directory(place)) {
                 assert_ne!(directory.join("values").read_dir().unwrap().count(), 0);
                 let split = Identity::load(directory).unwrap().online_splits.last.unwrap();

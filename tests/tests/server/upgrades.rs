@@ -52,6 +52,9 @@ fn an_earlier_directory_after_an_orderly_stop_opens_whole_and_takes_writes() {
 const RELEASE_0_3: &str = "ea21a0a";
 /// The first release with a journal, value files and online splits.
 const RELEASE_0_4: &str = "bdab2cfc";
+/// The first release with the series edits of cluster version 10.
+const RELEASE_0_5: &str = "65366cce";
+const RELEASES: [&str; 3] = [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5];
 
 /// The files of `tests/directories/features.py`, with one standalone server as `@data` and its
 /// archive as `@archive`.
@@ -78,7 +81,7 @@ impl Features {
 
     fn all() -> impl Iterator<Item = Features> {
         let of = |commit| ["plain", "encrypted"].map(|name| (commit, name));
-        let cases = [RELEASE_0_3, RELEASE_0_4].into_iter().flat_map(of);
+        let cases = RELEASES.into_iter().flat_map(of);
         cases.map(|(commit, name)| Features::unpack(commit, name))
     }
 
@@ -120,13 +123,13 @@ impl Features {
 #[test]
 fn crashed_directory_with_features_opens_whole_and_takes_writes() {
     for old in Features::all() {
-        let is_0_4 = old.commit == RELEASE_0_4;
+        let since_0_4 = old.commit != RELEASE_0_3;
         let identity = old.identity("data");
         assert_eq!(identity.shards, 4);
-        assert_eq!(identity.online_splits.last.map(|it| it.counts()), is_0_4.then_some((2, 4)));
+        assert_eq!(identity.online_splits.last.map(|it| it.counts()), since_0_4.then_some((2, 4)));
         old.ctl("verify @data");
 
-        let flags = if is_0_4 { "--tiering always" } else { "" };
+        let flags = if since_0_4 { "--tiering always" } else { "" };
         let server = old.start("data", flags);
         old.replay("reads-3", &server);
         old.replay(&old.last_writes(), &server);
@@ -146,9 +149,8 @@ fn crashed_directory_with_features_opens_whole_and_takes_writes() {
 
 /// Otherwise the other tests could pass without reading these files.
 #[test]
-fn crashed_directory_of_0_4_needs_its_journal_and_its_value_files() {
-    for name in ["plain", "encrypted"] {
-        let old = Features::unpack(RELEASE_0_4, name);
+fn crashed_directory_since_0_4_needs_its_journal_and_its_value_files() {
+    for old in Features::all().filter(|old| old.commit != RELEASE_0_3) {
         old.site.copy("data", "without-values");
         fs::remove_dir_all(old.site.path("without-values/values")).unwrap();
         let said = old.site.refuses("without-values", old.key_flag()).unwrap();
@@ -181,9 +183,9 @@ fn earlier_archive_is_continued_and_restores_every_mark() {
         old.ctl("archive verify @archive");
         old.replay("reads-1", &old.restore(1));
         old.replay("reads-2", &old.restore(2));
-        // The archive of 0.4.0 begins before the split.
+        // Since 0.4.0 the archive begins before the split.
         let shards = ["restored-1", "restored-2"].map(|name| old.identity(name).shards);
-        assert_eq!(shards, [if old.commit == RELEASE_0_4 { 2 } else { 4 }, 4]);
+        assert_eq!(shards, [if old.commit == RELEASE_0_3 { 4 } else { 2 }, 4]);
         let restored = old.restore(4);
         old.replay("reads-4", &restored);
         old.replay(&old.last_writes(), &restored);
@@ -192,7 +194,7 @@ fn earlier_archive_is_continued_and_restores_every_mark() {
 
 #[test]
 fn earlier_standby_keeps_its_role_and_catches_up() {
-    for commit in [RELEASE_0_3, RELEASE_0_4] {
+    for commit in RELEASES {
         let _plain = exempt("its source is not encrypted");
         let files = Archive::unpack(&format!("{commit}-features")).unwrap();
         // The directory names its source by a relative path.
