@@ -30507,3 +30507,701 @@ fn f4358(x: &Server_2) {
 fn f4359<'a>(x: &RestoreMarker<'a>) {
  let RestoreMarker { server: _, command: _ } = x;
 }
+
+// Version 0.5.0.
+use ::allocator::MiMalloc;
+use ::archive::backfill as backfill_1;
+use ::archive::backfill::Peers;
+use ::archive::failure as failure_1;
+use ::archive::failure::Loss as Loss_2;
+use ::clap::parser::ArgMatches;
+use ::engine::checkpoint::extractor::Extractor;
+use ::engine::command::events::streams as streams_3;
+use ::engine::command::property::Properties;
+use ::engine::command::property::Property;
+use ::engine::keyspace::event_stream::EventCounts;
+use ::engine::keyspace::event_stream::EventFault;
+use ::engine::rdb::file::SearchState;
+use ::engine::tier::Reservation;
+use ::harness::volume::ThinVolume;
+use ::replication::checkpoint::rewriter::Rewriter;
+use ::replication::fault::ExtraFault;
+use ::replication::link::join_protocol::Capacity;
+use ::server::config::totals as totals_1;
+use ::server::config::totals::NodeTotals;
+use ::server::config::unix_socket as unix_socket_1;
+use ::server::runtime::tls::client as client_9;
+use ::server::runtime::unix_socket as unix_socket_2;
+use ::server::storage::values::owner as owner_2;
+use ::server_base::config::totals as totals_2;
+use ::server_base::config::unix_socket as unix_socket_3;
+use ::server_base::refusal as refusal_1;
+use ::server_base::refusal::RefusalKind;
+use ::server_runtime::unix_socket::SocketFile;
+use ::server_storage::values::owner as owner_3;
+use ::simulator::features::Feature;
+use ::simulator::features::Features;
+use ::simulator::swarm::Coverage;
+use ::simulator::swarm::Swarm;
+use ::std::ops::Add;
+use ::std::str::FromStr;
+use ::tests::fuzz::values as values_4;
+use ::tests::harness::volume as volume_2;
+use ::tools::ctl::encryption::Action;
+use ::tools::ctl::plan as plan_3;
+use ::tools::ctl::plan::Options as Options_18;
+use ::tools::ctl::plan::init as init_1;
+use ::tools::ctl::plan::install as install_1;
+use ::tools::ctl::plan::install::Options as Options_19;
+use ::tools::ctl::plan::profile as profile_1;
+use ::tools::ctl::plan::profile::Scope as Scope_2;
+fn f4360(x: &MiMalloc) {
+ let MiMalloc = x;
+ is_Send(x); is_Sync(x); is_GlobalAlloc(x);
+}
+fn f4361(x: &Archiver) {
+ let _: *const Option<i64> = &x.cuts_overdue_at_ms;
+ let _: *const Option<usize> = &x.object_bytes_max;
+ let _: *const Peers = &x.peers;
+}
+fn f4362() {
+ use ::archive::backfill as _;
+ use ::archive::failure as _;
+}
+fn f4363() {
+ let _: *const &str = &backfill_1::PREFIX;
+}
+fn f4364(x: &Peers) {
+ let _: *const Peers = x;
+ let _: *const u64 = &x.local_node;
+ let _: *const Vec<u64> = &x.other_nodes;
+ let _: *const u64 = &x.now_ms;
+ let _: *const u64 = &x.period_ms;
+ let _: *const bool = &x.wants_logs;
+ let _: *const Vec<CoreView> = &x.logs;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4365(x: &Loss_2) {
+ let _: *const Loss_2 = x; { use Loss_2::{}; }
+ match *x { Loss_2::Missing => {} Loss_2::Corrupt => {} _ => {} }
+ if let Loss_2::Missing = x {}
+ if let Loss_2::Corrupt = x {}
+ { fn f(a0: Loss_2, a1: impl Display) -> String { Loss_2::of_object(a0, a1) } }
+ { fn f(a0: Loss_2, a1: impl Display) -> String { Loss_2::of_data_key(a0, a1) } }
+ let _: fn(&str) -> Option<Loss_2> = Loss_2::reported_by;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f4366() {
+ let _: fn(&str) -> Option<&str> = failure_1::decryption_failure;
+ let _: fn(&str) -> bool = failure_1::is_key_needed;
+ { fn f(a0: impl Display) -> String { failure_1::needs_key(a0) } }
+ { fn f(a0: impl Display, a1: impl Display) -> String { failure_1::undecryptable(a0, a1) } }
+}
+fn f4367() {
+ let _: *const u64 = &limits_1::CUTS_MISSED_MAX;
+ let _: fn(u64) -> usize = limits_1::tiered_object_bytes;
+}
+fn f4368() {
+ { fn f<This: NodeFiles>(a0: &mut This, a1: ShardId, a2: Index) -> Option<OpenCheckpoint> { <This as NodeFiles>::open_checkpoint_at(a0, a1, a2) } }
+}
+fn f4369() {
+ let _: fn(&str) -> bool = split_9::is_split;
+ let _: fn(&str) -> Option<u16> = split_9::source_count_in;
+}
+fn f4370(x: &Follower) {
+ let _: *const Option<usize> = &x.step_bytes;
+}
+fn f4371() {
+ let _: *const &[u8] = &role_1::TIERING_RECORD;
+}
+fn f4372(x: &Undo) {
+ let _: fn(Undo) -> Undo = Undo::with_event_streams;
+}
+fn f4373(x: &Collector) {
+ { fn f<S: CheckpointSource>(a0: &mut Collector, a1: (&ValueStore, &Keyring), a2: impl Fn() -> Result_4<Vec<(String, u64)>>, a3: impl Fn(&str) -> Result_4<S>, a4: impl FnOnce() -> Result_4<()>) -> Result_4<()> { Collector::collect::<S>(a0, a1, a2, a3, a4) } }
+}
+fn f4374() {
+ use ::engine::checkpoint::extractor as _;
+}
+fn f4375(x: &Extractor) {
+ let _: *const Extractor = x;
+ let _: fn(&Settings, Hasher64) -> Option<Extractor> = Extractor::new;
+ let _: fn(&mut Extractor, &[u8], &mut Vec<u8>) -> Result_2<(), String> = Extractor::add_block;
+ let _: fn(&mut Extractor) -> Result_2<(), String> = Extractor::flush;
+ is_Send(x); is_Sync(x);
+}
+fn f4376() {
+ { fn f(a0: &[u8], a1: impl FnMut(u64, Range<u32>)) -> Result_2<(), String> { references_1::referenced_records(a0, a1) } }
+}
+fn f4377(x: &Values) {
+ let _: *const Option<Vec<u8>> = &x.upstream;
+}
+fn f4378() {
+ use ::engine::command::events::streams as _;
+}
+fn f4379() {
+ let _: fn(&Shards, &EntryLimits, &Observed<'_>) -> CommandResult = streams_3::check;
+ let _: fn(&EntryLimits, usize, usize) -> CommandResult = streams_3::check_size;
+ let _: fn(&CommandSpec, Args_2<'_>) -> usize = streams_3::log_bytes;
+ let _: fn(&CommandSpec, Args_2<'_>) -> bool = streams_3::names_stream;
+}
+fn f4380() {
+ use ::engine::command::property as _;
+}
+fn f4381(x: &Properties) {
+ let _: *const Properties = x;
+ let _: fn(Properties, Property) -> bool = Properties::has;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x);
+}
+fn f4382(x: &Property) {
+ let _: *const Property = x; { use Property::{}; }
+ match *x { Property::UnboundedWork => {} Property::ProportionalWork => {} Property::ConstantWork => {} Property::WorkByArgument => {} Property::TrimsByGroups => {} Property::PadsToByte => {} Property::PadsToBit => {} Property::LargeReply => {} Property::IgnoresValues => {} Property::ReadsValueByOption => {} Property::ReplacesFirstArgument => {} Property::ReplacesSecondArgument => {} Property::MovesWhenWoken => {} Property::SplitsIntoArray => {} Property::SplitsIntoSum => {} Property::SplitsIntoPairs => {} Property::SharesTrip => {} Property::RoutedByFirstKey => {} Property::RoutedByCursor => {} Property::ShardChannels => {} Property::ExportsShards => {} Property::MapsSlots => {} Property::Repeatable => {} Property::Approximate => {} Property::ListsKeys => {} Property::NodeCursor => {} Property::KillsClients => {} Property::KillsScript => {} Property::RevealsClientId => {} Property::ReloadsData => {} Property::Subscribes => {} Property::ChannelPatterns => {} Property::Monitors => {} Property::SetsTracking => {} Property::SetsCaching => {} Property::IrregularReplies => {} Property::ForOperators => {} Property::SecretArguments => {} Property::SecretCommand => {} Property::SecretSettings => {} Property::CallsFunction => {} Property::CallsBySha => {} Property::CreatesIndex => {} Property::EditsLexicon => {} Property::DropsIndex => {} Property::ListsIndexes => {} Property::QueriesLabels => {} _ => {} }
+ if let Property::UnboundedWork = x {}
+ if let Property::ProportionalWork = x {}
+ if let Property::ConstantWork = x {}
+ if let Property::WorkByArgument = x {}
+ if let Property::TrimsByGroups = x {}
+ if let Property::PadsToByte = x {}
+ if let Property::PadsToBit = x {}
+ if let Property::LargeReply = x {}
+ if let Property::IgnoresValues = x {}
+ if let Property::ReadsValueByOption = x {}
+ if let Property::ReplacesFirstArgument = x {}
+ if let Property::ReplacesSecondArgument = x {}
+ if let Property::MovesWhenWoken = x {}
+ if let Property::SplitsIntoArray = x {}
+ if let Property::SplitsIntoSum = x {}
+ if let Property::SplitsIntoPairs = x {}
+ if let Property::SharesTrip = x {}
+ if let Property::RoutedByFirstKey = x {}
+ if let Property::RoutedByCursor = x {}
+ if let Property::ShardChannels = x {}
+ if let Property::ExportsShards = x {}
+ if let Property::MapsSlots = x {}
+ if let Property::Repeatable = x {}
+ if let Property::Approximate = x {}
+ if let Property::ListsKeys = x {}
+ if let Property::NodeCursor = x {}
+ if let Property::KillsClients = x {}
+ if let Property::KillsScript = x {}
+ if let Property::RevealsClientId = x {}
+ if let Property::ReloadsData = x {}
+ if let Property::Subscribes = x {}
+ if let Property::ChannelPatterns = x {}
+ if let Property::Monitors = x {}
+ if let Property::SetsTracking = x {}
+ if let Property::SetsCaching = x {}
+ if let Property::IrregularReplies = x {}
+ if let Property::ForOperators = x {}
+ if let Property::SecretArguments = x {}
+ if let Property::SecretCommand = x {}
+ if let Property::SecretSettings = x {}
+ if let Property::CallsFunction = x {}
+ if let Property::CallsBySha = x {}
+ if let Property::CreatesIndex = x {}
+ if let Property::EditsLexicon = x {}
+ if let Property::DropsIndex = x {}
+ if let Property::ListsIndexes = x {}
+ if let Property::QueriesLabels = x {}
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f4383(x: &CommandSpec) {
+ let _: fn(&CommandSpec) -> Properties = CommandSpec::properties;
+ let _: fn(&CommandSpec, Property) -> bool = CommandSpec::is;
+ let _: fn(&CommandSpec) -> bool = CommandSpec::is_subcommand;
+}
+fn f4384(x: &Entry_2) {
+ let _: fn(&Entry_2) -> Option<usize> = Entry_2::cold_bytes;
+}
+fn f4385(x: &Shard) {
+ let _: fn(&mut Shard) -> EventCounts = Shard::take_event_counts;
+ let _: fn(&mut Shard, i64) = Shard::set_index_failure_time;
+ let _: fn(&Shard, &Settings) -> usize = Shard::movable_bytes;
+ let _: fn(&Shard, &Schema, &Settings, usize) -> u64 = Shard::estimate_documents;
+ let _: fn(&Shard) -> u64 = Shard::live_value_bytes;
+ let _: fn(&mut Shard, &Settings, i64) = Shard::count_fixed_slice;
+ let _: fn(&Shard) -> bool = Shard::has_stale_values;
+ let _: fn(&mut Shard, usize) -> Vec<(u16, Box<[u8]>)> = Shard::stale_keys;
+ let _: fn(&mut Shard, u16, &[u8], &Settings) -> bool = Shard::log_again;
+ let _: fn(&mut Shard) = Shard::release_loaded_values;
+ let _: fn(&Shard) -> bool = Shard::is_upkeep_urgent;
+}
+fn f4386(x: &Shards) {
+ let _: fn(&mut Shards, u16, &CommandSpec, Args_2<'_>, &Settings) -> CommandResult = Shards::load_within_limit;
+}
+fn f4387(x: &EventCounts) {
+ let _: *const EventCounts = x;
+ let _: *const u64 = &x.trimmed;
+ let _: *const u64 = &x.lost;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f4388() {
+ { fn f(x: EventCounts) -> impl Add<Output = EventCounts> { x } }
+ let _: *const LocalKey<Cell<Option<EventFault>>> = &event_stream_1::PLANTED;
+}
+fn f4389(x: &EventFault) {
+ let _: *const EventFault = x; { use EventFault::{}; }
+ match *x { EventFault::TrimsEarly => {} EventFault::LossUncounted => {} EventFault::StreamUnguarded => {} _ => {} }
+ if let EventFault::TrimsEarly = x {}
+ if let EventFault::LossUncounted = x {}
+ if let EventFault::StreamUnguarded = x {}
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f4390(x: &SearchState) {
+ let _: *const SearchState = x;
+ let _: *const Vec<Vec<Vec<u8>>> = &x.commands;
+ let _: *const bool = &x.has_foreign_indexes;
+ let _: *const BTreeSet<Vec<u8>> = &x.foreign_names;
+ is_Send(x); is_Sync(x); is_Default(x);
+}
+fn f4391() {
+ { fn f<'a>(a0: &mut Input_2<'a>, a1: u16, a2: &mut SearchState) -> Result_5<Record_3<'a>> { file_1::record_with_search(a0, a1, a2) } }
+}
+fn f4392() {
+ let _: fn(ValueRef<'_>) -> bool = rdb_1::has_disputed_length;
+}
+fn f4393(x: &FileWriter) {
+ let _: fn(FileWriter, bool) -> FileWriter = FileWriter::with_new_listpacks;
+ let _: fn(&mut FileWriter, &Records) = FileWriter::add_indexes;
+}
+fn f4394() {
+ let _: fn(usize, usize, usize) -> Partial = search_2::cursor_counts;
+ let _: fn(&mut Call<'_, '_>) -> CommandResult = search_2::define;
+}
+fn f4395(x: &Settings) {
+ let _: fn(Settings, bool) -> Settings = Settings::in_transaction;
+ let _: fn(&Settings) -> bool = Settings::is_in_transaction;
+ let _: fn(&Settings) -> usize = Settings::load_bytes_max;
+}
+fn f4396() {
+ { fn f<This: Ciphers>(a0: &This, a1: &str) -> bool { <This as Ciphers>::is_outdated(a0, a1) } }
+}
+fn f4397() {
+ { fn f<This: RawFile>(a0: &This) -> bool { <This as RawFile>::is_in_place(a0) } }
+}
+fn f4398(x: &Reservation) {
+ let _: *const Reservation = x;
+ let _: fn(&Arc<ValueStore>, usize) -> Reservation = Reservation::request;
+ let _: fn(&Reservation) -> usize = Reservation::bytes;
+ let _: fn(&Reservation, &Settings) -> bool = Reservation::is_granted;
+ let _: fn(&Reservation, &mut Shards, &[u8]) = Reservation::pin;
+ is_Send(x); is_Sync(x); is_Drop(x);
+}
+fn f4399(x: &Task) {
+ { fn f(a0: u16, a1: impl FnMut() + Send + Sync + 'static) -> Task { Task::external(a0, a1) } }
+ let _: fn(&Task) -> bool = Task::is_upkeep;
+ let _: fn(&Task) -> bool = Task::is_external;
+}
+fn f4400(x: &Tiering) {
+ let _: *const bool = &x.skips_unreadable;
+ let _: fn(&Tiering, &Entry_2) -> (usize, usize) = Tiering::footprint;
+ let _: fn(&Tiering, usize) -> usize = Tiering::clients_max;
+}
+fn f4401(x: &ValueFile) {
+ let _: for<'this> fn(&'this ValueFile) -> &'this str = ValueFile::name;
+ let _: fn(&ValueFile, u32) -> bool = ValueFile::is_truncated_before;
+}
+fn f4402(x: &ValueStore) {
+ { fn f(a0: &ValueStore, a1: usize, a2: impl Fn() -> usize + Send + Sync + 'static) { ValueStore::share_descriptors(a0, a1, a2) } }
+ let _: fn(&ValueStore, &BTreeMap<u64, Vec<Range<u32>>>) -> Result_2<(), String> = ValueStore::reencrypt_files;
+}
+fn f4403() {
+ let _: fn(&CommandSpec, Args_2<'_>) -> bool = types_1::may_take_long;
+}
+fn f4404(x: &Change_6) {
+ match *x { Change_6::Put { time: _, value: _ } => {} Change_6::Merge(_) => {} Change_6::Delete { from: _, to: _ } => {} Change_6::Configure { retention_ms: _, labels: _ } => {} _ => {} }
+ if let Change_6::Merge(a0) = x { let _: *const Vec<(i64, f64)> = a0; }
+}
+fn f4405() {
+ { fn f<'s>(a0: &'s Shards, a1: u16, a2: &'s [u8]) -> impl Iterator<Item = &'s [u8]> { series_1::destinations(a0, a1, a2) } }
+ { fn f<'a>(a0: &CommandSpec, a1: Args_2<'a>) -> Option<(&'static CommandSpec, Args_2<'a>)> { series_1::dry_run_deletion(a0, a1) } }
+ let _: fn(&Shard, &[u8]) -> usize = series_1::rewrite_elements;
+}
+fn f4406() {
+ { fn f(a0: &Entry_2) -> impl Iterator<Item = [&[u8]; 2]> { links_4::rules_of(a0) } }
+}
+fn f4407() {
+ let _: fn(&Request_2, usize) -> Result_6<()> = query_3::check_size;
+}
+fn f4408(x: &ThinVolume) {
+ let _: *const ThinVolume = x;
+ let _: *const volume_2::ThinVolume = x;
+ let _: *const Volume_2 = &x.volume;
+ let _: fn(u64) -> Result_3<ThinVolume> = ThinVolume::mount;
+ { fn f<T>(a0: &ThinVolume, a1: impl FnOnce() -> T) -> Result_3<T> { ThinVolume::while_exhausted::<T>(a0, a1) } }
+ let _: fn(&ThinVolume) -> Result_3<()> = ThinVolume::remount;
+ is_Send(x); is_Sync(x);
+}
+fn f4409() {
+ { fn f<S: CheckpointSource>(a0: &PlainFile<S>, a1: &Keyring) -> bool { <PlainFile<S>>::has_newest_key(a0, a1) } }
+}
+fn f4410() {
+ use ::replication::checkpoint::rewriter as _;
+}
+fn f4411(x: &Rewriter) {
+ let _: *const Rewriter = x;
+ let _: fn(&[u8], u64) -> Result_2<Rewriter, FileError> = Rewriter::new;
+ let _: fn(&mut Rewriter, &[u8]) = Rewriter::push;
+ let _: fn(&mut Rewriter) -> Result_2<Option<Vec<u8>>, FileError> = Rewriter::next_payload;
+ let _: fn(&Rewriter) -> bool = Rewriter::allows_references;
+ let _: fn(&mut Rewriter, &[u8]) = Rewriter::write_block;
+ let _: fn(&mut Rewriter) -> Result_2<(), FileError> = Rewriter::finish;
+ let _: fn(&mut Rewriter) -> Vec<u8> = Rewriter::take_pages;
+ is_Send(x); is_Sync(x);
+}
+fn f4412(x: &ExtraFault) {
+ let _: *const ExtraFault = x; { use ExtraFault::{}; }
+ match *x { ExtraFault::BuffersEvict => {} ExtraFault::ExhaustionUnreported => {} ExtraFault::LoadsUnpinned => {} ExtraFault::BlocksInTransaction => {} ExtraFault::StaleValueLed => {} ExtraFault::SessionChangedEarly => {} ExtraFault::FailedChangeApplied => {} ExtraFault::ResentWatchForgotten => {} ExtraFault::SubscribersUnawaited => {} ExtraFault::DemotedReloads => {} ExtraFault::EmptyEntryEnds => {} ExtraFault::PinEndsWithTransfer => {} _ => {} }
+ if let ExtraFault::BuffersEvict = x {}
+ if let ExtraFault::ExhaustionUnreported = x {}
+ if let ExtraFault::LoadsUnpinned = x {}
+ if let ExtraFault::BlocksInTransaction = x {}
+ if let ExtraFault::StaleValueLed = x {}
+ if let ExtraFault::SessionChangedEarly = x {}
+ if let ExtraFault::FailedChangeApplied = x {}
+ if let ExtraFault::ResentWatchForgotten = x {}
+ if let ExtraFault::SubscribersUnawaited = x {}
+ if let ExtraFault::DemotedReloads = x {}
+ if let ExtraFault::EmptyEntryEnds = x {}
+ if let ExtraFault::PinEndsWithTransfer = x {}
+ { fn f<T>(a0: ExtraFault, a1: impl FnOnce() -> T) -> T { ExtraFault::plant_in::<T>(a0, a1) } }
+ let _: fn(ExtraFault) -> bool = ExtraFault::is_injected;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f4413(x: &Group_2) {
+ let _: fn(&mut Group_2, &mut Work) -> bool = Group_2::poll_into;
+ let _: fn(&mut Group_2, u64) -> Option<u64> = Group_2::take_round_trip_ns;
+ let _: fn(&mut Group_2) -> bool = Group_2::has_catch_up_work;
+}
+fn f4414(x: &Work) {
+ let _: fn(&mut Work) = Work::clear;
+}
+fn f4415(x: &Capacity) {
+ let _: *const Capacity = x;
+ let _: *const meeting_1::Capacity = x;
+ let _: *const u64 = &x.disk_bytes;
+ let _: *const u64 = &x.memory_bytes;
+ let _: fn(&[u8; 100]) -> Capacity = Capacity::decode;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x);
+}
+fn f4416(x: &JoinRequest) {
+ let _: fn(&JoinRequest, Capacity) -> [u8; 100] = JoinRequest::encode_with;
+}
+fn f4417(x: &Device) {
+ let _: fn(&Device, usize) -> bool = Device::schedules;
+ let _: fn(&Device, u64, bool) = Device::set_round_trip;
+ let _: fn(&Device, u64, u64) -> u64 = Device::charge_background;
+}
+fn f4418() {
+ { fn f<P>(a0: &Content<P>) -> bool { <Content<P>>::shows_serving_leader(a0) } }
+}
+fn f4419(x: &Version) {
+ let _: *const Version = &Version::REWRITES;
+ let _: *const Version = &Version::REQUESTED_ENTRIES;
+ let _: *const Version = &Version::MOVED_SUBSCRIBERS;
+}
+fn f4420() {
+ let _: fn(&[u8]) -> SmallVec<[u8; 16]> = search_6::fold_characters;
+}
+fn f4421(x: &Index_2) {
+ let _: for<'this> fn(&'this Index_2, i64) -> Option<&'this [u8]> = Index_2::key_with_expired_field;
+ let _: fn(&mut Index_2, i64) = Index_2::date_failure;
+}
+fn f4422(x: &Request_2) {
+ let _: fn(&Request_2) = Request_2::refuse_tag_scores;
+ let _: fn(&Request_2) -> bool = Request_2::are_tag_scores_refused;
+ let _: fn(&Request_2) -> bool = Request_2::scores_tags;
+ let _: fn(&mut Request_2) = Request_2::ignore_tag_scores;
+}
+fn f4423() {
+ { fn f<This: Document_2>(a0: &This) -> Option<i64> { <This as Document_2>::field_expires_at_ms(a0) } }
+ { fn f<This: Document_2>(a0: &This, a1: &str, a2: &VectorField, a3: &mut Vec<f64>) -> bool { <This as Document_2>::doubles(a0, a1, a2, a3) } }
+}
+fn f4424(x: &VectorField) {
+ let _: fn(&VectorField, &[u8], &mut Vec<f64>) -> bool = VectorField::decode_doubles;
+}
+fn f4425() {
+ { fn f<'a>(a0: Request_3<'a>, a1: &User, a2: Option<&[u8]>) -> bool { <Request_3<'a>>::may_write(a0, a1, a2) } }
+}
+fn f4426(x: &Config) {
+ let _: fn(&mut Config) -> bool = Config::adopt_tiering;
+ let _: fn(&Config) -> Option<u64> = Config::tiered_memory_bytes;
+ let _: fn(&Config, usize) -> usize = Config::shard_catch_up_bytes;
+ let _: fn(&Config, usize) -> usize = Config::shard_backlog_bytes;
+ let _: fn(&Config) -> Option<(PathBuf, u32)> = Config::unix_socket;
+ let _: fn(&Config) -> bool = Config::has_plain_port;
+}
+fn f4427(x: &Multicore) {
+ let _: *const Arc<NodeTotals> = &x.totals;
+ let _: *const bool = &x.adopts_tiering;
+ let _: *const bool = &x.join_checks_capacity;
+}
+fn f4428(x: &Report_2) {
+ let _: fn(&mut Report_2, &Config, u64) = Report_2::note_memory;
+}
+fn f4429() {
+ let _: *const &str = &shared_1::TIERING;
+}
+fn f4430() {
+ let _: *const &str = &shared_3::TIERING;
+}
+fn f4431(x: &NodeSettings) {
+ let _: fn(&mut NodeSettings, &mut Config, &Records) -> bool = NodeSettings::inherit_tiering;
+}
+fn f4432() {
+ use ::server::config::totals as _;
+ use ::server::config::unix_socket as _;
+}
+fn f4433() {
+ use ::server_base::config::totals as _;
+ use ::server_base::config::unix_socket as _;
+}
+fn f4434(x: &NodeTotals) {
+ let _: *const NodeTotals = x;
+ let _: *const totals_2::NodeTotals = x;
+ let _: fn(&NodeTotals, u16, u64, EventCounts) = NodeTotals::record;
+ let _: fn(&NodeTotals) -> u64 = NodeTotals::data_bytes;
+ let _: fn(&NodeTotals) -> EventCounts = NodeTotals::events;
+ let _: fn(&NodeTotals) = NodeTotals::reset_events;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x);
+}
+fn f4435() {
+ let _: fn(u64, u64) -> u64 = totals_1::disk_bytes_min;
+}
+fn f4436() {
+ let _: fn(u64, u64) -> u64 = totals_2::disk_bytes_min;
+}
+fn f4437() {
+ let _: *const SocketAddr = &unix_socket_1::ADDRESS;
+}
+fn f4438() {
+ let _: *const SocketAddr = &unix_socket_3::ADDRESS;
+}
+fn f4439(x: &Login) {
+ is_Clone(x);
+}
+fn f4440() {
+ { fn f<'a>(a0: Inspection_2<'a>) -> usize { <Inspection_2<'a>>::backlog_bytes(a0) } }
+ { fn f<'a>(a0: Inspection_2<'a>, a1: u16) -> Option<&'a Shard> { <Inspection_2<'a>>::shard(a0, a1) } }
+ { fn f<'a>(a0: Inspection_2<'a>) -> (u64, bool) { <Inspection_2<'a>>::users_revision(a0) } }
+ { fn f<'a>(a0: Inspection_2<'a>) -> u64 { <Inspection_2<'a>>::confirmed_revision(a0) } }
+}
+fn f4441() {
+ let _: *const usize = &limits_8::RESUBSCRIBED_NAMES_MAX;
+ let _: *const u64 = &limits_8::RESUBSCRIBE_PERIODS_MAX;
+ let _: *const u64 = &limits_8::RESUBSCRIBE_QUIET_NS_MIN;
+}
+fn f4442() {
+ let _: *const usize = &limits_12::RESUBSCRIBED_NAMES_MAX;
+ let _: *const u64 = &limits_12::RESUBSCRIBE_PERIODS_MAX;
+ let _: *const u64 = &limits_12::RESUBSCRIBE_QUIET_NS_MIN;
+}
+fn f4443(x: &FileReader) {
+ let _: fn(&FileReader) = FileReader::disable_read_ahead;
+}
+fn f4444(x: &Files_3) {
+ let _: fn(&mut Files_3, ShardId, Option<Index>, bool) -> Option<String> = Files_3::take_outdated_after;
+}
+fn f4445() {
+ use ::server_base::refusal as _;
+}
+fn f4446() {
+ let _: *const &str = &refusal_1::REMOVED_REPLY;
+ let _: fn(&str) -> Option<(usize, &str)> = refusal_1::rollback_in;
+ let _: fn(usize) -> String = refusal_1::rollback_prefix;
+}
+fn f4447(x: &RefusalKind) {
+ let _: *const RefusalKind = x; { use RefusalKind::{}; }
+ match *x { RefusalKind::Busy => {} RefusalKind::NotLeader => {} RefusalKind::Removed => {} RefusalKind::AwaitsCluster => {} RefusalKind::NoLeader => {} RefusalKind::NoClusterSettings => {} RefusalKind::ShardNotLost => {} RefusalKind::CutNeedsLeader => {} RefusalKind::CutNeedsShard => {} RefusalKind::CutTimedOut => {} RefusalKind::UnknownNodesCommand => {} RefusalKind::InDoubt => {} _ => {} }
+ if let RefusalKind::Busy = x {}
+ if let RefusalKind::NotLeader = x {}
+ if let RefusalKind::Removed = x {}
+ if let RefusalKind::AwaitsCluster = x {}
+ if let RefusalKind::NoLeader = x {}
+ if let RefusalKind::NoClusterSettings = x {}
+ if let RefusalKind::ShardNotLost = x {}
+ if let RefusalKind::CutNeedsLeader = x {}
+ if let RefusalKind::CutNeedsShard = x {}
+ if let RefusalKind::CutTimedOut = x {}
+ if let RefusalKind::UnknownNodesCommand = x {}
+ if let RefusalKind::InDoubt = x {}
+ { const fn f(a0: RefusalKind) -> &'static str { RefusalKind::text(a0) } }
+ { fn f(a0: RefusalKind, a1: impl Display) -> String { RefusalKind::because(a0, a1) } }
+ let _: fn(RefusalKind, &str) -> &str = RefusalKind::cause_in;
+ let _: fn(RefusalKind, &str) -> bool = RefusalKind::is_in;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f4448() {
+ let _: fn(&TlsSettings, &str) -> Result_2<(), TlsError> = client_2::check_server_files;
+}
+fn f4449() {
+ let _: fn(&TlsSettings, &str) -> Result_2<(), TlsError> = client_9::check_server_files;
+}
+fn f4450() {
+ use ::server_runtime::unix_socket as _;
+}
+fn f4451() {
+ use ::server::runtime::unix_socket as _;
+}
+fn f4452(x: &SocketFile) {
+ let _: *const SocketFile = x;
+ let _: *const unix_socket_2::SocketFile = x;
+ let _: fn(&Path) -> Result<()> = SocketFile::check_path;
+ let _: fn(&Path, u32, &Listening_2) -> Result<SocketFile> = SocketFile::listen;
+ is_Send(x); is_Sync(x); is_Drop(x);
+}
+fn f4453() {
+ let _: fn(&str, &Path) -> Result_4<()> = archive_9::check_mounted;
+}
+fn f4454() {
+ let _: fn(&str, &Path) -> Result_4<()> = archive_5::check_mounted;
+}
+fn f4455() {
+ let _: fn(&str) -> Option<[String; 2]> = s3_2::lasting_access_key;
+ let _: fn(&Path) -> Result_4<String> = s3_2::read_text;
+}
+fn f4456() {
+ let _: fn(&str) -> Option<[String; 2]> = s3_1::lasting_access_key;
+ let _: fn(&Path) -> Result_4<String> = s3_1::read_text;
+}
+fn f4457() {
+ let _: fn(&Path, &Encryption) -> Result_2<KeyId, StartError> = keys_3::retire;
+}
+fn f4458() {
+ let _: fn(&Path, &Encryption) -> Result_2<KeyId, StartError> = keys_2::retire;
+}
+fn f4459() {
+ let _: fn(&Path) -> Result_2<(), StartError> = recovery_3::sync_directories;
+}
+fn f4460() {
+ let _: fn(&Path) -> Result_2<(), StartError> = recovery_2::sync_directories;
+}
+fn f4461() {
+ let _: fn(&Path) -> Result_2<(), StartError> = recovery_7::sync_directories;
+}
+fn f4462() {
+ use ::server_storage::values::owner as _;
+}
+fn f4463() {
+ use ::server::storage::values::owner as _;
+}
+fn f4464() {
+ let _: fn(&Path) -> Result_2<(), String> = owner_3::check;
+ let _: fn(&Path) -> Result_2<(), String> = owner_3::claim;
+}
+fn f4465() {
+ let _: fn(&Path) -> Result_2<(), String> = owner_2::check;
+ let _: fn(&Path) -> Result_2<(), String> = owner_2::claim;
+}
+fn f4466() {
+ use ::simulator::features as _;
+ use ::simulator::swarm as _;
+}
+fn f4467(x: &Feature) {
+ let _: *const Feature = x; { use Feature::{}; }
+ match *x { Feature::Journal => {} Feature::OrderedWrites => {} Feature::Encryption => {} Feature::Tiering => {} Feature::Eviction => {} Feature::Splits => {} Feature::SpreadLeaders => {} Feature::Archive => {} Feature::Standby => {} Feature::EventStreams => {} Feature::SmallDisk => {} Feature::MixedSettings => {} Feature::Sessions => {} _ => {} }
+ if let Feature::Journal = x {}
+ if let Feature::OrderedWrites = x {}
+ if let Feature::Encryption = x {}
+ if let Feature::Tiering = x {}
+ if let Feature::Eviction = x {}
+ if let Feature::Splits = x {}
+ if let Feature::SpreadLeaders = x {}
+ if let Feature::Archive = x {}
+ if let Feature::Standby = x {}
+ if let Feature::EventStreams = x {}
+ if let Feature::SmallDisk = x {}
+ if let Feature::MixedSettings = x {}
+ if let Feature::Sessions = x {}
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_PartialEq(x); is_Eq(x);
+}
+fn f4468() {
+ { fn f(x: Features) -> impl FromIterator<Feature> { x } }
+ { fn f(x: Features) -> impl FromStr<Err = String> { x } }
+}
+fn f4469(x: &Features) {
+ let _: *const Features = x;
+ let _: fn(Features) -> bool = Features::is_empty;
+ let _: fn(Features, Features) -> Features = Features::union;
+ let _: fn(Features, Features) -> Features = Features::without;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x); is_Default(x); is_PartialEq(x); is_Eq(x); is_Display(x);
+}
+fn f4470(x: &Coverage) {
+ let _: *const Coverage = x;
+ let _: fn(&mut Coverage, Features) = Coverage::add;
+ let _: fn(&Coverage) -> Features = Coverage::active;
+ let _: fn(&Coverage) -> Vec<Features> = Coverage::missing_pairs;
+ is_Send(x); is_Sync(x); is_Debug(x); is_Default(x); is_Display(x);
+}
+fn f4471() {
+ { fn f(x: Coverage) -> impl FromStr<Err = String> { x } }
+}
+fn f4472(x: &Swarm) {
+ let _: *const Swarm = x;
+ let _: fn(u64, Features, Features) -> Swarm = Swarm::new;
+ let _: fn(&Swarm) -> Features = Swarm::features;
+ let _: fn(Swarm) -> Result_2<Features, String> = Swarm::run;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_Debug(x);
+}
+fn f4473(x: &Plan_4) {
+ let _: fn(u64, u64) -> Plan_4 = Plan_4::of_seed;
+}
+fn f4474() {
+ use ::tests::fuzz::values as _;
+}
+fn f4475() {
+ let _: fn(u64) = values_4::case;
+}
+fn f4476(x: &Table_4) {
+ let _: fn(&Table_4, Fault, u64, Duration) -> Option<Finding> = Table_4::find_within;
+}
+fn f4477(x: &Plan_5) {
+ let _: fn(u64) -> Plan_5 = Plan_5::of_seed;
+}
+fn f4478(x: &Action) {
+ let _: *const Action = x; { use Action::{}; }
+ match *x { Action::Rotate { .. } => {} Action::Rewrap { .. } => {} Action::Retire { .. } => {} _ => {} }
+ if let Action::Rotate { 0: a0, .. } = x { let _: *const ServerFlags = a0; }
+ if let Action::Rewrap { 0: a0, .. } = x { let _: *const ServerFlags = a0; }
+ if let Action::Retire { directory, key, .. } = x { let _: *const PathBuf = directory; let _: *const KeyFlags_2 = key; }
+ { fn f(a0: Action, a1: &mut impl Write) -> Result_3<bool> { Action::run(a0, a1) } }
+ is_Send(x); is_Sync(x); is_FromArgMatches(x); is_Subcommand(x);
+}
+fn f4479() {
+ use ::tools::ctl::plan as _;
+}
+fn f4480(x: &Options_18) {
+ let _: *const Options_18 = x;
+ is_Send(x); is_Sync(x); is_FromArgMatches(x); is_Args(x);
+}
+fn f4481() {
+ use ::tools::ctl::plan::init as _;
+ use ::tools::ctl::plan::install as _;
+ use ::tools::ctl::plan::profile as _;
+ { fn f(a0: &Options_18, a1: &mut impl Write) -> Result_3<bool> { plan_3::run(a0, a1) } }
+}
+fn f4482() {
+ { fn f(a0: &Server_2, a1: &mut impl Write) -> Result_3<bool> { init_1::run(a0, a1) } }
+}
+fn f4483(x: &Options_19) {
+ let _: *const Options_19 = x;
+ is_Send(x); is_Sync(x); is_FromArgMatches(x); is_Args(x);
+}
+fn f4484() {
+ { fn f(a0: &Options_19, a1: &mut impl Write) -> Result_3<bool> { install_1::run(a0, a1) } }
+}
+fn f4485(x: &Scope_2) {
+ let _: *const Scope_2 = x; { use Scope_2::{}; }
+ match *x { Scope_2::Archive => {} Scope_2::Login => {} Scope_2::Address => {} _ => {} }
+ if let Scope_2::Archive = x {}
+ if let Scope_2::Login = x {}
+ if let Scope_2::Address = x {}
+ let _: fn(&ArgMatches) -> Scope_2 = Scope_2::of;
+ is_Send(x); is_Sync(x); is_Clone(x); is_Copy(x); is_PartialEq(x); is_Eq(x); is_PartialOrd(x); is_Ord(x);
+}
+fn f4486() {
+ let _: fn(&Path, Scope_2) -> Result_3<()> = profile_1::apply;
+}
+fn f4487() {
+ let _: fn(&Server_2) -> Result_3<()> = shards_2::check_spread;
+}
