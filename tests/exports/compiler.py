@@ -6,6 +6,7 @@ read the metadata that clippy has left, which `cargo check` and `cargo doc` woul
 
 import json
 import os
+import re
 import subprocess
 import tempfile
 from collections.abc import Iterable, Mapping
@@ -19,6 +20,8 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 CONSUMER = HERE / "consumer.rs"
 EXHAUSTIVE = HERE / "exhaustive.txt"
+NAMES = HERE / "names.txt"
+DEPENDENCIES = HERE / "dependencies.txt"
 
 # The command of `.ci/run`. With other lint flags, clippy would check the workspace again.
 CLIPPY = "cargo clippy --workspace --all-targets --message-format=json -- -D warnings"
@@ -67,6 +70,21 @@ class Checkout:
 
     def metadata_file(self, package: str) -> Path:
         return Path(self.libraries[package]["filenames"][0])
+
+    def versions(self) -> dict[str, str]:
+        """The version of each library, by the name of its metadata file."""
+        return {self.metadata_file(it).name: re.split("[#@]", it)[-1] for it in self.libraries}
+
+    def roots(self) -> dict[Path, str]:
+        """The name of each library, by the folder of its sources."""
+        targets = (it["target"] for it in self.libraries.values())
+        return {Path(it["src_path"]).parent: it["name"] for it in targets}
+
+    def sources(self) -> list[Path]:
+        """The Rust files of all crates. The consumer belongs to none."""
+        command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.rs"]
+        names = subprocess.check_output(command, cwd=self.root, text=True).splitlines()
+        return [it for name in names if (it := self.root / name) != CONSUMER and it.exists()]
 
     def compiler(self) -> "Compiler":
         # Of two versions the later one counts.
