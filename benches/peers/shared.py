@@ -86,7 +86,13 @@ def run_bench(section: Section, load: Load, port: int) -> Figures:
         flags = "-c {} -P {}".format(*load.client.replace("lone", "1x1").split("x"))
     flags += f" -w {load.workload} --no-load --keys {KEYS} --timeout {10 * load.slowdown}s"
     flags += f" --seed {int.from_bytes(os.urandom(4), 'little')}"
-    return section.bench(f"127.0.0.1:{port}", flags, load.cpus, load.seconds)["all"]
+    try:
+        found = section.bench(f"127.0.0.1:{port}", flags, load.cpus, load.seconds)["all"]
+    except subprocess.CalledProcessError as error:
+        raise SystemExit(f"{error}\nStatus 1 means that no reply came in time.") from None
+    # Late replies are missing from the achieved rate, but their requests have cost as much.
+    rate = load.rate / load.slowdown if load.client in OPEN_LOOPS else found["rate"]
+    return {**found, "sent": rate * load.seconds * (1 + WARM_UP)}
 
 
 def install_ioredis() -> None:
@@ -112,7 +118,6 @@ def measure(section: Section, load: Load, target: Target) -> Figures:
         found = run_ioredis(load, target.server.port)
     else:
         found = run_bench(section, load, target.server.port)
-        found["sent"] = found["rate"] * load.seconds * (1 + WARM_UP)
     costs = {kind: (total - before[kind]) / found["sent"] for kind, total in totals().items()}
     if found.get("errors") or target.server.client.run("ROLE")[0] != role:
         raise SystemExit(f"{load.workload}, {load.client}: requests failed, or the leader changed")
