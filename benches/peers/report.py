@@ -39,6 +39,7 @@ from measuring import (
 from page import OWN, Figures, Row, line_plot, ratio_plot, table
 from saving import resident_bytes
 from servers import Server, await_ready, await_reply, spawn
+from shared import Load, Target, add_keys, alone, compare, start_target
 from volumes import checkpoints, cluster_cores, latency, volumes, zones
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -75,6 +76,13 @@ ENTRIES = {
     "list item, 16 bytes": ("RPUSH list val:__rand_int__", "LLEN list"),
 }
 SHAPES = [(50, 16), (50, 1), (1, 1)]
+OPERATIONS = {"get": "GET", "set": "SET", "multi": "transaction", "script": "script"}
+CLIENTS = {"lone": "lone client", "shared": "shared connection"}
+
+
+def default_settings(server: Server) -> str:
+    cores = re.findall(r"^cores:(\d+)", server.client.run("INFO").decode(), re.MULTILINE)[0]
+    return f"default settings ({cores} cores)"
 
 
 def defaults(section: Section) -> Iterator[Row]:
@@ -89,7 +97,36 @@ def defaults(section: Section) -> Iterator[Row]:
         work = partial(load, section.scaled(requests), f"-P {depth} {SET}", cpus=ANY_CPU)
         rates = section.compare(servers | control, work, 15)["rate"]
         section.fields[f"ceiling_{depth}"] = f"{rates.pop('control') / rates[VALKEY]:.2f}"
-        yield Row(f"50x{depth}", rates, True, f"durable SET/s, default settings, {pipelines}")
+        headline = f"durable SET/s, {default_settings(servers[OWN])}, {pipelines}"
+        yield Row(f"50x{depth}", rates, True, headline)
+
+
+def client_rows(section: Section, targets: dict[str, Target], settings: str = "") -> Iterator[Row]:
+    """With `settings`, two of the rows are headlines."""
+    headlines = {
+        ("lone", "get"): f"median µs of GET, {settings}, lone client",
+        ("shared", "set"): f"median µs of durable SET, {settings}, shared connection",
+    }
+    add_keys(section, targets)
+    for client, client_name in CLIENTS.items():
+        for workload, name in OPERATIONS.items():
+            found = compare(section, Load(workload, client), targets)
+            headline = headlines.get((client, workload), "") if settings else ""
+            yield Row(f"{client_name}, {name}, median", found["p50"], headline=headline)
+            if client == "shared":
+                yield Row(f"{client_name}, {name}, p99", found["p99"])
+
+
+def clients(section: Section) -> Iterator[Row]:
+    servers = section.start_all(True, ANY_CPU)
+    targets = {name: alone(server) for name, server in servers.items()}
+    yield from client_rows(section, targets, default_settings(servers[OWN]))
+
+
+def cluster_clients(section: Section) -> Iterator[Row]:
+    leader = start_target(section, "leader", [section.options.programs / "quoring"])
+    follower = next(node for node in leader.nodes if node != leader.server)
+    yield from client_rows(section, {"leader": leader, "follower": Target(follower, leader.nodes)})
 
 
 def applications(section: Section) -> Iterator[Row]:
@@ -136,7 +173,8 @@ def replicated(section: Section) -> Iterator[Row]:
         # The client counts WAITAOF as a request.
         return {"writes": rate * depth / (depth + waits)}
 
-    for depth, headline in ((16, "SET/s on two of three disks, pipelines of 16"), (1, "")):
+    pipelined = "SET/s on two of three disks, one core a node, pipelines of 16"
+    for depth, headline in ((16, pipelined), (1, "")):
         writes = section.compare(servers, partial(work, depth))["writes"]
         yield Row(f"50x{depth}", writes, True, headline)
 
@@ -194,7 +232,7 @@ def memory(section: Section) -> Iterator[Row]:
             expect_count(server, counter, count)
             grown[name] = (resident_bytes(server.pid) - before) / count
         section.stack.close()
-        yield Row(label, grown, headline=f"bytes per {label}" if "string" in label else "")
+        yield Row(label, grown, headline=f"bytes per {label}, one core" * ("string" in label))
 
 
 def restart(section: Section) -> Iterator[Row]:
@@ -219,6 +257,8 @@ def restart(section: Section) -> Iterator[Row]:
 SECTIONS = {
     defaults: ("SET/s", True),
     applications: ("operations/s", True),
+    clients: ("µs", True),
+    cluster_clients: ("three nodes, µs", False),
     durable: ("SET", True),
     volumes: ("SET, 50x1", False),
     checkpoints: ("SET at half load", False),
