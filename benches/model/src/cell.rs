@@ -23,13 +23,18 @@ pub fn run(options: &Options, workload: &Workload, cores: usize, rate: Option<f6
     let is_supported = workload.operations.iter().all(|it| !it.inserts && it.scan == 0);
     ensure!(is_supported, "the model does not support inserts and scans");
     let mut cell = Cell::new(options, workload, cores);
-    let first_core = if options.mode == Mode::Cluster { cell.await_leader()? } else { 0 };
-    let operator = cell.world.connect(Owner::Operator, first_core);
+    let leader_core = if options.is_cluster() { cell.await_leader()? } else { 0 };
+    let first_core = match options.mode {
+        Mode::Follower => (leader_core + cores) % cell.drivers.len(),
+        _ => leader_core,
+    };
+    let operator = cell.world.connect(Owner::Operator, leader_core);
     cell.call(operator, &["DBSIZE"])?;
     for source in &workload.scripts {
         cell.call(operator, &["SCRIPT", "LOAD", source])?;
     }
-    let clients = options.total_clients.map_or(usize::from(options.clients) * cores, usize::from);
+    let total_clients = if options.shared { Some(1) } else { options.total_clients };
+    let clients = total_clients.map_or(usize::from(options.clients) * cores, usize::from);
     for core in server::placement::client_cores(cores).cycle().take(clients) {
         cell.clients.connect(&mut cell.world, first_core + core);
     }
@@ -38,8 +43,9 @@ pub fn run(options: &Options, workload: &Workload, cores: usize, rate: Option<f6
         cell.run_until(|cell| cell.clients.are_idle())?;
     }
 
-    let pipeline = options.pipeline;
-    let source = rate.map_or(Source::Closed { pipeline }, |per_second| Source::Open { per_second });
+    let (pipeline, is_shared) = (options.pipeline, options.shared);
+    let open_loop = |per_second| Source::Open { per_second, is_shared };
+    let source = rate.map_or(Source::Closed { pipeline }, open_loop);
     let requests = clients as u64 * u64::from(pipeline) * u64::from(options.round_trips);
     let real_ns = options.duration.as_nanos() as u64;
     cell.clients.start(&mut cell.world, source);
@@ -74,7 +80,7 @@ struct Cell<'a> {
 
 impl<'a> Cell<'a> {
     fn new(options: &Options, workload: &'a Workload, cores: usize) -> Cell<'a> {
-        let nodes = if options.mode == Mode::Cluster { node::CLUSTER_NODES } else { 1 };
+        let nodes = if options.is_cluster() { node::CLUSTER_NODES } else { 1 };
         let mut world = World::new(options, nodes, cores);
         let machines = (0..nodes).flat_map(|it| node::start(options, it, cores)).enumerate();
         let drivers = machines.map(|(id, core)| Driver::start(&mut world, id, core)).collect();

@@ -27,6 +27,8 @@ pub enum Source {
     /// Poisson arrivals. An operation waits for an idle client, and that time counts.
     Open {
         per_second: f64,
+        /// The only client sends each operation at once instead.
+        is_shared: bool,
     },
 }
 
@@ -101,9 +103,15 @@ impl<'a> Clients<'a> {
     }
 
     pub fn on_arrival(&mut self, world: &mut World) {
-        let Source::Open { per_second } = self.source else { return };
+        let Source::Open { per_second, is_shared } = self.source else { return };
         let request = self.draw(world.now_ns);
-        self.backlog.push_back(request);
+        if is_shared {
+            self.idle.clear();
+            self.write(0, request);
+            self.send(world, 0);
+        } else {
+            self.backlog.push_back(request);
+        }
         if !self.idle.is_empty() {
             let client = self.idle.swap_remove(self.random.below(self.idle.len() as u64) as usize);
             self.send(world, client);

@@ -6,16 +6,17 @@ use std::collections::VecDeque;
 
 use anyhow::{Result, bail};
 use replication::log::LogOperation;
+use replication::log::backoff::Backoff;
 use server::core::Core;
 use server::machine::io::{ConnId, Input, Machine, Now, Output, Port};
 use server::machine::limits::CORES_MAX;
 use server::mesh::message::Message;
-use server::runtime::limits::{RECEIVE_BUFFER_BYTES, TURN_COMPLETIONS_MAX};
+use server::runtime::limits::{AWAITED_POLL_NS, RECEIVE_BUFFER_BYTES, TURN_COMPLETIONS_MAX};
 use server::storage::orders::{LogDone, StorageOperation};
 
 use crate::clock;
 use crate::node::{address_of, node_at};
-use crate::world::{CoreEvent, CoreInput, Event, Owner, World};
+use crate::world::{Activity, CoreEvent, CoreInput, Event, Owner, World};
 
 /// The wall clock at virtual time 0.
 const EPOCH_US: i64 = 1_700_000_000_000_000;
@@ -24,6 +25,7 @@ const EPOCH_US: i64 = 1_700_000_000_000_000;
 pub struct Counters {
     pub user_ns: u64,
     pub kernel_ns: u64,
+    pub poll_ns: u64,
     pub turns: u64,
     pub messages: u64,
     /// Sleeps that ended, for any reason.
@@ -44,6 +46,12 @@ enum Collected {
     Other(Box<CoreInput>),
 }
 
+struct Poll {
+    until_ns: u64,
+    /// A reply waits for the log, a quorum or another core.
+    is_awaited: bool,
+}
+
 pub struct Driver {
     pub counters: Counters,
     machine: Core,
@@ -62,6 +70,8 @@ pub struct Driver {
     /// The earliest timer event that is known to be scheduled.
     timer_ns: u64,
     has_slept: bool,
+    poll: Option<Poll>,
+    poll_backoff: Backoff,
 }
 
 impl Driver {
@@ -81,6 +91,8 @@ impl Driver {
             deadline_ns: 0,
             timer_ns: u64::MAX,
             has_slept: false,
+            poll: None,
+            poll_backoff: Backoff::default(),
         }
     }
 
@@ -94,11 +106,13 @@ impl Driver {
                 self.arm_timer(world);
             }
             CoreEvent::Timer => {}
+            CoreEvent::PollEnd => {
+                if self.poll.as_ref().is_some_and(|poll| poll.until_ns == world.now_ns) {
+                    world.wake(world.now_ns, self.id);
+                }
+            }
             CoreEvent::Accept(socket) => {
-                let port = match world.sockets[socket ^ 1].owner {
-                    Owner::Client(_) | Owner::Operator => Port::Client,
-                    Owner::Core(..) | Owner::Nobody => Port::Peer,
-                };
+                let port = world.port_of(socket);
                 let (conn, local) = (self.open(world, socket), address_of(0));
                 self.complete(Input::Accepted { conn, port, peer: local, local });
                 self.on_readable(world, conn);
@@ -117,15 +131,24 @@ impl Driver {
     }
 
     fn enter(&mut self, world: &mut World) {
-        self.now_ns = world.now_ns;
+        let waited_ns = world.now_ns - std::mem::replace(&mut self.now_ns, world.now_ns);
         if std::mem::take(&mut self.has_slept) {
             self.counters.wake_ups += 1;
             self.charge(world.costs.sleep_ns);
             return world.schedule(self.now_ns, Event::Core(self.id, CoreEvent::Enter));
         }
-        let is_idle = self.completions.is_empty() && world.mesh[self.id].is_empty();
-        if is_idle && !self.awaits_sent && self.deadline_ns > self.now_ns {
-            (self.has_slept, world.is_asleep[self.id]) = (true, true);
+        let has_input = !self.completions.is_empty() || !world.mesh[self.id].is_empty();
+        let has_work = has_input || self.awaits_sent || self.deadline_ns <= self.now_ns;
+        if let Some(poll) = self.poll.take() {
+            self.counters.poll_ns += waited_ns;
+            if poll.is_awaited {
+                self.poll_backoff.record(has_work);
+            }
+        } else if !has_work && self.start_poll(world) {
+            return;
+        }
+        if !has_work {
+            (self.has_slept, world.activity[self.id]) = (true, Activity::Asleep);
             return self.arm_timer(world);
         }
         self.charge(
@@ -140,6 +163,20 @@ impl Driver {
             }
         }
         world.schedule(self.now_ns, Event::Core(self.id, CoreEvent::Turn));
+    }
+
+    /// Follows `server/runtime/src/driver/waiting.rs`, for a core on a processor of its own.
+    fn start_poll(&mut self, world: &mut World) -> bool {
+        let is_awaited = self.machine.awaits_prompt_event() && self.poll_backoff.takes_turn();
+        let until_ns = if is_awaited { self.now_ns + AWAITED_POLL_NS } else { 0 };
+        let until_ns = until_ns.min(self.deadline_ns);
+        if until_ns <= self.now_ns || !world.allows_polling {
+            return false;
+        }
+        self.poll = Some(Poll { until_ns, is_awaited });
+        world.activity[self.id] = Activity::Polling;
+        world.schedule(until_ns, Event::Core(self.id, CoreEvent::PollEnd));
+        true
     }
 
     fn arm_timer(&mut self, world: &mut World) {
@@ -198,23 +235,22 @@ impl Driver {
         world.schedule(self.now_ns, Event::Core(self.id, CoreEvent::Submit));
     }
 
-    /// Messages are visible at once. The kernel then takes log writes, wake-ups and sends.
+    /// Messages are visible at once. The kernel then takes wake-ups, sends to other nodes, log
+    /// writes and replies, in this order.
     fn submit(&mut self, world: &mut World) -> Result<()> {
         let local_core = self.id % world.cores_per_node;
         let (mut outputs, mut sleepers) = (std::mem::take(&mut self.outputs), Vec::new());
-        for output in
-            outputs.extract_if(.., |it| matches!(it, Output::Mesh { .. } | Output::Log(_)))
-        {
+        for output in outputs.extract_if(.., |it| matches!(it, Output::Mesh { .. })) {
             if let Output::Mesh { to, message } = output {
                 let to = self.id - local_core + usize::from(to);
-                if world.is_asleep[to] && world.mesh[to].is_empty() {
-                    sleepers.push(to);
+                match world.activity[to] {
+                    Activity::Asleep if world.mesh[to].is_empty() => sleepers.push(to),
+                    Activity::Polling => world.wake(self.now_ns + world.costs.message_ns / 2, to),
+                    _ => {}
                 }
                 world.mesh[to].push((local_core as u16, message));
                 self.counters.messages += 1;
                 self.charge(world.costs.message_ns / 2);
-            } else if let Output::Log(operation) = output {
-                self.submit_storage(world, operation)?;
             }
         }
         sleepers.sort_unstable();
@@ -223,7 +259,16 @@ impl Driver {
             self.charge(world.costs.wake_ns);
             world.wake(self.now_ns, to);
         }
-        outputs.drain(..).try_for_each(|output| self.submit_network(world, output))?;
+        outputs.sort_by_key(|output| match output {
+            Output::Send { conn, .. } | Output::SendSpliced { conn, .. }
+                if self.socket_of(*conn).is_some_and(|it| world.port_of(it) == Port::Peer) =>
+            {
+                0
+            }
+            Output::Log(_) => 1,
+            _ => 2,
+        });
+        outputs.drain(..).try_for_each(|output| self.submit_output(world, output))?;
         self.outputs = outputs;
         world.schedule(self.now_ns, Event::Core(self.id, CoreEvent::Enter));
         Ok(())
@@ -253,7 +298,7 @@ impl Driver {
         Ok(())
     }
 
-    fn submit_network(
+    fn submit_output(
         &mut self,
         world: &mut World,
         output: Output<Message, StorageOperation>,
@@ -294,7 +339,8 @@ impl Driver {
             | Output::ListenToNodes { .. } => {}
             Output::Stop => bail!("core {local_core} has stopped"),
             Output::Fail(message) => bail!("core {local_core} has failed: {message}"),
-            Output::Mesh { .. } | Output::Log(_) => unreachable!("submitted before the sends"),
+            Output::Log(operation) => self.submit_storage(world, operation)?,
+            Output::Mesh { .. } => unreachable!("submitted before the sends"),
         }
         Ok(())
     }

@@ -42,12 +42,12 @@ pub fn node_at(address: SocketAddr) -> usize {
 pub fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
     let (id, has_log) = (node as u64 + 1, options.mode != Mode::None);
     let nodes = (0..CLUSTER_NODES).map(|it| (NodeId(it as u64 + 1), address_of(it))).collect();
+    let shard_count = options.shards.map_or(cores, usize::from);
     let mut config = Config {
         cores,
-        shards: Some(cores),
+        shards: Some(shard_count),
         durability: if has_log { Durability::Sync } else { Durability::None },
-        cluster: (options.mode == Mode::Cluster)
-            .then(|| Cluster::of(CLUSTER_ID, NodeId(id), nodes)),
+        cluster: options.is_cluster().then(|| Cluster::of(CLUSTER_ID, NodeId(id), nodes)),
         checkpoint_log_bytes: UNLIMITED_BYTES,
         maxclients: 1 << 24,
         ..Config::default()
@@ -58,10 +58,10 @@ pub fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
     let mut replayed = Replayed::default();
     if let Some(cluster) = &config.cluster {
         let base = SnapshotMeta { members: cluster.members(), ..SnapshotMeta::default() };
-        replayed.groups = Restart::<Vec<u8>>::new(vec![base; cores], config.applied).finish();
+        replayed.groups = Restart::<Vec<u8>>::new(vec![base; shard_count], config.applied).finish();
     }
-    let shards = empty_shards(cores, Hasher64::new(Cluster::hash_seeds(CLUSTER_ID)));
-    let files = vec![Default::default(); cores];
+    let shards = empty_shards(shard_count, Hasher64::new(Cluster::hash_seeds(CLUSTER_ID)));
+    let files = vec![Default::default(); shard_count];
     let recovered = Recovered { shards, tails: Vec::new(), replayed, files };
     let log = has_log.then_some(LogIdentity { cluster: CLUSTER_ID, node: id, core: 0 });
     let peers = Arc::new(InMemoryPeers::new(DirectoryId([id as u8; 16])).begin(0));

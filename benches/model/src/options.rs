@@ -17,6 +17,9 @@ pub struct Options {
     #[arg(long, default_value = "1,2,16,64", value_delimiter = ',')]
     #[arg(value_parser = value_parser!(u16).range(1..=64))]
     pub cores: Vec<u16>,
+    /// Shards [default: one for each core]
+    #[arg(long, value_parser = value_parser!(u16).range(1..=1024))]
+    pub shards: Option<u16>,
     /// Workloads of quoring-bench: names or files
     #[arg(long, default_value = LOADS, value_delimiter = ',')]
     pub loads: Vec<String>,
@@ -28,6 +31,9 @@ pub struct Options {
     /// Clients in total, for any number of cores
     #[arg(long, conflicts_with = "clients", value_parser = value_parser!(u16).range(1..))]
     pub total_clients: Option<u16>,
+    /// Send all requests of an open loop over one connection, without waiting for replies
+    #[arg(long, requires = "rate", conflicts_with_all = ["clients", "total_clients"])]
+    pub shared: bool,
     /// Requests per write of a client, in a closed loop
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..))]
     #[arg(conflicts_with = "rate")]
@@ -44,6 +50,9 @@ pub struct Options {
     /// Run without the archive and its cuts
     #[arg(long)]
     pub no_archive: bool,
+    /// Let cores sleep at once, as they do on shared processors
+    #[arg(long)]
+    pub no_polling: bool,
     /// Write all results
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
@@ -59,6 +68,10 @@ impl Options {
     pub fn has_archive(&self) -> bool {
         self.mode != Mode::None && !self.no_archive
     }
+
+    pub fn is_cluster(&self) -> bool {
+        matches!(self.mode, Mode::Cluster | Mode::Follower)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
@@ -70,6 +83,8 @@ pub enum Mode {
     Durable,
     /// Three durable nodes, with all clients at the leader
     Cluster,
+    /// Three durable nodes, with all clients at one follower
+    Follower,
 }
 
 /// The defaults describe a datacenter NVMe drive, and a network within one zone.
@@ -86,7 +101,7 @@ pub struct Hardware {
     #[arg(long, default_value_t = 50)]
     pub network_us: u64,
     /// Idle time between a wake-up and the sleeper's first instruction
-    #[arg(long, default_value_t = 1_000)]
+    #[arg(long, default_value_t = 50_000)]
     pub wake_latency_ns: u64,
 }
 

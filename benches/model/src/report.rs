@@ -1,4 +1,4 @@
-//! The results, as a table and as JSON. In a cluster they are the leader's.
+//! The results, as a table and as JSON. In a cluster they are those of the clients' node.
 
 use quoring_bench::Histogram;
 use quoring_bench::workload::Workload;
@@ -28,6 +28,8 @@ pub struct Row {
     pub kernel_us: f64,
     pub busy_mean: f64,
     pub busy_max: f64,
+    /// The mean share of time in polls, which the figures above omit.
+    pub polling_mean: f64,
     pub mesh_messages: f64,
     pub turns: f64,
     pub wake_ups: f64,
@@ -68,6 +70,7 @@ impl Row {
             kernel_us: mean(|it| it.kernel_ns) / 1e3,
             busy_mean: busy.clone().sum::<f64>() / cores.len() as f64,
             busy_max: busy.fold(0.0, f64::max),
+            polling_mean: mean(|it| it.poll_ns) * requests / elapsed_ns / cores.len() as f64,
             mesh_messages: mean(|it| it.messages),
             turns: mean(|it| it.turns),
             wake_ups: mean(|it| it.wake_ups),
@@ -98,10 +101,12 @@ impl Row {
         let Row { mesh_messages, turns, wake_ups, log_writes, p50_us, p99_us, .. } = self;
         let ratio = self.ratio.map_or("-".into(), |ratio| format!("{ratio:.2}"));
         let (mean, max) = (self.busy_mean * 100.0, self.busy_max * 100.0);
+        let polling = self.polling_mean * 100.0;
         println!(
             "{load:13} {cores:5} {per_second:10.0} {ratio:>6} {cpu_us:7.2} {user_us:6.2} \
              {kernel_us:6.2} {mean:3.0}% {max:3.0}% {mesh_messages:6.3} {turns:6.3} \
-             {wake_ups:6.3} {log_writes:6.3} {p50_us:7.0} {p99_us:7.0} {virtual_ms:6.0}"
+             {wake_ups:6.3} {log_writes:6.3} {p50_us:7.0} {p99_us:7.0} {virtual_ms:6.0} \
+             {polling:3.0}%"
         );
         if virtual_ms * 1e3 < p99_us * RUN_LATENCIES_MIN {
             println!("  short run for this latency: raise --round-trips");
@@ -122,7 +127,7 @@ pub fn print_header(options: &Options) {
     println!("Model: {}", conditions(options).join("\n"));
     println!(
         "load          cores requests/s  ratio  CPU us   user kernel busy  max   mesh  turns  \
-         wakes writes  p50 us  p99 us run ms"
+         wakes writes  p50 us  p99 us run ms poll"
     );
 }
 
@@ -132,6 +137,7 @@ pub fn json(options: &Options, rows: &[Row]) -> String {
         "conditions": conditions(options),
         "mode": options.mode,
         "hardware": options.hardware,
+        "polling": !options.no_polling,
         "costs": options.costs,
         "cells": rows,
     });
@@ -144,14 +150,17 @@ fn conditions(options: &Options) -> Vec<String> {
         Mode::None => "no persistence",
         Mode::Durable => "durable",
         Mode::Cluster => "leader of three nodes",
+        Mode::Follower => "follower of three nodes",
     };
     let clients = match options.total_clients {
+        _ if options.shared => "one shared connection".into(),
         Some(total) => format!("{total} clients"),
         None => format!("{} clients per core", options.clients),
     };
     let delay_us = hardware.network_us;
     let mut lines =
         vec![format!("{mode}, {clients}, pipeline {pipeline}, network {delay_us} us one way")];
+    lines.extend(options.shards.map(|shards| format!("{shards} shards")));
     if options.mode != Mode::None {
         lines.push(format!(
             "one disk per node: {} us, {} writes/s, {} MB/s; no checkpoints",

@@ -25,6 +25,18 @@ fn each_load_runs_in_each_mode() {
     }
 }
 
+#[test]
+fn shared_connection_and_lone_client_run_at_each_node() {
+    for load in ["set", "multi", "script"] {
+        for mode in ["durable", "cluster", "follower"] {
+            for clients in ["--shared --rate 10k --shards 4", "--total-clients 1 --shards 1"] {
+                let flags = format!("--cores 2 --loads {load} --mode {mode} {clients}");
+                assert!(run(&flags).unwrap().log_writes > 0.0, "{flags}");
+            }
+        }
+    }
+}
+
 // In the following tests one constant is so large that measured times do not matter.
 
 #[test]
@@ -45,6 +57,28 @@ fn cores_share_one_disk() {
 fn open_loop_keeps_its_rate_and_pays_the_network_twice() {
     let row = run("--cores 2 --loads get --rate 100 --network-us 100000 --round-trips 30").unwrap();
     assert!(is_near(row.per_second, 100.0) && is_near(row.p50_us, 200_000.0), "{}", row.per_second);
+}
+
+#[test]
+fn shared_connection_does_not_wait_for_replies() {
+    let flags = "--cores 1 --loads get --shared --rate 100 --network-us 100000";
+    let row = run(&format!("{flags} --round-trips 1500")).unwrap();
+    assert!(is_near(row.per_second, 100.0) && is_near(row.p50_us, 200_000.0), "{}", row.per_second);
+}
+
+#[test]
+fn follower_adds_a_round_trip_to_a_write() {
+    let flags = "--cores 1 --loads set --total-clients 1 --no-archive --network-us 10000";
+    let p50_us = |mode| run(&format!("{flags} --mode {mode}")).unwrap().p50_us;
+    assert!(is_near(p50_us("cluster"), 40_000.0) && is_near(p50_us("follower"), 60_000.0));
+}
+
+/// Without polling, a lone SET wakes its core twice: for the request, and for the finished write.
+#[test]
+fn polling_saves_wake_ups() {
+    let flags = "--cores 1 --loads set --mode durable --total-clients 1 --no-archive";
+    let wake_ups = |more| run(&format!("{flags} --round-trips 300{more}")).unwrap().wake_ups;
+    assert!(is_near(wake_ups(" --no-polling"), 2.0) && wake_ups("") < 1.2);
 }
 
 /// Each of three nodes writes once a millisecond, which is once for four SETs.

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use server::machine::io::{ConnId, Input};
+use server::machine::io::{ConnId, Input, Port};
 use server::mesh::message::Message;
 use server::storage::orders::LogDone;
 
@@ -29,6 +29,8 @@ pub enum CoreEvent {
     /// The state machine has ended, and its outputs take effect.
     Submit,
     Timer,
+    /// A poll reaches its limit, unless it has ended already.
+    PollEnd,
     Accept(usize),
     Complete(Box<CoreInput>),
 }
@@ -42,6 +44,15 @@ pub enum Owner {
     Client(usize),
     /// The connection for commands outside the load.
     Operator,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Activity {
+    /// The core has an event of its own scheduled.
+    #[default]
+    Working,
+    Polling,
+    Asleep,
 }
 
 #[derive(Default)]
@@ -59,9 +70,10 @@ pub struct World {
     pub cores_per_node: usize,
     pub costs: Costs,
     pub hardware: Hardware,
+    pub allows_polling: bool,
     pub sockets: Vec<Socket>,
     /// By core.
-    pub is_asleep: Vec<bool>,
+    pub activity: Vec<Activity>,
     pub mesh: Vec<Vec<(u16, Message)>>,
     /// By node: the end of the disk's queue.
     disk_free_ns: Vec<u64>,
@@ -80,8 +92,9 @@ impl World {
             cores_per_node,
             costs: options.costs,
             hardware: options.hardware,
+            allows_polling: !options.no_polling,
             sockets: Vec::new(),
-            is_asleep: vec![false; nodes * cores_per_node],
+            activity: vec![Activity::Working; nodes * cores_per_node],
             mesh: (0..nodes * cores_per_node).map(|_| Vec::new()).collect(),
             disk_free_ns: vec![0; nodes],
             queue: BinaryHeap::new(),
@@ -111,11 +124,19 @@ impl World {
     }
 
     pub fn wake(&mut self, at_ns: u64, core: usize) {
-        if std::mem::take(&mut self.is_asleep[core]) {
-            self.schedule(
-                at_ns + self.hardware.wake_latency_ns,
-                Event::Core(core, CoreEvent::Enter),
-            );
+        let latency_ns = match std::mem::take(&mut self.activity[core]) {
+            Activity::Working => return,
+            Activity::Polling => 0,
+            Activity::Asleep => self.hardware.wake_latency_ns,
+        };
+        self.schedule(at_ns + latency_ns, Event::Core(core, CoreEvent::Enter));
+    }
+
+    /// Whether a core's socket leads to a client or to another node.
+    pub fn port_of(&self, socket: usize) -> Port {
+        match self.sockets[socket ^ 1].owner {
+            Owner::Client(_) | Owner::Operator => Port::Client,
+            Owner::Core(..) | Owner::Nobody => Port::Peer,
         }
     }
 
