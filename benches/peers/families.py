@@ -5,6 +5,7 @@ import argparse
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 from costs import Family, expand, read_cases, send
@@ -46,13 +47,17 @@ def train(port: int, seconds: float, families: list[Family]) -> None:
 def count_cases(binary: Path, families: list[Family]) -> Iterator[list[int]]:
     """Yields the instructions of each family's cases, on one core without persistence."""
     flags = ["--cores", "1", "--durability", "none", "--cluster-enabled", "yes"]
-    with count.started(binary.resolve(), flags) as counted:
+    with ExitStack() as stack:
+        # With this clock a sleeping core lets background threads run; see preload.c.
+        clock = count.Clock(stack)
+        counted = stack.enter_context(count.started(binary.resolve(), flags, clock))
+        clock.allow_timeouts(False)
         port = counted.socket.getpeername()[1]
         server = Server(counted.process.pid, port, Client(port))
         dump_alone = counted.least(lambda: None).instructions
 
         def dump() -> int:
-            counted.await_sleep()
+            counted.await_rest()
             return counted.dump().instructions - dump_alone
 
         for family in families:
