@@ -169,7 +169,8 @@ impl Driver {
     fn start_poll(&mut self, world: &mut World) -> bool {
         let is_awaited = self.machine.awaits_prompt_event() && self.poll_backoff.takes_turn();
         let until_ns = if is_awaited { self.now_ns + AWAITED_POLL_NS } else { 0 };
-        let until_ns = until_ns.min(self.deadline_ns);
+        let request_due_ns = self.machine.next_request_due_ns().unwrap_or(0);
+        let until_ns = until_ns.max(request_due_ns).min(self.deadline_ns);
         if until_ns <= self.now_ns || !world.allows_polling {
             return false;
         }
