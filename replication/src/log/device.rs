@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::buffer::BlockBuffer;
 use super::congestion::Congestion;
-use super::gathering::Gathering;
+use super::gathering::{Gathering, Purpose};
 use super::journal::{JOURNAL_SEGMENT, JournalHeader, JournalWriter, Piece, RecordRange};
 use super::limits::{
     BLOCK_BYTES, CALM_PERIODS, CONGESTION_PERIOD_NS, CORES_PER_CHECKPOINT, GATHERING_NS_MAX,
@@ -43,6 +43,7 @@ pub struct DeviceState {
     /// The core with a small write to its own log in flight, which found the device idle.
     lone_writer: Option<u16>,
     last_write_bytes: usize,
+    last_latency_ns: u64,
     /// In a cluster, the time from the end of one small write to the start of the next.
     spacing_ns: Option<u64>,
     next_write_ns: u64,
@@ -71,6 +72,7 @@ impl Device {
             journal: journal.map(|header| JournalWriter::new(header, cores)),
             lone_writer: None,
             last_write_bytes: 0,
+            last_latency_ns: 0,
             spacing_ns: None,
             next_write_ns: 0,
             timer_core: None,
@@ -158,6 +160,7 @@ impl Device {
     /// Records the latency of a write that has just ended, and judges the device anew.
     pub fn record_latency(&self, state: &mut DeviceState, now_ns: u64, latency_ns: u64) {
         state.meter.on_latency(now_ns, latency_ns);
+        state.last_latency_ns = latency_ns;
         let is_saving = self.running_checkpoints.load(Ordering::Relaxed) > 0;
         if let Some(halvings) = state.congestion.on_latency(now_ns, latency_ns, is_saving) {
             // Without log writes there is nothing to yield to.
@@ -253,16 +256,19 @@ impl DeviceState {
         self.journal.iter_mut().for_each(|journal| journal.on_log_written(core, written));
     }
 
+    /// Whether the journal has records that need not wait for the end of a write in flight.
+    pub fn may_write_journal(&self) -> bool {
+        let bytes = self.journal.as_ref().map_or(0, JournalWriter::open_bytes);
+        let may_overlap =
+            || self.allows_overlap() && bytes >= self.last_write_bytes / NEXT_WRITE_PART;
+        let in_flight = self.writes_in_flight();
+        bytes > 0 && (in_flight == 0 || in_flight == 1 && may_overlap())
+    }
+
     /// A core calls this after an offer, after the end of a write, and at the time of `WakeAt`.
     pub fn poll_journal(&mut self, core: u16, now_ns: u64) -> Option<JournalStep> {
         self.timer_core.take_if(|it| *it == core);
-        let (in_flight, bytes) = (self.writes_in_flight(), self.journal.as_ref()?.open_bytes());
-        let may_overlap = in_flight == 1
-            && self.allows_overlap()
-            && bytes >= self.last_write_bytes / NEXT_WRITE_PART;
-        if bytes == 0 || in_flight > 0 && !may_overlap {
-            return None;
-        }
+        let bytes = self.journal.as_ref().filter(|_| self.may_write_journal())?.open_bytes();
         let start_ns = self.start_ns(now_ns, bytes);
         if now_ns < start_ns {
             let is_timer_core = *self.timer_core.get_or_insert(core) == core;
@@ -300,11 +306,14 @@ impl DeviceState {
             return;
         }
         if let Some(spacing_ns) = self.spacing_ns {
-            self.gathering.begin(now_ns + spacing_ns, PIECE_BYTES_MAX);
+            self.gathering.begin(Purpose::FewerWrites, now_ns + spacing_ns, PIECE_BYTES_MAX);
         } else {
             let open_bytes = self.journal.as_ref().map_or(0, JournalWriter::open_bytes);
-            let until_ns = now_ns + GATHERING_NS_MAX.min(2 * self.meter.idle_latency_ns());
-            self.gathering.begin(until_ns, self.last_write_bytes + open_bytes + unsent_bytes);
+            // The idle latency is a minimum, and the last write may have stalled.
+            let write_ns = self.last_latency_ns.min(2 * self.meter.idle_latency_ns());
+            let until_ns = now_ns + write_ns.min(GATHERING_NS_MAX);
+            let bytes = self.last_write_bytes + open_bytes + unsent_bytes;
+            self.gathering.begin(Purpose::Latency { write_ns }, until_ns, bytes);
         }
     }
 

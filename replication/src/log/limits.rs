@@ -118,5 +118,5 @@ pub(super) const BACKGROUND_SHARES_MAX: u64 = 4;
 /// The cost of the largest batch, an object of the archive, at the lowest rate.
 pub(super) const BACKGROUND_WAIT_NS_MAX: u64 = 1_000_000_000;
 
-/// A write waits for more records for twice the device's idle latency, and never longer than this.
+/// A write waits for more records for as long as a write takes, and never longer than this.
 pub const GATHERING_NS_MAX: u64 = 1_000_000;
