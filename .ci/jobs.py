@@ -58,6 +58,7 @@ SIMULATIONS = {
     "healing": ("--nodes 3 --loses-node", 1, 6),
     "healing with spread leaders": ("--nodes 4 --loses-node --spreads", 1, 6),
 }
+SESSIONS = "--swarm --with sessions --without shared-connections"
 # These seeds have found bugs. A change of timing may lead them elsewhere.
 REGRESSIONS = {
     "a learner whom no node dials": (
@@ -65,8 +66,8 @@ REGRESSIONS = {
     ),
     "a paused command at a new leader": "--seed 3 --nodes 3",
     "a reader ahead of its follower": "--seed 1798712453906416312 --nodes 3",
-    "a READONLY read that evicted": "--swarm --with sessions --seed 14000284 --seeds 2",
-    "a redirect that a follower hid": "--swarm --with sessions --seed 14000192",
+    "a READONLY read that evicted": f"{SESSIONS} --seed 14000284 --seeds 2",
+    "a redirect that a follower hid": f"{SESSIONS} --seed 14000192",
     "a restart of the last voter": "--seed 1798716271169004706 --nodes 3",
     "a script that its leader never got": "--seed 1798711446033525250 --nodes 3",
 }

@@ -71,6 +71,20 @@ impl Machine for DrivenCore {
     }
 
     #[inline]
+    fn next_request_due_ns(&self) -> Option<u64> {
+        self.0.next_request_due_ns()
+    }
+
+    #[inline]
+    fn is_light(&self, message: &Message) -> bool {
+        self.0.is_light(message)
+    }
+
+    fn on_thread_changed(&mut self, core: u16) {
+        self.0.on_thread_changed(core);
+    }
+
+    #[inline]
     fn has_blocked_clients(&self) -> bool {
         self.0.has_blocked_clients()
     }

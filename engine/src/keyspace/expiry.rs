@@ -12,6 +12,14 @@ impl Shard {
         self.last_expired_ms >= Some(unix_ms)
     }
 
+    /// Whether the key, or a part of its value, is past its deadline and not deleted yet.
+    pub fn has_due_deadline(&self, db: u16, key: &[u8], now_ms: i64) -> bool {
+        let table = &self.database(db).table;
+        table.get(table.hash(key), key).is_some_and(|entry| {
+            entry.expires_at_ms().into_iter().chain(entry.part_deadline_ms()).any(|at| now_ms > at)
+        })
+    }
+
     /// Deletes the key if it has expired, and logs that. Only leaders expire keys; replay applies
     /// the logged deletion.
     #[inline]

@@ -28,6 +28,14 @@ pub enum ExtraFault {
     EmptyEntryEnds,
     /// A leader drops the entries after a checkpoint as soon as the follower has that file.
     PinEndsWithTransfer,
+    /// Finished replies wait for those of requests that have arrived later.
+    RepliesAwaitLaterRequests,
+    /// A round does not link a delegated operation's shard with its client's earlier writes.
+    DelegationUnordered,
+    /// A read passes a reserved shard's suspension although its key has expired meanwhile.
+    ExpiredReadPasses,
+    /// A read passes a reserved shard's suspension although its client's write waits there.
+    ReadPassesOwnWrite,
 }
 
 #[cfg(any(test, feature = "planted-faults"))]

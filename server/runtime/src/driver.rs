@@ -7,29 +7,30 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use base::machine::io::{Input, Machine, MovedClient, Output, Port};
-use base::placement::client_cores;
+use base::machine::io::{Input, Machine, Output};
 use replication::log::backoff::Backoff;
 
 use super::buffers::Buffers;
 use super::config::Config;
 use super::connections::Connections;
 use super::contention::Contention;
-use super::dials::{Dialed, Dials};
+use super::dials::Dials;
 use super::error::RuntimeError;
 use super::file::call::LogBuffer;
 use super::file::{Done, LogFiles, Operation};
 use super::jobs::Jobs;
 use super::limits::{DRAIN_NS_MAX, TURN_COMPLETIONS_MAX};
 use super::listeners::Listeners;
-use super::mesh::{Handover, Mesh, Packet};
+use super::mesh::{Mesh, Packet};
 use super::ring::Ring;
 use super::shared::{CoreId, Shared};
-use super::socket::{self, CoreListeners};
+use super::socket::CoreListeners;
+use super::stand_in::{CoreState, Lender, Seat, StandIns};
 use super::timer::{self, Wait};
 use super::token::{Completion, Kind, Token};
 use super::wake::Bell;
 
+mod opening;
 mod waiting;
 
 /// Field order matters: the ring must be dropped before any memory that it references.
@@ -40,9 +41,12 @@ pub struct Driver<M: Drives> {
     dials: Dials,
     files: Option<LogFiles<M::Buffer>>,
     jobs: Jobs,
-    machine: M,
-    /// The message queues to and from other cores.
-    mesh: Mesh<M::Message>,
+    state: CoreState<M>,
+    /// `None` if only this thread may run the machine.
+    lender: Option<Lender<M>>,
+    stand_ins: StandIns,
+    /// One for each core.
+    seats: Arc<[Seat]>,
     core: CoreId,
     shared: Arc<Shared>,
     poll_ns: u64,
@@ -56,11 +60,8 @@ pub struct Driver<M: Drives> {
     settled: bool,
     /// Log operations that ended without the kernel.
     done: Vec<Done<M::Buffer>>,
-    outputs: Vec<Output<M::Message, M::LogOperation>>,
     /// This turn's operations on files, which start after its sends to other nodes.
     file_operations: Vec<Operation<M::Buffer>>,
-    /// When the machine wants its next turn.
-    deadline_ns: Option<u64>,
     is_shutdown_signaled: bool,
     stopped: bool,
     /// Open no new connections: they could reuse an index that the machine still considers open.
@@ -72,10 +73,10 @@ impl<M: Drives> Driver<M> {
     pub fn new(
         config: &Config,
         core: CoreId,
-        machine: M,
+        (machine, lender): (M, Option<Lender<M>>),
         mesh: Mesh<M::Message>,
         listeners: CoreListeners,
-        shared: Arc<Shared>,
+        (shared, seats): (Arc<Shared>, Arc<[Seat]>),
         contention: Contention,
     ) -> Result<Self, RuntimeError> {
         let sizes = &config.sizes;
@@ -98,8 +99,10 @@ impl<M: Drives> Driver<M> {
             dials: Dials::from(config.peer_listen.clone()),
             files,
             jobs: Jobs::default(),
-            machine,
-            mesh,
+            state: CoreState::new(core, machine, mesh),
+            lender,
+            stand_ins: StandIns::default(),
+            seats,
             core,
             poll_ns: u64::from(config.poll_us) * 1_000,
             poll_backoff: Backoff::default(),
@@ -109,15 +112,13 @@ impl<M: Drives> Driver<M> {
             completions: Vec::with_capacity(TURN_COMPLETIONS_MAX),
             settled: false,
             done: Vec::new(),
-            outputs: Vec::new(),
             file_operations: Vec::new(),
-            deadline_ns: Some(0),
             is_shutdown_signaled: false,
             stopped: false,
             draining: false,
             shared,
         };
-        driver.ring.register_log_buffers(&driver.machine.log_buffers())?;
+        driver.ring.register_log_buffers(&driver.state.machine.log_buffers())?;
         if let Some(fd) = driver.ring.fd() {
             driver.bell().set_ring(fd);
             if let Some(cpus) = super::placement::worker_cpus(core.0.into())
@@ -158,10 +159,13 @@ impl<M: Drives> Driver<M> {
 
     fn turn(&mut self) -> Result<(), RuntimeError> {
         self.wait()?;
+        if self.state.last_thread != self.core {
+            self.resume_after_stand_in()?;
+        }
         // While this thread polled or was preempted, a message may have overtaken a disconnect that
         // the kernel has yet to report. It could hand an element to the client that has left.
-        if self.machine.has_blocked_clients()
-            && self.mesh.has_incoming()
+        if self.state.machine.has_blocked_clients()
+            && self.state.mesh.has_incoming()
             && self.ring.has_unreported_events()
         {
             self.enter(Wait::No)?;
@@ -169,12 +173,12 @@ impl<M: Drives> Driver<M> {
         self.collect();
         // Snapshot after collecting completions: if an inter-core message caused a client's
         // request, the message is then delivered no later than the request.
-        self.mesh.take_cut();
+        self.state.mesh.take_cut();
         let now = timer::read_clocks();
         self.contention.on_turn(now.mono_ns);
-        self.machine.begin_turn(now, self.mesh.waiting());
+        self.state.machine.begin_turn(now, self.state.mesh.waiting());
         self.signal_shutdown()?;
-        self.connections.report_disconnects(&mut self.machine);
+        self.connections.report_disconnects(&mut self.state.machine);
         self.deliver_mesh()?;
         self.deliver_done();
         if self.dials.has_failed() {
@@ -182,14 +186,30 @@ impl<M: Drives> Driver<M> {
         }
         self.deliver_sent();
         self.deliver_completions()?;
-        self.deadline_ns = self.machine.end_turn(&mut self.outputs);
-        if !self.outputs.is_empty() {
+        self.state.deadline_ns = self.state.machine.end_turn(&mut self.state.outputs);
+        self.finish_turn()
+    }
+
+    /// Executes the outputs that another thread's turn has left, before the next turn begins.
+    #[inline(never)]
+    fn resume_after_stand_in(&mut self) -> Result<(), RuntimeError> {
+        self.state.move_to_thread(self.core);
+        if self.state.outputs.is_empty() {
+            return Ok(());
+        }
+        self.finish_turn()?;
+        self.enter(Wait::No)
+    }
+
+    #[inline(always)]
+    fn finish_turn(&mut self) -> Result<(), RuntimeError> {
+        if !self.state.outputs.is_empty() {
             self.execute_outputs()?;
         }
         if self.connections.has_handed() {
             self.send_handovers();
         }
-        if self.mesh.has_unpublished() {
+        if self.state.mesh.has_unpublished() {
             self.publish_and_wake()?;
         }
         if !self.file_operations.is_empty() {
@@ -248,15 +268,15 @@ impl<M: Drives> Driver<M> {
         }
         // Keep accepting until the machine stops: it rejects or redirects new clients.
         self.is_shutdown_signaled = true;
-        self.machine.on_input(Input::Shutdown);
+        self.state.machine.on_input(Input::Shutdown);
         Ok(())
     }
 
     fn deliver_mesh(&mut self) -> Result<(), RuntimeError> {
-        while let Some((from, packet)) = self.mesh.pop_cut() {
+        while let Some((from, packet)) = self.state.mesh.pop_cut() {
             match packet {
                 Packet::Message(message) => {
-                    self.machine.on_input(Input::Mesh { from: from as u16, message });
+                    self.state.machine.on_input(Input::Mesh { from: from as u16, message });
                 }
                 Packet::Connection(handover) => self.open(handover)?,
             }
@@ -274,7 +294,7 @@ impl<M: Drives> Driver<M> {
         }
         self.done.extend(job_results.into_iter().map(Done::Job));
         for done in self.done.drain(..) {
-            self.machine.on_input(Input::Log(M::from_done(done)));
+            self.state.machine.on_input(Input::Log(M::from_done(done)));
         }
     }
 
@@ -291,7 +311,7 @@ impl<M: Drives> Driver<M> {
     fn deliver_sent(&mut self) {
         if self.settled && self.connections.has_quick_sends() {
             let clients = &self.shared.bells[usize::from(self.core.0)].clients;
-            self.connections.confirm_sends(&mut self.ring, &mut self.machine, || {
+            self.connections.confirm_sends(&mut self.ring, &mut self.state.machine, || {
                 clients.fetch_sub(1, Ordering::Relaxed);
             });
         }
@@ -313,7 +333,7 @@ impl<M: Drives> Driver<M> {
         let Some(token) = Token::unpack(completion.user_data) else {
             unreachable!("every operation carries a token");
         };
-        let (ring, machine) = (&mut self.ring, &mut self.machine);
+        let (ring, machine) = (&mut self.ring, &mut self.state.machine);
         match token.kind {
             Kind::Receive => {
                 let buffers = &mut self.buffers;
@@ -361,7 +381,7 @@ impl<M: Drives> Driver<M> {
     }
 
     fn execute_outputs(&mut self) -> Result<(), RuntimeError> {
-        let mut outputs = std::mem::take(&mut self.outputs);
+        let mut outputs = std::mem::take(&mut self.state.outputs);
         for output in outputs.drain(..) {
             match output {
                 Output::Send { conn, bytes, await_sent } => {
@@ -379,7 +399,10 @@ impl<M: Drives> Driver<M> {
                     }
                 }
                 Output::Mesh { to, message } => {
-                    self.mesh.send(usize::from(to), Packet::Message(message));
+                    if self.lender.is_some() {
+                        self.stand_ins.on_send(&self.shared, &self.state.machine, to, &message);
+                    }
+                    self.state.mesh.send(usize::from(to), Packet::Message(message));
                 }
                 Output::Log(operation) => match M::into_operation(operation) {
                     Operation::Job(job) => {
@@ -406,7 +429,7 @@ impl<M: Drives> Driver<M> {
                 Output::Fail(message) => super::supervisor::exit_failed(&message),
             }
         }
-        self.outputs = outputs;
+        self.state.outputs = outputs;
         Ok(())
     }
 
@@ -421,82 +444,10 @@ impl<M: Drives> Driver<M> {
     }
 
     /// Publishes this turn's messages, and wakes their sleeping receivers. The wake-ups go out with
-    /// this turn's `enter`, before its sends.
+    /// this turn's `enter`, before its sends. Stand-in turns follow that call.
     fn publish_and_wake(&mut self) -> Result<(), RuntimeError> {
-        for to in self.mesh.publish() {
-            let bell = &self.shared.bells[to];
-            if bell.take_sleeper() {
-                self.ring.push_wake(bell, Token::new(Kind::Wake, 0, to as u32))?;
-            }
-        }
-        Ok(())
-    }
-
-    fn on_accept(&mut self, index: usize, completion: Completion) -> Result<(), RuntimeError> {
-        if let Some((port, fd)) = self.listeners.on_accept(index, completion)?
-            && !self.draining
-            && let Ok((peer, local)) = socket::ends(&fd)
-        {
-            let handover = Handover { fd, port, peer, local, bytes: Vec::new() };
-            match port {
-                Port::Client => self.assign_client(handover)?,
-                Port::Peer => self.open(handover)?,
-            }
-        }
-        if self.listeners.may_arm() { self.arm_accepts() } else { Ok(()) }
-    }
-
-    fn on_dialed(&mut self, dialed: Dialed) -> Result<(), RuntimeError> {
-        let Dialed { attempt, result } = dialed;
-        let result = match result {
-            Ok(fd) => Ok(self.connections.open(&mut self.ring, fd, Port::Peer)?),
-            Err(error) => Err(error),
-        };
-        self.machine.on_input(Input::Connected { attempt, result });
-        Ok(())
-    }
-
-    /// Assigns a new client to the least loaded core. Clients of a per-core port stay on that core.
-    fn assign_client(&mut self, client: Handover) -> Result<(), RuntimeError> {
-        let clients = |core: usize| self.shared.bells[core].clients.load(Ordering::Relaxed);
-        let local_core = usize::from(self.core.0);
-        let target = match self.listeners.is_own_port(client.local.port()) {
-            true => local_core,
-            false => client_cores(self.shared.bells.len())
-                .min_by_key(|core| clients(*core))
-                .unwrap_or(local_core),
-        };
-        self.shared.bells[target].clients.fetch_add(1, Ordering::Relaxed);
-        if target == local_core {
-            return self.open(client);
-        }
-        self.mesh.send(target, Packet::Connection(client));
-        Ok(())
-    }
-
-    fn open(&mut self, handover: Handover) -> Result<(), RuntimeError> {
-        let Handover { fd, port, peer, local, bytes } = handover;
-        let conn = self.connections.open(&mut self.ring, fd, port)?;
-        let moved = MovedClient::decode(&bytes).filter(|_| port == Port::Client);
-        match moved {
-            Some((client_id, _)) => self.machine.on_client_moved(conn, client_id),
-            None => self.machine.on_input(Input::Accepted { conn, port, peer, local }),
-        }
-        let bytes = moved.map_or(&bytes[..], |(_, input)| input);
-        if !bytes.is_empty() {
-            self.machine.on_input(Input::Received { conn, bytes });
-        }
-        Ok(())
-    }
-
-    /// Sends connections with no operation left in flight to their target cores.
-    fn send_handovers(&mut self) {
-        for (to, handover) in self.connections.take_handed() {
-            if handover.port == Port::Client {
-                self.shared.bells[usize::from(to)].clients.fetch_add(1, Ordering::Relaxed);
-            }
-            self.mesh.send(usize::from(to), Packet::Connection(handover));
-        }
+        self.stand_ins.publish(&self.shared, &mut self.state.mesh);
+        self.stand_ins.push_wakes(&self.shared, &mut self.ring).map(drop)
     }
 
     fn on_connection_freed(&mut self) {

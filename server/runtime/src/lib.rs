@@ -16,7 +16,7 @@
 //! - `buffers`: memory for receives. `socket`: options of sockets. `listeners`: accepting. `dials`:
 //!   connecting to other nodes. `connections`: open connections. [`unix_socket`]: its file.
 //! - `mesh`: messages between cores, hand-over of connections. `wake`: how a sleeping core is
-//!   woken.
+//!   woken. `stand_in`: how another core runs its turn instead.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
 //! - [`log_output`]: log lines, which can be lost. [`tls`]: a layer between driver and machine.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
@@ -68,6 +68,7 @@ pub mod secrets;
 pub mod shared;
 pub mod signals;
 pub mod socket;
+mod stand_in;
 pub mod supervisor;
 pub mod threads;
 mod timer;

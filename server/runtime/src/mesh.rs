@@ -201,6 +201,8 @@ impl<M> Mesh<M> {
         if !self.deferred.is_empty() {
             self.spare.splice(..0, self.deferred.drain(..));
         }
+        // A stand-in may have left its cut to the owner.
+        self.batch.reverse();
         for envelope in self.spare.drain(..) {
             match self.counter.sequence_number(&envelope.stamp) {
                 number if number < end => self.batch.push((number, envelope.from, envelope.packet)),
@@ -209,6 +211,11 @@ impl<M> Mesh<M> {
         }
         self.batch.sort_by_key(|(number, ..)| *number);
         self.batch.reverse();
+    }
+
+    /// The messages selected by `take_cut`, in no particular order.
+    pub fn peek_cut(&self) -> impl Iterator<Item = &Packet<M>> {
+        self.batch.iter().map(|(.., packet)| packet)
     }
 
     /// The next message selected by `take_cut`, with its sender.
@@ -241,6 +248,17 @@ mod tests {
         meshes[0].send(2, Packet::Message(12));
         assert!(meshes[0].publish().eq([2, 2]));
         assert_eq!(receive(&mut meshes[2]), [(0, 10), (0, 12)]);
+    }
+
+    #[test]
+    fn a_second_cut_keeps_the_order_of_the_first() {
+        let mut meshes = connect(2, 8);
+        for numbers in [0..2, 2..4] {
+            numbers.for_each(|number| meshes[0].send(1, Packet::Message(number)));
+            drop(meshes[0].publish());
+            meshes[1].take_cut();
+        }
+        assert_eq!(receive(&mut meshes[1]), [(0, 0), (0, 1), (0, 2), (0, 3)]);
     }
 
     #[test]

@@ -102,6 +102,12 @@ pub(crate) fn allocate_near(core: usize) {
     }
 }
 
+/// Whether two cores are on one NUMA node, as far as that is known.
+pub(crate) fn are_near(core: usize, other: usize) -> bool {
+    placement_of(core.max(other))
+        .is_none_or(|it| it.cores[core].numa_node == it.cores[other].numa_node)
+}
+
 /// The number of cores, if it matters on which CPU a shard is loaded.
 pub fn cores_on_numa_host() -> Option<usize> {
     INSTALLED.get().filter(|it| it.has_several_nodes()).map(|it| it.cores.len())

@@ -200,6 +200,10 @@ impl Ring {
         }
     }
 
+    pub(crate) fn has_unsubmitted(&mut self) -> bool {
+        self.uring().is_some_and(Uring::has_unsubmitted)
+    }
+
     /// Something has completed or may be ready to, as far as can be seen without a system call.
     pub fn has_work(&mut self) -> bool {
         match self {

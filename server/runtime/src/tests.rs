@@ -10,6 +10,7 @@ mod chosen {
     mod mesh;
     mod network;
     mod side;
+    mod stand_ins;
 
     use super::{Config, Sizes, WAIT_MAX, check_echo, connect, pattern};
 
@@ -31,6 +32,7 @@ mod epoll {
     mod mesh;
     mod network;
     mod side;
+    mod stand_ins;
 
     const IO: super::Io = super::Io::Epoll;
     use super::{Config, Sizes, WAIT_MAX, check_echo, connect, pattern};

@@ -21,6 +21,7 @@ use super::limits::{
 use super::mesh::{self, Mesh};
 use super::shared::{CoreId, Shared};
 use super::socket::{self, Addresses, CoreListeners};
+use super::stand_in::{Lender, Seat};
 use super::wake::Bell;
 use super::{placement, processors};
 
@@ -93,6 +94,30 @@ where
     M: Drives,
     F: Fn(CoreId) -> Result<M, MachineError> + Send + Sync + 'static,
 {
+    start_cores(config, move |core| Ok((make_machine(core)?, None)))
+}
+
+/// As [`start`], and a core may run the turn of a sleeping one instead of waking it. It does so for
+/// the messages that [`Machine::is_light`](base::machine::io::Machine::is_light) accepts.
+pub fn start_with_stand_ins<M, F>(config: Config, make_machine: F) -> Result<Running, RuntimeError>
+where
+    M: Drives<LogOperation: Send> + Send,
+    F: Fn(CoreId) -> Result<M, MachineError> + Send + Sync + 'static,
+{
+    start_cores(config, move |core| {
+        let lender: Lender<M> = |state| state;
+        Ok((make_machine(core)?, Some(lender)))
+    })
+}
+
+/// A core's machine, and whether other threads may run it.
+type Made<M> = Result<(M, Option<Lender<M>>), MachineError>;
+
+fn start_cores<M, F>(config: Config, make_machine: F) -> Result<Running, RuntimeError>
+where
+    M: Drives,
+    F: Fn(CoreId) -> Made<M> + Send + Sync + 'static,
+{
     let allowed = processors::allowed()?;
     let cores = config.cores.unwrap_or(allowed.len().min(CORES_MAX));
     if cores == 0 || cores > CORES_MAX {
@@ -119,6 +144,7 @@ where
     let (ready_sender, ready) = channel();
     let make_machine = Arc::new(make_machine);
     let mut start_senders = Vec::new();
+    let seats: Arc<[Seat]> = (0..cores).map(|_| Seat::default()).collect();
     let meshes = mesh::connect(cores, config.sizes.mesh_ring_messages);
     for (index, (listeners, mesh)) in listeners.into_iter().zip(meshes).enumerate() {
         let (start_sender, start_receiver) = channel();
@@ -130,7 +156,7 @@ where
             processor: pinned.get(index).copied(),
             mesh,
             listeners,
-            shared: shared.clone(),
+            shared: (shared.clone(), seats.clone()),
             ready: ready_sender.clone(),
             start_signal: start_receiver,
         };
@@ -235,16 +261,13 @@ struct CoreThread<T> {
     processor: Option<usize>,
     mesh: Mesh<T>,
     listeners: CoreListeners,
-    shared: Arc<Shared>,
+    shared: (Arc<Shared>, Arc<[Seat]>),
     ready: Sender<()>,
     start_signal: Receiver<()>,
 }
 
 impl<T: Send> CoreThread<T> {
-    fn run<M>(
-        self,
-        make_machine: &dyn Fn(CoreId) -> Result<M, MachineError>,
-    ) -> Result<(), RuntimeError>
+    fn run<M>(self, make_machine: &dyn Fn(CoreId) -> Made<M>) -> Result<(), RuntimeError>
     where
         M: Drives<Message = T>,
     {

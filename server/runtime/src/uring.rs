@@ -302,6 +302,10 @@ impl Uring {
         taken && self.ring.completion().is_empty()
     }
 
+    pub(crate) fn has_unsubmitted(&mut self) -> bool {
+        !self.overflow.is_empty() || !self.ring.submission().is_empty()
+    }
+
     /// Something has completed or is ready to, as far as can be seen without a system call.
     pub fn has_work(&mut self) -> bool {
         self.has_unreported_events() || !self.ring.completion().is_empty()

@@ -60,6 +60,12 @@ impl Bell {
         self.sleeping.store(false, Ordering::Relaxed);
     }
 
+    /// A hint only. [`Bell::take_sleeper`] decides.
+    #[inline]
+    pub(crate) fn is_sleeping(&self) -> bool {
+        self.sleeping.load(Ordering::Relaxed)
+    }
+
     /// Call after publishing work. Returns whether the caller must wake the owner.
     pub fn take_sleeper(&self) -> bool {
         fence(Ordering::SeqCst);

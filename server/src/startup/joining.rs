@@ -159,7 +159,7 @@ fn join_request(config: &Config, directory: DirectoryId, address: SocketAddr) ->
 
 fn capacity(config: &Config) -> Capacity {
     let mut capacity = Capacity::default();
-    if config.multicore.join_checks_capacity {
+    if config.join_checks_capacity() {
         capacity.disk_bytes = volume_of(&config.dir).map_or(0, |it| it.available_bytes.max(1));
         capacity.memory_bytes = crate::process::system_bytes();
     }

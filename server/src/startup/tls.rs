@@ -8,6 +8,7 @@ use crate::config::{Config, Durability};
 use crate::glue::DrivenCore;
 use crate::runtime::error::MachineError;
 use crate::runtime::limits::HANDSHAKES_MAX;
+use crate::runtime::threads::start_with_stand_ins;
 use crate::runtime::tls::{Acceptor, Layer, NodeLayer, NodeTls};
 use crate::runtime::{self, CoreId, Running, RuntimeError};
 use crate::storage::error::StartError;
@@ -53,7 +54,7 @@ impl TlsStart {
         descriptors.saturating_sub(self.handshakes_max * cores).max(1)
     }
 
-    /// Calls [`runtime::run`] with the peer TLS layer, and the client layer if there is a TLS port.
+    /// Runs the cores with the peer TLS layer, and the client layer if there is a TLS port.
     pub fn run(
         self,
         config: runtime::Config,
@@ -62,10 +63,15 @@ impl TlsStart {
     ) -> Result<(), RuntimeError> {
         let TlsStart { acceptor, nodes, ports, handshakes_max } = self;
         let make = move |core| make(core).map(|core| NodeLayer::new(core, nodes.clone()));
-        let Some(acceptor) = acceptor.filter(|_| !ports.is_empty()) else {
-            return runtime::run(config, make, on_ready);
+        let running = match acceptor.filter(|_| !ports.is_empty()) {
+            None => start_with_stand_ins(config, make)?,
+            Some(acceptor) => {
+                let wrap =
+                    move |core| Layer::new(core, acceptor.clone(), ports.clone(), handshakes_max);
+                start_with_stand_ins(config, move |core| make(core).map(&wrap))?
+            }
         };
-        let wrap = move |core| Layer::new(core, acceptor.clone(), ports.clone(), handshakes_max);
-        runtime::run(config, move |core| make(core).map(&wrap), on_ready)
+        on_ready(&running);
+        running.wait()
     }
 }

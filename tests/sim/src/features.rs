@@ -36,9 +36,11 @@ pub enum Feature {
     MixedSettings,
     /// Active once a connection's replies and data have equalled those of a lone server.
     Sessions,
+    /// Active once a reply was checked while several later requests were in flight.
+    SharedConnections,
 }
 
-const NAMES: [(Feature, &str); 13] = [
+const NAMES: [(Feature, &str); 14] = [
     (Feature::Journal, "journal"),
     (Feature::OrderedWrites, "ordered-writes"),
     (Feature::Encryption, "encryption"),
@@ -52,6 +54,7 @@ const NAMES: [(Feature, &str); 13] = [
     (Feature::SmallDisk, "small-disk"),
     (Feature::MixedSettings, "mixed-settings"),
     (Feature::Sessions, "sessions"),
+    (Feature::SharedConnections, "shared-connections"),
 ];
 
 /// A set of features. As text, their names with commas between them.

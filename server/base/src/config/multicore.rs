@@ -17,6 +17,7 @@ pub struct Multicore {
     /// The CPUs for the cores, ascending. Empty: the server chooses.
     pub cpus: Vec<usize>,
     pub(super) unix_socket: UnixSocket,
+    pub(super) polls: bool,
     /// Whether a connection's writes to different shards survive as a prefix (ADR 90).
     pub orders_writes: bool,
     /// Commands for one other core after which a connection moves there (ADR 93). 0: never.
@@ -36,6 +37,7 @@ impl Default for Multicore {
         Multicore {
             cpus: Vec::new(),
             unix_socket: UnixSocket::default(),
+            polls: true,
             orders_writes: true,
             client_move_threshold: 1000,
             event_streams: EventStreams::default(),
@@ -44,6 +46,48 @@ impl Default for Multicore {
             adopts_tiering: false,
             join_checks_capacity: true,
         }
+    }
+}
+
+/// `Config` is released and cannot grow, so its later fields are in [`Multicore`], whether or not
+/// they concern cores. Other modules use these accessors.
+impl super::Config {
+    pub fn cpus(&self) -> &[usize] {
+        &self.multicore.cpus
+    }
+
+    #[inline]
+    pub fn orders_writes(&self) -> bool {
+        self.multicore.orders_writes
+    }
+
+    #[inline]
+    pub fn client_move_threshold(&self) -> u32 {
+        self.multicore.client_move_threshold
+    }
+
+    #[inline]
+    pub fn event_streams(&self) -> &EventStreams {
+        &self.multicore.event_streams
+    }
+
+    #[inline]
+    pub fn series_links(&self) -> &Arc<LinkTable> {
+        &self.multicore.series_links
+    }
+
+    pub fn totals(&self) -> &NodeTotals {
+        &self.multicore.totals
+    }
+
+    pub fn join_checks_capacity(&self) -> bool {
+        self.multicore.join_checks_capacity
+    }
+
+    /// The setting `polling`: whether a core polls for an event that it expects soon.
+    #[inline]
+    pub fn polls(&self) -> bool {
+        self.multicore.polls
     }
 }
 

@@ -17,6 +17,11 @@ pub const SCATTER_COMMANDS_MAX: usize = 256;
 /// One owner's replies to scattered reads. Beyond it a trip is cheaper, which copies them once.
 pub const SCATTER_REPLY_BYTES_MAX: usize = 1024 * 1024;
 
+/// A core reuses the buffers of this many answered scatters, with at most so many argument bytes.
+/// Together with their parts and steps, they take under 2 MiB.
+pub const SPARE_SCATTERS_MAX: usize = 4;
+pub const SPARE_SCATTER_BYTES_MAX: usize = 64 * 1024;
+
 /// How long a client takes trips after its scatter was rejected.
 pub const SCATTER_BACKOFF_NS: u64 = 10_000_000;
 
@@ -43,3 +48,18 @@ pub const CONCURRENT_CLIENTS_MIN: usize = 16;
 /// estimated `CONCURRENT_CLIENTS_MIN` waiting clients. Its own clients show that load only now and
 /// then.
 pub const POOLING_NS: u64 = 50_000_000;
+
+/// A message with at most this many small commands or parts, and bytes, is light: its sender may
+/// run the turn of a sleeping receiver (ADR 107). That takes about as long as a wake-up.
+pub const LIGHT_COMMANDS_MAX: usize = 32;
+pub const LIGHT_BYTES_MAX: usize = 16 * 1024;
+
+/// The same for delegated scripts and transactions, which take six times as long as a command.
+pub const LIGHT_DELEGATIONS_MAX: usize = 4;
+
+/// A read looks through at most this much queued work to pass a suspended shard's queue.
+pub const PASSED_WORK_MAX: usize = 4096;
+
+/// How long a core polls for the next request after a reply. It covers a client's round trip within
+/// a data center.
+pub const REQUEST_POLL_NS: u64 = 200_000;

@@ -232,4 +232,21 @@ pub trait Machine {
     fn awaits_prompt_event(&self) -> bool {
         false
     }
+
+    /// The monotonic time by which a client's next request will probably have arrived, if recent
+    /// ones have followed their replies closely. The runtime may poll until then.
+    fn next_request_due_ns(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether a message between cores is so little work that its sender may run the turn of a
+    /// sleeping receiver. The runtime asks both of them. Such a turn has no
+    /// [`Machine::on_end_ahead`], so a light message must not serve a blocked client.
+    fn is_light(&self, _message: &Self::Message) -> bool {
+        false
+    }
+
+    /// The next turns run on the thread of this core, which differs from that of the last turn. Any
+    /// I/O in another core's thread costs a wake-up of the machine's own.
+    fn on_thread_changed(&mut self, _core: u16) {}
 }

@@ -350,15 +350,15 @@ fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> St
 }
 
 fn info_features(context: &Context) -> String {
-    let shared = &context.config.multicore;
-    let events = shared.totals.events();
+    let config = &context.config;
+    let events = config.totals().events();
     format!(
         "event_streams_enabled:{}\r\nevent_stream_trimmed_events:{}\r\n\
          event_stream_lost_events:{}\r\ntimeseries_cross_slot_rules_seen:{}\r\n",
-        u8::from(shared.event_streams.are_on()),
+        u8::from(config.event_streams().are_on()),
         events.trimmed,
         events.lost,
-        u8::from(!shared.series_links.is_empty()),
+        u8::from(!config.series_links().is_empty()),
     )
 }
 

@@ -231,7 +231,12 @@ pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: 
     context.stats.bytes_in += bytes as u64;
     context.stats.reads += 1;
     connection.bytes_in += bytes as u64;
-    connection.last_active_ns = context.now.mono_ns;
+    context.polling.on_request(context.now.mono_ns);
+    // What one turn receives has arrived together.
+    if std::mem::replace(&mut connection.last_active_ns, context.now.mono_ns) != context.now.mono_ns
+    {
+        connection.replies.has_overlapping_requests = connection.has_unfinished_requests();
+    }
     connection.needs_bytes = false;
 }
 
@@ -243,6 +248,7 @@ pub fn note_sending(context: &mut Context, connection: &mut Connection, bytes: u
     connection.taken_ns = context.now.mono_ns;
     context.stats.bytes_out += bytes as u64;
     context.stats.writes += 1;
+    context.polling.on_reply(context.now.mono_ns);
     connection.closing
         || connection.ended
         || context.lifecycle.is_draining()

@@ -1,7 +1,7 @@
 //! Reads a client's pipeline some commands ahead, so that the keys' cache misses overlap: looking a
 //! key up in a large table is mostly waiting for memory.
 
-use base::limits::{COMMANDS_AHEAD_MAX, HASHED_AHEAD_BYTES_MAX, IDLE_RANGES_MAX};
+use base::limits::{HASHED_AHEAD_BYTES_MAX, IDLE_RANGES_MAX};
 use base::resp::parser::{ParseLimits, Parsed, Parser, ProtocolError};
 use engine::args::{ArgRange, Args};
 use engine::command::spec::flag::WRITE;
@@ -174,13 +174,13 @@ pub(crate) fn read_ahead(
     store: &Store,
     connection: &mut Connection,
     ahead: &mut ReadAhead,
-    bytes: &[u8],
+    (bytes, commands_max): (&[u8], usize),
 ) -> (usize, Next) {
     let authenticated = !context.auth.is_unauthenticated(connection);
     let limits =
         ParseLimits { authenticated, bulk_bytes_max: context.settings.string_bytes_max as i64 };
     // AUTH changes the parser's limits for the commands after it.
-    let commands_max = if authenticated { COMMANDS_AHEAD_MAX } else { 1 };
+    let commands_max = if authenticated { commands_max } else { 1 };
     let parsed = ahead.read(&mut connection.parser, bytes, limits, commands_max);
     prefetch_keys(store, ahead, bytes, connection.db);
     parsed

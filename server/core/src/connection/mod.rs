@@ -33,6 +33,7 @@ use listener::ObserverState;
 use login::Login;
 use pieces::SplitCommand;
 use query::QueryBuffer;
+use replication::fault::ExtraFault;
 use replication::group::NodeId;
 use replies::Replies;
 use reply_check::ReplyCheck;
@@ -294,6 +295,26 @@ impl Connection {
             true => self.replies.awaits_answer_soon() || self.replies.awaits_exec(),
             false => matches!(self.waiting, Waiting::Shard { .. } | Waiting::Trip { .. }),
         }
+    }
+
+    /// Whether a complete command has not run, or its reply has not been passed to the runtime.
+    #[inline]
+    pub(crate) fn has_unfinished_requests(&self) -> bool {
+        self.replies.has_held()
+            || self.replies.has_ready()
+            || !self.may_run()
+            || self.is_tunnel_busy()
+            || !self.query.is_empty() && !self.needs_bytes
+    }
+
+    /// Whether ready replies wait for the next ones, so that a pipeline costs one send. They do so
+    /// only for requests that arrived with theirs: on a shared connection there is always a next.
+    #[inline]
+    pub(crate) fn delays_ready_replies(&self) -> bool {
+        self.awaits_shards()
+            && !self.replies.is_ready_plenty()
+            && (!self.replies.has_overlapping_requests
+                || ExtraFault::RepliesAwaitLaterRequests.is_injected())
     }
 
     /// CLIENT REPLY OFF or SKIP: what its commands answer is not sent.

@@ -9,6 +9,9 @@ pub(crate) struct Order {
     pub written_shards: ShardSet,
     /// The commands that are being run write to several shards.
     pub has_writes_ahead: bool,
+    /// Its last pipeline ran in a round, so the next one probably will. The round parses it, so
+    /// parsing it on arrival too would be wasted.
+    pub expects_round: bool,
     pub proof: Proof,
     pub seen: Seen,
     /// The leader has answered a read after READONLY, and this follower may still be behind that.

@@ -102,6 +102,8 @@ pub struct Replies {
     ready: Vec<u8>,
     /// The next commands restore the client's subscriptions, so they do not wait for it to read.
     pub(crate) allows_backlog: bool,
+    /// The last requests arrived while earlier ones were unfinished.
+    pub(crate) has_overlapping_requests: bool,
     held: VecDeque<Segment>,
     /// The bytes of all held replies, except early answers.
     held_buffer: Vec<u8>,

@@ -222,6 +222,11 @@ impl Context {
         }
     }
 
+    /// Each thread has a CPU clock of its own, so the next turn reads it again.
+    pub(crate) fn restart_turn_meter(&mut self) {
+        self.turn_meter.cpu_read_ns = 0;
+    }
+
     /// Charges a batch to the disk's budget for background work. Returns when the next may start.
     pub(crate) fn charge_background_io(&self, bytes: u64) -> u64 {
         let now_ns = self.now.mono_ns;

@@ -3,6 +3,7 @@
 //! - [`budget`]: work per event loop pass. [`counting`]: statistics. [`pause`]: CLIENT PAUSE.
 //! - [`system`]: the copy of users and libraries. [`tokens`]: logins by token.
 //! - [`auth`]: users and refused logins. `audit`: events for the audit log. `lifecycle`: shutdown.
+//! - `polling`: events that are expected soon.
 
 mod audit;
 pub mod auth;
@@ -10,6 +11,7 @@ pub mod budget;
 pub mod counting;
 mod lifecycle;
 pub mod pause;
+mod polling;
 pub mod system;
 pub mod tokens;
 
@@ -77,6 +79,7 @@ pub struct Context {
     pub(crate) backpressure: Backpressure,
     pub(crate) housekeeping: Housekeeping,
     pub(crate) lifecycle: Lifecycle,
+    pub(crate) polling: polling::Polling,
     /// A client has sent READONLY to this node since its start.
     pub(crate) has_readers: bool,
     /// With value files and `maxmemory`: the memory that all cores use.
@@ -147,6 +150,7 @@ impl Context {
             backpressure: Backpressure::default(),
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),
+            polling: polling::Polling::default(),
             has_readers: false,
             node_memory_bytes: None,
             has_blocking_clients: false,
@@ -297,12 +301,6 @@ impl Context {
             self.outbox.flush(&mut self.outputs);
             self.stats.mesh_messages += (self.outputs.len() - before) as u64;
         }
-    }
-
-    /// Whether this turn has forwarded a command to another core.
-    #[inline]
-    pub(crate) fn has_forwarded(&self) -> bool {
-        self.outbox.forwarded_ns == self.now.mono_ns
     }
 
     /// Tells all cores that clients read this node's copies of the shards.

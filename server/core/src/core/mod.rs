@@ -4,6 +4,7 @@
 //! This module has the logic that spans parts. Command processing is in `dispatch`.
 //!
 //! - [`turn`]: inputs, cross-core messages, and the stages that end a turn. `wake`: the next one.
+//! - `light`: messages for which a sleeping core need not be woken.
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, shutdown.
 //! - [`system`]: users and libraries. `settings`: CONFIG SET, and cluster settings.
 //! - [`archive`]: backups. `cuts`: consistent points with per-shard leaders. `final_cut`: archiving
@@ -19,6 +20,7 @@ mod cuts;
 pub(crate) mod final_cut;
 mod growth;
 pub mod lead;
+mod light;
 mod notices;
 pub(crate) mod role;
 pub(crate) mod settings;

@@ -11,9 +11,8 @@ use engine::system::Records;
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 use replication::link::channel::Channel;
-use replication::log::LogWriter;
 
-use super::{Core, archive, split, spread, standby, system};
+use super::{Core, archive, light, split, spread, standby, system};
 use crate::admin::client::continue_listing;
 use crate::admin::login::log_in_by_certificate;
 use crate::admin::migrate::on_exchange_done;
@@ -29,7 +28,6 @@ use crate::replica::lead::barrier::Reason;
 use crate::replica::members::hung_disk::has_pending_writes;
 use crate::routes::cold;
 use crate::routes::{client_move, follower_read};
-use crate::store::Store;
 use crate::store::custody::{Holder, Loan};
 
 impl Machine for Core {
@@ -198,15 +196,24 @@ impl Machine for Core {
 
     #[inline]
     fn awaits_prompt_event(&self) -> bool {
-        let Store { gate, log, .. } = &self.store;
-        let is_follower_writing = || {
-            self.replication.replicas.is_grouped()
-                && log.as_ref().is_some_and(LogWriter::has_write_in_flight)
-        };
-        gate.has_waiters()
-            || self.context.has_forwarded()
-            || self.cold.in_flight.0 > 0
-            || is_follower_writing()
+        self.context.config.polls() && self.awaits_log_or_core()
+    }
+
+    #[inline]
+    fn next_request_due_ns(&self) -> Option<u64> {
+        self.context.polling.next_request_due_ns().filter(|_| self.context.config.polls())
+    }
+
+    fn is_light(&self, message: &Message) -> bool {
+        let may_write = !self.replication.replicas.is_grouped()
+            && self.store.scheduler.may_use_journal()
+            && !self.has_blocked_clients();
+        light::is_light(message, may_write)
+    }
+
+    fn on_thread_changed(&mut self, core: u16) {
+        self.store.scheduler.set_stand_in((core != self.context.id).then_some(core));
+        self.context.restart_turn_meter();
     }
 }
 
@@ -490,6 +497,9 @@ impl Core {
                     self.checkpoints.request_advance(shard);
                 }
             }
+            InternalMessage::JournalDue => self.store.scheduler.request_journal_write(),
+            InternalMessage::ForLink(request) => self.scatters.enqueue_link(request),
+            InternalMessage::Linked(request, index) => self.on_linked(request, index),
             InternalMessage::Loaded(read) => cold::reads::install(self, read),
             InternalMessage::Peer { from, body } => cold::peers::on_message(self, from, &body),
         }

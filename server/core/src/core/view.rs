@@ -5,6 +5,7 @@ use archive::standby::progress::Progress;
 use archive::standby::promotion::MemoryUse;
 use base::config::Config;
 use base::config::cluster::Cluster;
+use base::machine::io::ConnId;
 use engine::keyspace::Shard;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use replication::group::roster::Roster;
@@ -286,6 +287,16 @@ impl<'a> Inspection<'a> {
         let tunnels =
             self.0.clients.connections.iter().filter_map(|connection| connection.tunnel.as_ref());
         tunnels.map(|tunnel| (tunnel.queue.len(), tunnel.queue.bytes()))
+    }
+
+    /// The clients whose finished replies stay here although they could be sent, each with the bytes
+    /// that it has received and sent. Replies that wait for a lease are still due to be sent.
+    pub fn kept_replies(self) -> impl Iterator<Item = (ConnId, u64, u64)> {
+        let connections = self.0.clients.connections.iter();
+        connections
+            .filter(|it| it.replies.has_ready() && !it.replies.is_sending())
+            .filter(|it| !it.dirty && !it.sync.is_running)
+            .map(|it| (it.id, it.bytes_in, it.bytes_out))
     }
 
     /// Describes why or when the core wakes next.

@@ -1,8 +1,11 @@
 //! When a core needs its next turn.
 
+use replication::log::LogWriter;
+
 use super::Core;
 use crate::replica::members::hung_disk::has_pending_writes;
 use crate::routes::delegation::pool;
+use crate::store::Store;
 use crate::store::custody::Holder;
 
 impl Core {
@@ -14,6 +17,25 @@ impl Core {
         let mut soonest_ns = u64::MAX;
         self.for_each_timer(|at_ns| soonest_ns = soonest_ns.min(at_ns));
         (soonest_ns != u64::MAX).then_some(soonest_ns)
+    }
+
+    /// Whether a request waits for a write, a quorum or another core.
+    #[inline]
+    pub(super) fn awaits_log_or_core(&self) -> bool {
+        let Store { gate, log, custody, .. } = &self.store;
+        let is_follower_writing = || {
+            self.replication.replicas.is_grouped()
+                && log.as_ref().is_some_and(LogWriter::has_write_in_flight)
+        };
+        gate.has_waiters()
+            || self.context.polling.awaits_answers
+            || self.scatters.is_active
+            || !custody.reserved().is_empty()
+            || !self.trips.is_idle()
+            || !self.searches.pending.is_empty()
+            || !self.fan_outs.pending.is_empty()
+            || self.cold.in_flight.0 > 0
+            || is_follower_writing()
     }
 
     /// Names work that arrived after its stage had run. If there is any, the next turn starts at
@@ -107,7 +129,7 @@ impl Core {
         let Core { context, store, replication, .. } = self;
         store.shards.in_use().all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
             && context.config.timeout_s == 0
-            && !context.config.multicore.event_streams.are_on()
+            && !context.config.event_streams().are_on()
             && self.clients.connections.reserved.is_empty()
             && !self.memory.pressed
             && self.clients.migrations.socket_count() == 0

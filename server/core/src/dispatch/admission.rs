@@ -322,6 +322,9 @@ impl Core {
             Route::Core { core, shard } if may_forward(self, connection, spec, args) => {
                 self.forward(connection, (core, shard), spec, args);
             }
+            Route::Away(shard) if self.may_pass(shard, connection.db, spec, args) => {
+                self.read_suspended(|core| core.run_locally(connection, spec, args, &[shard]));
+            }
             Route::Away(shard) => {
                 let command = OwnedArgs::copy_of(args);
                 self.waiting.enter(connection, Waiting::Shard { command, shard });

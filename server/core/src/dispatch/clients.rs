@@ -5,8 +5,8 @@
 
 use base::config::output_limits::ClientClass;
 use base::limits::{
-    COMMANDS_PER_CLIENT_AND_TURN_MAX, LOG_QUEUED_BYTES_MAX, UNSENT_REPLY_BYTES_MAX,
-    WAITING_QUERY_BYTES_MAX,
+    COMMANDS_AHEAD_MAX, COMMANDS_PER_CLIENT_AND_TURN_MAX, LOG_QUEUED_BYTES_MAX,
+    UNSENT_REPLY_BYTES_MAX, WAITING_QUERY_BYTES_MAX,
 };
 use base::machine::io::{ConnId, Output};
 use base::placement::ShardSet;
@@ -17,9 +17,9 @@ use replication::fault::{Fault, is_injected};
 use replication::log::LogWriter;
 
 use crate::admin::transaction::unwatch_keys;
+use crate::clients::note_received;
 use crate::clients::read_ahead::{Next, ReadAhead, read_ahead, with_inline_args};
 use crate::clients::unread::{UNAUTHENTICATED_LIMIT, exceeds_output_limit};
-use crate::clients::{note_received, note_sending};
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
@@ -39,11 +39,7 @@ impl Core {
         if connection.closing || connection.sync.is_running {
             return self.clients.connections.put_back(connection);
         }
-        if connection
-            .replies
-            .affinity
-            .has_reached(self.context.config.multicore.client_move_threshold)
-        {
+        if connection.replies.affinity.has_reached(self.context.config.client_move_threshold()) {
             crate::routes::client_move::offer(self, &mut connection);
         }
         let has_no_backlog = connection.query.is_empty() && !self.context.budget.crowded;
@@ -222,9 +218,17 @@ impl Core {
                 break;
             }
             let rest = &bytes[used_bytes..];
+            let expects_round = std::mem::take(&mut connection.replies.order.expects_round);
+            let input = (rest, if expects_round { 1 } else { COMMANDS_AHEAD_MAX });
             let (parsed_bytes, next) =
-                read_ahead(&self.context, &self.store, connection, &mut ahead, rest);
-            if ahead.count() > 1 && self.context.config.cores > 1 && connection.scope.is_none() {
+                read_ahead(&self.context, &self.store, connection, &mut ahead, input);
+            if expects_round {
+                connection.replies.order.has_writes_ahead =
+                    self.orders_writes() && parsed_bytes < rest.len();
+            } else if ahead.count() > 1
+                && self.context.config.cores > 1
+                && connection.scope.is_none()
+            {
                 connection.replies.order.has_writes_ahead =
                     self.orders_writes() && ahead.writes_to_several_shards(rest);
             }
@@ -407,61 +411,6 @@ impl Core {
             .filter(|shard| self.context.owns_shard((*shard).into()));
         let local_shards: ShardSet = local_shards.collect();
         self.waiting.wake_keys(&self.store.shards, &local_shards);
-    }
-
-    pub(crate) fn send_replies(&mut self) {
-        if self.clients.dirty.is_empty() || self.replication.withholds_replies(&self.context) {
-            return;
-        }
-        let mut dirty = self.clients.take_dirty();
-        for conn in dirty.drain(..) {
-            self.send_reply(conn);
-        }
-        // Closing a connection may have unblocked others, which send in the next turn.
-        dirty.append(&mut self.clients.dirty);
-        self.clients.dirty = dirty;
-    }
-
-    fn send_reply(&mut self, conn: ConnId) {
-        if self.enforce_output_limit(conn) {
-            return;
-        }
-        let released = &self.store.released;
-        let Some(connection) = self.clients.connections.get_mut(conn) else { return };
-        connection.dirty = false;
-        connection.replies.open(|shard| released[usize::from(shard)]);
-        if connection.sync.is_running {
-            return super::sync::intercept_replies(self, conn);
-        }
-        if connection.awaits_shards() && !connection.replies.is_ready_plenty() {
-            // More replies are imminent, so batch them into one send.
-            return;
-        }
-        if let Some(bytes) = connection.replies.take_ready() {
-            connection.check_replies([&bytes[..]]);
-            if connection.unheard {
-                return self.on_sent(conn, bytes);
-            }
-            let await_sent = note_sending(&mut self.context, connection, bytes.len());
-            self.clients.connections.note(conn);
-            self.context.outputs.push(Output::Send { conn, bytes, await_sent });
-        } else if let Some(bytes) = connection.replies.take_spliced().map(Box::new) {
-            connection.check_replies(bytes.parts());
-            if connection.unheard {
-                return self.on_sent(conn, bytes.buffer);
-            }
-            let await_sent = note_sending(&mut self.context, connection, bytes.len());
-            self.clients.connections.note(conn);
-            self.context.outputs.push(Output::SendSpliced { conn, bytes, await_sent });
-        } else if connection.closing && connection.replies.is_empty() {
-            match connection.farewell.take() {
-                Some(text) => {
-                    connection.replies.begin().0.extend_from_slice(text);
-                    self.send_reply(conn);
-                }
-                None => self.close_connection(conn),
-            }
-        }
     }
 
     /// CLIENT KILL. For a proxied client, the follower is asked to disconnect it. If replies are

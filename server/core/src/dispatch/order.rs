@@ -9,6 +9,7 @@ use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{READONLY, SYSTEM, WRITE};
+use engine::keyspace::Shard;
 use replication::fault::{Fault, is_injected};
 
 use crate::connection::Connection;
@@ -22,7 +23,7 @@ impl Core {
         let Core { context, store, replication, .. } = self;
         store.shards.count() > 1
             && store.log.is_some()
-            && context.config.multicore.orders_writes
+            && context.config.orders_writes()
             && !context.is_ordering_disabled
             && !context.pause.is_read_only()
             && !replication.leadership.routes_by_slot()
@@ -112,13 +113,17 @@ impl Core {
 
     /// Orders a job that has written. It has enlisted the shards of earlier writes in `touched`.
     pub(crate) fn order_job(&mut self, connection: &mut Connection, touched: &[u16]) {
-        if touched.len() > 1
-            && !self.earlier_writes(connection).is_empty()
-            && !is_injected(Fault::ScriptUnordered)
-        {
+        if touched.len() < 2 || self.earlier_writes(connection).is_empty() {
+            return connection.replies.order.record_write(touched);
+        }
+        if !is_injected(Fault::ScriptUnordered) {
             self.link_open_entries(touched);
         }
-        connection.replies.order.record_write(touched);
+        // Any shard of the transaction stands for all. The next job is likeliest to use this one.
+        let has_written =
+            |it: &&u16| self.store.shards.get((**it).into()).is_some_and(Shard::wrote);
+        let last = *touched.iter().find(has_written).unwrap_or(&touched[0]);
+        connection.replies.order.record_write(&[last]);
     }
 
     /// A full log must not grow by the empty entries of refused writes.

@@ -88,7 +88,7 @@ impl Core {
 
     /// Adds this core's part to the totals of the node.
     pub(crate) fn record_totals(&mut self) {
-        let totals = &self.context.config.multicore.totals;
+        let totals = self.context.config.totals();
         let mut events = EventCounts::default();
         self.store.shards.held_mut().for_each(|shard| events = events + shard.take_event_counts());
         if events.lost > 0 && totals.events().lost == 0 {
@@ -106,7 +106,7 @@ impl Core {
 
     pub(crate) fn reset_stats(&mut self) {
         self.record_totals();
-        self.context.config.multicore.totals.reset_events();
+        self.context.config.totals().reset_events();
         self.memory.defrag.reset_stats();
         self.cold.stats = Default::default();
         self.scripts.reset_figures();

@@ -6,6 +6,7 @@ use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
 use crate::mesh::lead::{LeaderEpoch, SubscriberStep};
+use crate::mesh::routing::delegation::LinkRequest;
 
 pub struct ColdMessage(pub(crate) InternalMessage);
 
@@ -29,6 +30,12 @@ pub(crate) enum InternalMessage {
     LogCovered(ShardId, Index),
     /// A follower needs a further index of the shard for a checkpoint.
     EntryRequested(u16),
+    /// To a stand-in: the turn that it has run has left records in the journal for it to write.
+    JournalDue,
+    /// To the coordinator: an operation that must follow its client's writes to other shards.
+    ForLink(LinkRequest),
+    /// To the owner, right after the round that has linked its shard's entry with this index.
+    Linked(LinkRequest, Index),
     /// Another core has read a value for its client.
     Loaded(Read),
     /// A message about cold values from another node.

@@ -28,9 +28,6 @@ pub struct Outbox {
     by_core: Vec<Batches>,
     /// The cores that get anything in this turn.
     receivers: Vec<u16>,
-    /// The time of the last turn that forwarded a command.
-    pub(crate) forwarded_ns: u64,
-
     /// In the order in which they leave.
     parcels: Vec<(u16, Message)>,
     /// Received batches, kept to reuse their buffers.
@@ -58,7 +55,6 @@ impl Outbox {
             local_core,
             by_core: (0..cores).map(|_| Batches::default()).collect(),
             receivers: Vec::new(),
-            forwarded_ns: u64::MAX,
             parcels: Vec::new(),
             spare_commands: Vec::new(),
             spare_answers: Vec::new(),
@@ -75,7 +71,7 @@ impl Outbox {
         self.mark_receiver(to);
         let open_batch = &mut self.by_core[usize::from(to)].commands;
         let batch = open_batch.get_or_insert_with(|| self.spare_commands.pop().unwrap_or_default());
-        (batch.from, batch.sent_ns, self.forwarded_ns) = (self.local_core, now_ns, now_ns);
+        (batch.from, batch.sent_ns) = (self.local_core, now_ns);
         head.words = (batch.words.push(args), args.len() as u32);
         batch.heads.push(head);
         if batch.words.bytes() > FORWARDED_BYTES_MAX {

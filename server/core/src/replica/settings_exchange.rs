@@ -89,7 +89,7 @@ impl SettingsExchange {
         is_spread: bool,
     ) -> Option<JoinResponse> {
         let config = &context.config;
-        let hot_bytes = config.multicore.totals.data_bytes();
+        let hot_bytes = config.totals().data_bytes();
         let usage = config.tiering.usage();
         // Records may be compressed.
         let cold_bytes = usage.cold_bytes.min(usage.file_bytes);

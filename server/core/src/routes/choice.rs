@@ -146,19 +146,20 @@ fn choose_route(
         !shares_trip && check(core, Operation::Departure { writes: plan.totals.writes }).is_ok()
     });
     let input_bytes = planned.checked_sub(1).map_or(0, |last| ahead.get(last, input).1);
-    if let Some(ticket) = plan.map(|plan| add_batch(core, connection, &plan, input_bytes)) {
+    let added = plan.map(|plan| add_batch(core, connection, &plan, input_bytes));
+    if let Some((ticket, writes_several_shards)) = added {
         connection.replies.expect_batch(ticket, 1 + planned);
+        connection.replies.order.expects_round =
+            writes_several_shards && planned >= ROUND_SHARERS_MIN;
         if planned > 0 {
             connection.parser.reset();
         }
         return Waiting::Scatter { command, needed };
     }
-    // Trips of different cores exclude each other, so a contended node pools them.
-    if (needed.len() == 1 || core.context.now.mono_ns < core.delegations.pools_until_ns)
-        && !shares_trip
-        && delegation::can_delegate(core, connection, (spec, args), &needed)
+    if !shares_trip
+        && let Some(way) = delegation::choose_way(core, connection, (spec, args), &needed)
     {
-        delegation::send(core, connection, (spec, command), needed);
+        delegation::send(core, connection, (spec, command), (way, needed));
         return Waiting::Delegation;
     }
     Waiting::Trip { command, needed }
@@ -204,13 +205,13 @@ fn may_scatter(core: &Core, connection: &Connection) -> bool {
         && !(core.pubsub.observes_keys && core.pubsub.wanted_classes().has(Classes::MISS))
 }
 
-/// Returns the ticket of the batch's replies.
+/// Returns the ticket of the batch's replies, and whether it orders writes to several shards.
 fn add_batch(
     core: &mut Core,
     connection: &Connection,
     plan: &BatchPlan<'_>,
     input_bytes: usize,
-) -> u64 {
+) -> (u64, bool) {
     let (totals, builder_index) = (plan.totals, usize::from(plan.totals.writes));
     let current = &core.scatters.builders[builder_index].scatter;
     if current.parts.len() + totals.parts > SCATTER_PARTS_MAX
@@ -230,6 +231,9 @@ fn add_batch(
     for (key_layout, args) in &plan.commands {
         builder.add(&core.store.shards, connection, *key_layout, *args);
     }
+    let parts = &builder.scatter.parts[builder.scatter.parts.len() - totals.parts..];
+    let has_several_shards =
+        parts.iter().any(|it| it.key_location.shard != parts[0].key_location.shard);
     builder.scatter.follows_commands |= connection.replies.awaited_of_cores() > 0;
     if is_ordered && !is_injected(Fault::RoundUnordered) {
         earlier.iter().for_each(|shard| add_shard(&mut builder.scatter.shards, *shard));
@@ -255,7 +259,7 @@ fn add_batch(
     });
     core.scatters.unsized_replies += totals.unsized_replies;
     core.context.spend_commands(totals.input_commands);
-    ticket
+    (ticket, is_ordered && has_several_shards)
 }
 
 /// The next commands in a client's input that could share a trip, from command `first` on: whether

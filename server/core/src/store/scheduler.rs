@@ -16,6 +16,7 @@ use replication::log::limits::STALL_NS_MIN;
 use replication::log::{BlockBuffer, LogOperation, LogWriter};
 
 use crate::context::Context;
+use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::Message;
 
 #[derive(Default)]
@@ -42,6 +43,9 @@ pub(crate) struct LogScheduler {
     /// When the oldest write in flight will be half-way to a stall.
     overdue_ns: Option<u64>,
     durable_ranges: Vec<RecordRange>,
+    /// The core whose thread runs this turn for this sleeping core. It starts the journal's write,
+    /// which saves a wake-up, and lets all parts of a transaction share that write (ADR 107).
+    stand_in: Option<u16>,
 }
 
 /// Where the unsent records go.
@@ -71,6 +75,20 @@ impl LogScheduler {
         while let Some(operation) = log.poll_operation() {
             context.outputs.push(Output::Log(StorageOperation::Log(operation)));
         }
+    }
+
+    /// Whether new records may leave in another core's write. True before this core's first write.
+    pub fn may_use_journal(&self) -> bool {
+        self.device.as_ref().is_none_or(|device| device.as_ref().is_some_and(|it| it.is_limited()))
+    }
+
+    pub fn set_stand_in(&mut self, core: Option<u16>) {
+        self.stand_in = core;
+    }
+
+    /// Makes this turn look for records of other cores in the journal.
+    pub fn request_journal_write(&mut self) {
+        self.journal_due_ns = Some(0);
     }
 
     /// Makes this turn write the journaled records to the own log, for a reader of that.
@@ -223,6 +241,13 @@ impl LogScheduler {
             state.begin_lone_write(core, unsent_bytes);
             self.is_lone_writer = true;
         }
+        let is_asked = self.journal_due_ns.is_some_and(|at_ns| now_ns >= at_ns);
+        if let Some(stand_in) = self.stand_in.filter(|_| !is_asked) {
+            if state.may_write_journal() {
+                context.outbox.send(stand_in, Message::internal(InternalMessage::JournalDue));
+            }
+            return;
+        }
         let step = state.poll_journal(core, now_ns);
         drop(state);
         self.journal_due_ns = None;
@@ -250,7 +275,10 @@ impl LogScheduler {
         } else if !state.has_journal() {
             let at_ns = *self.reserved_ns.get_or_insert_with(|| state.reserve_write(now_ns));
             if now_ns >= at_ns { Route::Reserved } else { Route::Held }
-        } else if !log.has_write_in_flight() && state.is_idle(now_ns, log.unsent_bytes()) {
+        } else if self.stand_in.is_none()
+            && !log.has_write_in_flight()
+            && state.is_idle(now_ns, log.unsent_bytes())
+        {
             Route::Lone
         } else if log.offer_unsent(|piece, range| state.offer(piece, range)) {
             self.last_journaled = Some(log.appended());

@@ -1,4 +1,5 @@
-//! How a core waits between two turns: it sleeps, or polls first (ADR 86).
+//! How a core waits between two turns: it stands in for sleeping cores, polls, and then sleeps
+//! (ADRs 86 and 107).
 
 use super::{Driver, Drives};
 use crate::error::RuntimeError;
@@ -7,26 +8,61 @@ use crate::timer::{self, Wait};
 
 impl<M: Drives> Driver<M> {
     pub(super) fn wait(&mut self) -> Result<(), RuntimeError> {
+        if self.stand_ins.has_candidates() {
+            self.stand_in()?;
+        }
+        if self.state.mesh.has_incoming() {
+            let needs_kernel = self.ring.has_unsubmitted() || self.ring.has_unreported_events();
+            return if needs_kernel { self.enter(Wait::No) } else { Ok(()) };
+        }
         let mut wait = self.choose_wait();
         if wait == Wait::No {
             return self.enter(Wait::No);
         }
-        if self.poll_ns > 0 || self.should_poll() {
-            let limit_ns = if self.poll_ns > 0 { self.poll_ns } else { AWAITED_POLL_NS };
-            let has_work = self.busy_poll(limit_ns)?;
-            self.poll_backoff.record(has_work);
-            if has_work {
+        if self.poll_ns > 0 || !self.contention.is_shared() {
+            if self.poll()? {
                 return Ok(());
             }
             wait = self.choose_wait();
         }
-        if self.shared.bells.len() == 1 && !self.mesh.has_incoming() {
+        if self.shared.bells.len() == 1 {
             return self.enter(wait);
         }
-        self.bell().set_sleeping();
-        let wait = if self.mesh.has_incoming() { Wait::No } else { wait };
-        let result = self.enter(wait);
-        self.bell().set_awake();
+        self.sleep(wait)
+    }
+
+    /// Runs the turns of the sleeping cores that the last turn has sent light messages to.
+    #[inline(never)]
+    fn stand_in(&mut self) -> Result<(), RuntimeError> {
+        let Driver { ring, buffers, stand_ins, shared, seats, core, .. } = self;
+        // This core's own writes and replies must not wait.
+        if ring.has_unsubmitted() {
+            ring.enter(Wait::No, buffers)?;
+        }
+        let began_ns = timer::monotonic_ns();
+        while stand_ins.has_candidates() {
+            stand_ins.run_next(shared, seats, *core, began_ns);
+            if stand_ins.push_wakes(shared, ring)? && ring.has_unsubmitted() {
+                ring.enter(Wait::No, buffers)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sleeps until a completion, a message or the end of `wait`.
+    fn sleep(&mut self, wait: Wait) -> Result<(), RuntimeError> {
+        let Driver { ring, buffers, state, shared, seats, core, .. } = self;
+        if !state.prepare_sleep(self.connections.has_quick_sends()) {
+            return ring.enter(Wait::No, buffers);
+        }
+        let (bell, seat) = (&shared.bells[usize::from(core.0)], &seats[usize::from(core.0)]);
+        bell.set_sleeping();
+        let result = match self.lender {
+            _ if state.mesh.has_incoming() => ring.enter(Wait::No, buffers),
+            Some(lender) => seat.lend(lender(state), || ring.enter(wait, buffers)),
+            None => ring.enter(wait, buffers),
+        };
+        bell.set_awake();
         result
     }
 
@@ -39,22 +75,39 @@ impl<M: Drives> Driver<M> {
         }
         let mut next_retry_ns =
             [self.listeners.retry_ns(), self.jobs.retry_ns()].into_iter().flatten().min();
-        if self.deadline_ns.is_none() && next_retry_ns.is_none() && !self.mesh.has_waiting() {
+        if self.state.deadline_ns.is_none()
+            && next_retry_ns.is_none()
+            && !self.state.mesh.has_waiting()
+        {
             return Wait::Forever;
         }
         let now_ns = timer::monotonic_ns();
-        if self.mesh.has_waiting() {
+        if self.state.mesh.has_waiting() {
             let retry_ns = now_ns + OUTBOX_RETRY_NS;
             next_retry_ns = Some(next_retry_ns.map_or(retry_ns, |at| at.min(retry_ns)));
         }
-        timer::wait_until(now_ns, self.deadline_ns, next_retry_ns)
+        timer::wait_until(now_ns, self.state.deadline_ns, next_retry_ns)
     }
 
-    /// Whether an event is near, no other thread needs the processor, and polling has paid lately.
-    fn should_poll(&mut self) -> bool {
-        !self.contention.is_shared()
-            && self.machine.awaits_prompt_event()
-            && self.poll_backoff.takes_turn()
+    /// Polls if the machine expects an event soon, or `poll-us` is set. Returns whether one came.
+    fn poll(&mut self) -> Result<bool, RuntimeError> {
+        let machine = &self.state.machine;
+        let is_awaited = machine.awaits_prompt_event() && self.poll_backoff.takes_turn();
+        let mut limit_ns = match self.poll_ns {
+            0 if is_awaited => AWAITED_POLL_NS,
+            poll_ns => poll_ns,
+        };
+        if let Some(until_ns) = machine.next_request_due_ns().filter(|_| self.poll_ns == 0) {
+            limit_ns = limit_ns.max(until_ns.saturating_sub(timer::monotonic_ns()));
+        }
+        if limit_ns == 0 {
+            return Ok(false);
+        }
+        let has_work = self.busy_poll(limit_ns)?;
+        if is_awaited {
+            self.poll_backoff.record(has_work);
+        }
+        Ok(has_work)
     }
 
     /// Spins for work. `true` if there is some, or the machine's deadline has passed.
@@ -62,7 +115,7 @@ impl<M: Drives> Driver<M> {
         self.enter(Wait::No)?;
         let begin_ns = timer::monotonic_ns();
         loop {
-            if self.ring.has_completions() || self.mesh.has_incoming() {
+            if self.ring.has_completions() || self.state.mesh.has_incoming() {
                 return Ok(true);
             }
             if self.ring.has_work() {
@@ -72,7 +125,7 @@ impl<M: Drives> Driver<M> {
                 }
             }
             let now_ns = timer::monotonic_ns();
-            if self.deadline_ns.is_some_and(|at| at <= now_ns) {
+            if self.state.deadline_ns.is_some_and(|at| at <= now_ns) {
                 return Ok(true);
             }
             if now_ns - begin_ns >= limit_ns {

@@ -124,6 +124,20 @@ impl<M: Machine> Machine for NodeLayer<M> {
     }
 
     #[inline]
+    fn next_request_due_ns(&self) -> Option<u64> {
+        self.machine.next_request_due_ns()
+    }
+
+    #[inline]
+    fn is_light(&self, message: &M::Message) -> bool {
+        self.machine.is_light(message)
+    }
+
+    fn on_thread_changed(&mut self, core: u16) {
+        self.machine.on_thread_changed(core);
+    }
+
+    #[inline]
     fn has_blocked_clients(&self) -> bool {
         self.machine.has_blocked_clients()
     }

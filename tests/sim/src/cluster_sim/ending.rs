@@ -95,6 +95,7 @@ impl World {
         self.run_until(SETTLE_NS_MAX, "leases", |world| world.now_ns >= leases_valid_ns)?;
         self.audit()?;
         self.audit_caches()?;
+        self.audit_shared_clients()?;
         for machine in &self.machines {
             let Some(node) = machine.node() else { continue };
             let received =
@@ -111,6 +112,7 @@ impl World {
         self.run_until(SETTLE_NS_MAX, "equal replicas after a start", World::are_replicas_equal)?;
         self.check_versions()?;
         self.audit()?;
+        self.audit_shared_clients()?;
         self.check_prompt_replies()?;
         self.audit_events()?;
         self.audit_founder_setting()?;

@@ -15,6 +15,7 @@
 //!   requests. [`caches`]: client-side caching. [`rights`]: users and libraries.
 //! - `chains`: the order of a connection's writes and reads. `feature_probes`: clients for
 //!   eviction and event streams. `sessions`: clients whose replies must equal a lone server's.
+//!   `shared_clients`: clients that send their requests without waiting for replies.
 //! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
 //!   `gaps`: the cause of each of its gaps. `evictions`: the cause of each eviction.
 //! - [`standby`]: two clusters, and the switches between them.
@@ -60,6 +61,7 @@ pub mod rights;
 pub mod rot;
 mod searches;
 mod sessions;
+mod shared_clients;
 pub mod split;
 pub mod spoiling;
 pub mod spread;

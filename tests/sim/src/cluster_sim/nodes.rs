@@ -218,6 +218,7 @@ impl World {
             Effect::Send { conn, bytes } => {
                 if let Some((wire, end)) = self.find_wire(machine, conn) {
                     self.note_chain_refusal(wire, &bytes);
+                    self.note_shared_refusal(wire, &bytes);
                     self.send_bytes(wire, end, bytes, took_ns);
                 }
             }

@@ -77,6 +77,7 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     pair.force_promotion()?;
     let Pair { mut primary, standby, .. } = pair;
     [&primary, &standby].into_iter().for_each(World::mark_active_features);
+    [&primary, &standby].into_iter().try_for_each(World::check_shared_prefixes)?;
     primary.outcome.add(&standby.outcome);
     primary.check_history().map(|()| primary.outcome)
 }

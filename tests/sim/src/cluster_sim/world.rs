@@ -149,6 +149,7 @@ pub struct World {
     /// The `maxmemory` that the operator wants, with [`Feature::Eviction`].
     pub(super) memory_limit_bytes: u64,
     pub(super) sessions: super::sessions::Sessions,
+    pub(super) shared_clients: super::shared_clients::SharedClients,
     pub timeouts: Timeouts,
     pub upgrades: Upgrades,
     pub operator: Operator,
@@ -242,6 +243,7 @@ impl World {
             probes: Default::default(),
             memory_limit_bytes: super::feature_probes::FIRST_LIMIT_BYTES,
             sessions: Default::default(),
+            shared_clients: Default::default(),
             timeouts: Timeouts::new(&plan),
             upgrades: Upgrades::new(&plan),
             operator: Operator::new(plan.seed),
@@ -294,6 +296,7 @@ impl World {
         }
         self.add_feature_probes();
         self.add_session_clients()?;
+        self.add_shared_clients();
         if plan.caches {
             self.add_caches();
         }
@@ -381,6 +384,7 @@ impl World {
             Event::Split => self.split(),
             Event::Admit => self.on_admit()?,
             Event::Replace { machine } => self.replace(machine),
+            Event::Trouble if self.delay_fault_for_bursts() => {}
             Event::Trouble => self.trouble()?,
             Event::Incident => self.drive_incident()?,
             Event::Operate => self.operate(),

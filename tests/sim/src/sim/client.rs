@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use server::machine::io::ConnId;
 
 use super::cache::Cache;
+use super::shared_client::SharedClient;
 use super::workload::Operation;
 
 /// A reply. Maps and pushes of RESP3 are lists.
@@ -54,6 +55,7 @@ pub struct Client {
     pub generation: u32,
     /// If set, runs instead of the normal workload.
     pub cache: Option<Cache>,
+    pub(super) shared: Option<SharedClient>,
 }
 
 impl Client {
@@ -84,6 +86,7 @@ impl Client {
         (self.ended, self.gone) = (false, false);
         self.received.clear();
         self.cache.iter_mut().for_each(Cache::on_disconnect);
+        self.shared.iter_mut().for_each(SharedClient::on_disconnect);
         self.asked.drain(..).collect()
     }
 }

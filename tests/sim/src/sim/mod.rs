@@ -10,6 +10,7 @@
 //! - [`checker`]: checks histories, with [`own_keys`] and [`accounts`]. [`world`]: runs one seed;
 //!   [`outcome`]: its statistics. [`planted`]: deliberate bugs.
 //! - [`cache`]: a client with a cache and keyspace notifications.
+//! - `shared_client`: a client that sends its requests without waiting for replies.
 //! - [`streams`]: the stream workload and its checks. `disk_faults`: failing and full disks.
 //! - `journal`: the file in which cores share a write. `events`: event streams under any workload.
 //! - [`tally`]: one counter kept in several data types.
@@ -35,6 +36,7 @@ pub mod planted;
 pub mod quiet;
 pub mod recovery;
 pub mod scripts;
+pub(crate) mod shared_client;
 pub mod streams;
 pub mod tally;
 pub mod workload;
@@ -74,6 +76,8 @@ mod routes;
 mod scans;
 #[cfg(test)]
 mod series;
+#[cfg(test)]
+mod shared_connections;
 #[cfg(test)]
 mod stages;
 #[cfg(test)]

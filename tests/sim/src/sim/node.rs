@@ -1,5 +1,8 @@
 //! A simulated node: its cores, their message queues and its disk. The caller schedules events.
 
+mod completion;
+mod reply_ages;
+
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -12,13 +15,12 @@ use engine::hash::Hasher64;
 use engine::rng::Rng;
 use replication::link::channel::{Channel, Credential};
 use replication::link::hello::DirectoryId;
-use replication::link::proof::Key;
 use replication::log::LogIdentity;
 use replication::log::device::Device;
 use server::config::Config;
 use server::core::Core;
 use server::core::view::Inspection;
-use server::machine::founding::{GrowthOrder, Prepared};
+use server::machine::founding::GrowthOrder;
 use server::machine::host::{ClientCounts, Host};
 use server::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
 use server::machine::keyring::Keyring;
@@ -27,15 +29,15 @@ use server::mesh::lead::FailoverRequest;
 use server::mesh::members::MembershipChange;
 use server::mesh::message::Message;
 use server::startup::starts::deal_out;
-use server::storage::checkpoints::CheckpointDirectory;
 use server::storage::orders::{LogDone, StorageOperation};
 
+use self::completion::to_completion;
+use self::reply_ages::ReplyAges;
 use super::client_moves::MovedSockets;
-use super::disk::{Available, Disk, InFlight, Reach};
+use super::disk::{Available, Disk, Reach};
 use super::encryption::Keys;
 use super::holders::Holders;
 use super::hosts::Hosts;
-use super::recovery::rebuild;
 #[doc(hidden)] // Version 0.1 defined these here.
 pub use super::recovery::{identity_of, recover_disk};
 use crate::features::Feature;
@@ -201,6 +203,16 @@ struct SimCore {
     defrag: (Defrag, usize),
 }
 
+impl SimCore {
+    /// The sender that runs this turn, as the runtime's may if it has only light messages. In every
+    /// third microsecond the owner counts as awake.
+    fn stand_in(&self, now_ns: u64) -> Option<u16> {
+        let is_light = self.mesh.iter().all(|(_, message)| self.core.is_light(message));
+        let is_asleep = self.inputs.is_empty() && !(now_ns / 1000).is_multiple_of(3);
+        self.mesh.front().filter(|_| is_light && is_asleep).map(|(from, _)| *from)
+    }
+}
+
 /// A start was refused; the disk is as it was.
 pub struct RefusedStart {
     pub disk: Disk,
@@ -212,6 +224,7 @@ pub struct Node {
     keys: Option<Keys>,
     holders: Holders,
     moved: MovedSockets,
+    pub(crate) reply_ages: ReplyAges,
     pub disk: Disk,
     /// The backlog behind full inter-core rings that is reported to each core.
     pub mesh_waiting: u32,
@@ -263,6 +276,7 @@ impl Node {
                 Ok(Node {
                     holders,
                     moved: MovedSockets::default(),
+                    reply_ages: ReplyAges::default(),
                     cores: sim_cores,
                     keys,
                     disk,
@@ -363,6 +377,7 @@ impl Node {
         let now = Now { unix_ms: EPOCH_MS + since_ms, unix_us, mono_ns: now_ns };
         self.holders.count_core(&sim_core.core, -1);
         self.disk.values.state().forbids_io = true;
+        sim_core.core.on_thread_changed(sim_core.stand_in(now_ns).unwrap_or(core));
         sim_core.core.begin_turn(now, &vec![self.mesh_waiting; cores]);
         for input in &sim_core.inputs {
             if let QueuedInput::Ended(conn) = input {
@@ -382,6 +397,7 @@ impl Node {
             if let QueuedInput::Log(LogDone::RanLarge(work)) = &input {
                 self.holders.count_work(work, -1);
             }
+            self.reply_ages.on_input(&input, now_ns);
             deliver(&mut sim_core.core, input);
         }
         let mut outputs = Vec::new();
@@ -400,6 +416,9 @@ impl Node {
             outputs.into_iter().filter_map(|output| self.execute_output(core, output)).collect();
         if is_running && self.shard_count().is_some() {
             self.holders.check();
+        }
+        if is_running {
+            self.reply_ages.check(core, self.cores[usize::from(core)].core.see(), &effects, now_ns);
         }
         effects.extend(self.moved.take_wakeups(core).map(Effect::Mesh));
         effects.extend(wake.map(Effect::Wake));
@@ -472,68 +491,6 @@ fn mark_active_features(core: Inspection<'_>) {
         && !core.roster().layout.is_spread();
     Feature::OrderedWrites.mark_active_if(is_ordered && core.commands() > 0);
     Feature::Eviction.mark_active_if(core.keys_gone().1 > 0);
-}
-
-fn to_completion(
-    disk: &mut Disk,
-    hosts: &Hosts,
-    ended: InFlight,
-    result: Result<(), OsError>,
-) -> LogDone {
-    match ended {
-        InFlight::Archive(mut step) => {
-            step.run(hosts.store(), disk);
-            LogDone::Archived(step)
-        }
-        InFlight::Standby(step) => {
-            let mut step = step.into_inner().expect("nobody locks it");
-            step.output = step.follower.step(Ok(&*hosts.source), &step.input);
-            LogDone::StandbyStepDone(step)
-        }
-        InFlight::Large(work) => {
-            let mut work = work.into_inner().expect("nobody locks it");
-            work.run();
-            LogDone::RanLarge(work)
-        }
-        InFlight::Values(work) => {
-            let mut work = work.into_inner().expect("nobody locks it");
-            crate::tiering::run(&mut work, disk, hosts, result.is_err());
-            LogDone::Values(work)
-        }
-        InFlight::LookUp(request) => hosts.look_up(&request),
-        InFlight::PrepareGrowth(preparation) => {
-            let ip = preparation.order.advertise.and_then(|ip| ip.parse().ok());
-            let address =
-                ip.zip(preparation.listen).map(|(ip, (_, port))| SocketAddr::new(ip, port));
-            LogDone::GrowthPrepared(Box::new(Ok(Prepared { key: Key([7; 32]), address })))
-        }
-        InFlight::Write { id, buffer, .. } => LogDone::Written { id, buffer, result },
-        InFlight::Prepare { number, .. } => LogDone::SegmentReady { number, result },
-        InFlight::Remove { number } => LogDone::SegmentRemoved { number, result },
-        InFlight::Checkpoint(_) => LogDone::Checkpoint { result },
-        InFlight::ReadPiece(request) => {
-            let piece = result.map_err(|error| format!("{error:?}"));
-            let piece = piece.and_then(|()| disk.files.piece(&request));
-            LogDone::Piece { order: request, piece }
-        }
-        InFlight::Verify(request) => {
-            let result = result.map_err(|error| format!("{error:?}"));
-            let file = result.and_then(|()| disk.files.open(&request.file_name()));
-            let result = file.and_then(|file| request.verify(file).map_err(|e| e.to_string()));
-            LogDone::Verified { order: request, result }
-        }
-        InFlight::ReadLog(request) => {
-            let bytes = result.map_err(|error| format!("{error:?}"));
-            let bytes = bytes.and_then(|()| disk.log_piece(&request));
-            LogDone::LogPiece { order: request, bytes }
-        }
-        InFlight::Rebuild(request) => {
-            let result = result.map_err(|error| format!("{error:?}"));
-            let result = result.and_then(|()| rebuild(disk, &request));
-            let through = request.through;
-            LogDone::Rebuilt { shard: request.shard.0, through, result }
-        }
-    }
 }
 
 fn deliver(core: &mut Core, input: QueuedInput) {

@@ -4,7 +4,7 @@
 use engine::rng::Rng;
 use harness::client::encode;
 use replication::buggify;
-use replication::fault::Fault;
+use replication::fault::{ExtraFault, Fault};
 use server::config::{Config, Durability};
 
 use super::manual_node::{ManualDriver, client, config, key};
@@ -123,6 +123,8 @@ fn unordered_writes_are_found_on_each_route() {
     for fault in [Fault::CommandUnordered, Fault::RoundUnordered, Fault::ScriptUnordered] {
         assert_detects(fault, VIOLATION, run_seeds);
     }
+    let result = ExtraFault::DelegationUnordered.plant_in(run_seeds);
+    assert!(result.as_ref().is_err_and(|it| it.contains(VIOLATION)), "{result:?}");
 }
 
 #[test]

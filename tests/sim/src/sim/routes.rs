@@ -1,7 +1,7 @@
 //! Tests what happens while an operation is on its way to other cores (ADR 69).
 
 use harness::client::encode;
-use replication::fault::{Fault, plant};
+use replication::fault::{ExtraFault, Fault, plant};
 
 use super::manual_node::{ManualDriver, client, config, key};
 use super::node::QueuedInput;
@@ -59,6 +59,13 @@ fn a_round_sees_keys_with_one_deadline_both_or_neither() {
         // After six turns the coordinator has both grants, and has yet to send the round.
         operations.iter().all(|it| sees_one_time("MSETEX 2 NEAR alive FAR alive PX 1000", it, 6))
     });
+}
+
+#[test]
+fn a_read_that_passes_a_round_deletes_no_key_that_the_round_sees() {
+    let transaction = "MULTI; GETDEL NEAR; GETDEL FAR; EXEC";
+    let succeeds = || sees_one_time("MSETEX 2 NEAR alive FAR alive PX 1000", transaction, 6);
+    assert!(succeeds() && !ExtraFault::ExpiredReadPasses.plant_in(succeeds));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod caches;
 mod clients;
+mod shared_clients;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use super::disk::{Damage, Disk, small_capacity_bytes};
 use super::disk_faults::DiskFaults;
 use super::node::{Effect, Node, QueuedInput};
 use super::outcome::Outcome;
+use super::shared_client::SharedClient;
 use super::workload::{COUNTERS, Operation, QUEUES};
 use crate::features::Feature;
 
@@ -130,6 +132,7 @@ fn run_plan(plan: Plan) -> Result<Outcome, String> {
     for crash in 0..plan.crashes {
         let until = plan.operations.saturating_sub((crash + 1) * part);
         world.run_until(|world| world.operations_left <= until)?;
+        world.begin_bursts()?;
         // Stop or crash at a random later event.
         world.run_some_events(40)?;
         if world.rng.below(4) == 0 {
@@ -139,6 +142,7 @@ fn run_plan(plan: Plan) -> Result<Outcome, String> {
     }
     world.run_until(World::is_finished)?;
     world.audit_caches()?;
+    world.audit_shared_clients()?;
     world.outcome.journal_pieces = world.node.disk.journal.piece_count();
     world.finish()?;
     if Feature::EventStreams.is_selected() {
@@ -229,6 +233,7 @@ impl World {
             config,
             node,
         };
+        world.add_shared_clients();
         world.begin();
         Ok(world)
     }
@@ -313,6 +318,9 @@ impl World {
             }
             Event::Reconnect(client) => self.on_client_return(client),
             Event::Step(client) if self.clients[client].cache.is_some() => self.cache_step(client),
+            Event::Step(client) if self.clients[client].shared.is_some() => {
+                self.shared_step(client)
+            }
             Event::Step(client) => self.client_step(client),
         }
         if std::mem::take(&mut self.failed) {
@@ -423,6 +431,7 @@ impl World {
         self.turns = vec![None; self.config.cores];
         self.node = self.start(disk)?;
         self.now_ns += 1_000_000;
+        self.wake_shared_clients(SharedClient::end_pause);
         self.begin();
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The settings of cores and their use of the machine.
 
+use super::row::Change::Always;
 use super::row::Set::Text;
 use super::row::Setting;
 use super::values::{number, put, switch, word, yes_no};
@@ -49,9 +50,17 @@ pub static CORES: &[Setting] = &[
     .default_is("uring, or epoll where io_uring is forbidden")
     .env("QUORING_IO"),
     Setting::new(
+        "polling",
+        "yes|no",
+        "Poll briefly for an event that is expected soon; lowers latency and costs CPU",
+        |c| yes_no(c.multicore.polls),
+        Text(|c, v| put(&mut c.multicore.polls, switch(v))),
+    )
+    .changes(Always),
+    Setting::new(
         "poll-us",
         "MICROSECONDS",
-        "Time that an idle core polls before it sleeps; lowers latency and costs CPU",
+        "Time that a core always polls before it sleeps, whatever `polling` says",
         |c| c.poll_us.to_string(),
         Text(|c, v| put(&mut c.poll_us, number(v, 0, u32::MAX.into()))),
     ),

@@ -35,6 +35,14 @@ pub struct Delegation {
     pub result: Option<DelegationResult>,
 }
 
+/// A delegation whose shard must first join a transaction with those of its client's earlier writes
+/// (ADR 90). `needed_shards` has them all, and `head.shard` is its own.
+pub(crate) struct LinkRequest {
+    pub delegation: Box<Delegation>,
+    /// The client's core gets `Message::Released` with this id once that transaction is released.
+    pub release_id: u64,
+}
+
 pub enum DelegationResult {
     /// Nothing has changed. The operation runs at its client's core instead.
     NotRun,

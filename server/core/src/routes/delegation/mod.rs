@@ -1,11 +1,13 @@
 //! A whole operation runs on another core (ADR 69): at the owner of its only shard, or in a trip of
-//! core 0, which `pool` shares among the clients of all cores.
+//! core 0, which `pool` shares among the clients of all cores. `link` orders an operation on one
+//! shard after its client's earlier writes.
 //!
 //! Gain: scripts on different shards run in parallel. In the model, 16 cores serve 7 times as many.
 //!
 //! That core makes one attempt. If it needs another shard, more time or the client's connection, it
 //! is undone, and takes a trip from the client's core. The client's next command waits until then.
 
+pub(crate) mod link;
 pub(crate) mod pool;
 pub(crate) mod state;
 
@@ -35,22 +37,50 @@ use crate::mesh::routing::delegation::{Delegation, DelegationResult};
 use crate::mesh::routing::forward::ForwardedHead;
 use crate::routes::job::slice::{Halt, JobClient, JobSlice};
 
-pub(crate) fn can_delegate(
+/// The way of a delegated operation.
+#[derive(Clone, Copy)]
+pub(crate) enum Way {
+    /// To the owner of its only shard.
+    Owner,
+    /// To the owner of this shard, after a round that links it with the other needed ones.
+    Linked(u16),
+    /// To the coordinator's next trip.
+    Pooled,
+}
+
+/// `needed` includes the shards of the client's earlier writes. `None`: the client's own trip.
+pub(crate) fn choose_way(
     core: &mut Core,
     connection: &Connection,
     (spec, args): (&CommandSpec, Args<'_>),
     needed: &[u16],
+) -> Option<Way> {
+    let earlier = if may_write(connection, spec) { core.earlier_writes(connection) } else { &[] };
+    let way = match needed {
+        _ if needed.iter().all(|shard| core.context.owns_shard((*shard).into())) => return None,
+        [_] if earlier.is_empty() || earlier == needed => Way::Owner,
+        _ if core.replication.leadership.routes_by_slot() => return None,
+        // Trips of different cores exclude each other, so a contended node pools them.
+        _ if earlier.is_empty() => {
+            (core.context.now.mono_ns < core.delegations.pools_until_ns).then_some(Way::Pooled)?
+        }
+        _ => match core.own_shards(connection, spec, args)[..] {
+            [shard] if earlier.iter().chain([&shard]).all(|it| needed.contains(it)) => {
+                Way::Linked(shard)
+            }
+            _ => return None,
+        },
+    };
+    can_run_without_client(core, connection, spec, args).then_some(way)
+}
+
+fn can_run_without_client(
+    core: &mut Core,
+    connection: &Connection,
+    spec: &CommandSpec,
+    args: Args<'_>,
 ) -> bool {
     match &connection.transaction {
-        _ if needed.iter().all(|shard| core.context.owns_shard((*shard).into())) => false,
-        _ if needed.len() > 1 && core.replication.leadership.routes_by_slot() => false,
-        // Only the client's own trip links an operation with its earlier writes.
-        _ if may_write(connection, spec)
-            && let earlier @ [_, ..] = core.earlier_writes(connection)
-            && (needed.len() > 1 || earlier != needed) =>
-        {
-            false
-        }
         None if spec.is_script() => {
             core.scripts.mark_used(spec, args).is_some_and(|it| it.allows_delegation())
         }
@@ -67,14 +97,14 @@ pub(crate) fn send(
     core: &mut Core,
     connection: &mut Connection,
     (spec, command): (&'static CommandSpec, OwnedArgs),
-    needed: ShardSet,
+    (way, needed): (Way, ShardSet),
 ) {
-    let (shard, follows_commands) = (needed[0], connection.replies.awaited_of_cores() > 0);
-    let target_core = if needed.len() > 1 { COORDINATOR } else { core.context.owner_of(shard) };
+    let shard = if let Way::Linked(shard) = way { shard } else { needed[0] };
+    let follows_commands = connection.replies.awaited_of_cores() > 0;
     let header =
         ForwardedHead { reads_replica: false, ..core.forward_header(connection, spec, shard) };
     connection.expect_forwarded(header.ticket, false, command.bytes());
-    let delegation = Delegation {
+    let delegation = Box::new(Delegation {
         origin: core.context.id,
         head: header,
         needed_shards: needed,
@@ -87,9 +117,13 @@ pub(crate) fn send(
         addresses: (connection.peer, connection.local),
         client_name: Vec::new(),
         result: None,
-    };
+    });
     core.delegations.sent += 1;
-    core.context.outbox.add_delegation(target_core, Box::new(delegation));
+    match way {
+        Way::Owner => core.context.outbox.add_delegation(core.context.owner_of(shard), delegation),
+        Way::Linked(_) => link::send(core, delegation),
+        Way::Pooled => core.context.outbox.add_delegation(COORDINATOR, delegation),
+    }
 }
 
 impl Core {
@@ -246,6 +280,7 @@ fn on_result(core: &mut Core, delegation: Delegation) {
         DelegationResult::NotRun | DelegationResult::NeedsOtherShards(_) => {
             connection.replies.open_answer(header.ticket);
             connection.transaction = transaction;
+            core.add_earlier_writes(&connection, header.spec, &mut needed);
             if let DelegationResult::NeedsOtherShards(shards) = result {
                 // Without shards, it needs its connection or a thread, and probably will again.
                 if shards.is_empty()

@@ -43,6 +43,7 @@ impl Core {
             connection.replies.order.record_write(&[shard]);
         }
         self.context.stats.forwarded += 1;
+        self.context.polling.awaits_answers = true;
         connection.replies.affinity.record(core, 1, connection.commands_total);
         let now_ns = self.context.now.mono_ns;
         match self.store.shards.received.as_ref().and_then(|it| ArgsBatch::take_over(args, it)) {
@@ -141,6 +142,9 @@ impl Core {
             self.run_forwarded(from, header, args);
             return self.store.shards.forget_known();
         }
+        if self.may_pass_forwarded(from, header, args) {
+            return self.read_suspended(|core| core.run_forwarded(from, header, args));
+        }
         self.waiting.park(header.shard, QueuedWork::forwarded(from, *header, args));
         if self.store.is_frozen(header.shard) {
             self.waiting.wake_line(header.shard);
@@ -154,6 +158,7 @@ impl Core {
                 connection.replies.share_answer(*ticket, bytes.clone());
             }
         }
+        self.context.polling.awaits_answers = false;
         let mut answers = answers.iter().peekable();
         while let Some((conn, ticket, answer)) = answers.next() {
             let Some(mut connection) = self.clients.connections.take(conn) else {
@@ -167,9 +172,10 @@ impl Core {
             if connection.query.is_empty() {
                 connection.replies.end_pipeline();
             }
+            self.context.polling.awaits_answers |= connection.replies.awaited_of_cores() > 0;
             if connection.query.is_empty()
                 && connection.replies.awaits_answer_soon()
-                && !connection.replies.is_ready_plenty()
+                && connection.delays_ready_replies()
                 && !connection.must_read()
             {
                 // No input is left and the next reply is imminent, so send them together.

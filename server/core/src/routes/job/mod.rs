@@ -77,6 +77,18 @@ impl Core {
         {
             return ShardSet::new();
         }
+        let mut shards = self.own_shards(connection, spec, args);
+        self.add_earlier_writes(connection, spec, &mut shards);
+        shards
+    }
+
+    /// The shards that an operation is expected to use, without those of earlier writes.
+    pub(crate) fn own_shards(
+        &self,
+        connection: &Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> ShardSet {
         let wants_all_shards = |spec: &CommandSpec, args| {
             spec.is_script() && self.scripts.find(spec, args).is_some_and(|(_, hints)| hints.roams)
         };
@@ -96,12 +108,12 @@ impl Core {
         spec: &CommandSpec,
         args: Args<'_>,
     ) -> ShardSet {
-        let mut shards = match spec.is_script() {
-            true => self.store.shards_needed(spec, args),
-            false => self.store.shards_of_session_command(connection, spec, args),
-        };
-        self.add_earlier_writes(connection, spec, &mut shards);
-        shards
+        match spec.run {
+            Run::Server(ServerCommand::Exec | ServerCommand::Watch) => {
+                self.store.shards_of_session_command(connection, spec, args)
+            }
+            _ => self.store.shards_needed(spec, args),
+        }
     }
 
     /// A job's first attempt, with the shards held now. For EXEC, `connection` has the transaction.
@@ -184,7 +196,8 @@ impl Core {
         job: &Job,
         (spec, args): (&CommandSpec, Args<'_>),
     ) {
-        let declared = self.declared_shards(connection, spec, args);
+        let mut declared = self.declared_shards(connection, spec, args);
+        self.add_earlier_writes(connection, spec, &mut declared);
         let used_undeclared = job.touched.iter().any(|shard| !declared.contains(shard));
         self.scripts.learn(job, |hints| hints.record_run(used_undeclared));
     }

@@ -379,7 +379,7 @@ impl<'a> JobSlice<'a> {
         // The size limit of transactions. It also bounds the undo log, which can grow without
         // effects.
         self.job.written_bytes += bytes_of_words(args);
-        if self.core.context.config.multicore.event_streams.are_on() {
+        if self.core.context.config.event_streams().are_on() {
             self.job.written_bytes += streams::log_bytes(spec, args);
         }
         self.core.context.settings.entry.check_words(self.job.written_bytes).map_err(Halt::Failed)
@@ -414,7 +414,9 @@ impl<'a> JobSlice<'a> {
             }
             add_shard(&mut self.job.touched, shard);
             // The job may come to span shards, and a log entry can be in only one transaction.
-            self.core.close_sealed_entries(&[shard]);
+            if !matches!(self.held, Some([_])) {
+                self.core.close_sealed_entries(&[shard]);
+            }
             if let Some(held) = self.core.store.shards.get_mut(usize::from(shard)) {
                 held.begin_observing();
                 held.begin_undo_log(buggify::limit(Point::UndoInParts, UNDO_WHOLE_BYTES_MAX, 0));

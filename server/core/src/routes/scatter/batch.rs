@@ -12,7 +12,6 @@ use engine::command::spec::category::{LIST, SORTEDSET, STREAM};
 use engine::command::spec::flag::{ADMIN, BLOCKING, DENYOOM, PROTECTED, WRITE};
 use engine::command::table::find_command;
 use engine::effect::bytes_of_words;
-use smallvec::SmallVec;
 
 use super::split::Merge;
 use super::state::KeyLayout;
@@ -44,7 +43,7 @@ pub(crate) struct Totals {
 
 pub(crate) struct BatchPlan<'a> {
     connection: &'a Connection,
-    pub commands: SmallVec<[(KeyLayout, Args<'a>); 12]>,
+    pub commands: Vec<(KeyLayout, Args<'a>)>,
     pub totals: Totals,
     /// The replies of unknown size that the client has room for.
     pub unsized_max: usize,
@@ -67,7 +66,8 @@ impl<'a> BatchPlan<'a> {
         (spec, args): (&'static CommandSpec, Args<'a>),
         (ahead, input): (&'a ReadAhead, &'a [u8]),
     ) -> Option<BatchPlan<'a>> {
-        let (commands, totals, waking_keys) = Default::default();
+        let (totals, waking_keys) = Default::default();
+        let commands = Vec::with_capacity(1 + ahead.count());
         let (context, orders_writes) = (&core.context, core.orders_writes());
         let may_grow = orders_writes && core.scatters.unsized_replies < DEEP_ANSWERS_MAX;
         let unsized_max = connection.replies.room_for_scattered(may_grow);
@@ -173,18 +173,14 @@ impl<'a> BatchPlan<'a> {
     fn add(&mut self, context: &Context, spec: &'static CommandSpec, args: Args<'a>) -> Option<()> {
         let key_layout = key_layout_of(spec, args)?;
         if self.has_links
-            && context
-                .config
-                .multicore
-                .series_links
-                .leaves_shard((spec, args), context.shard_count())
+            && context.config.series_links().leaves_shard((spec, args), context.shard_count())
         {
             return None;
         }
         let totals = &mut self.totals;
         totals.parts += key_layout.key_count;
         totals.bytes += bytes_of_words(args);
-        if context.config.multicore.event_streams.are_on() {
+        if context.config.event_streams().are_on() {
             // Only the stream's shard would refuse its part.
             if key_layout.key_count > 1 && streams::names_stream(spec, args) {
                 return None;

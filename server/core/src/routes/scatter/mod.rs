@@ -7,10 +7,11 @@
 //! too, nothing has happened, and each client's first operation takes a trip instead.
 //!
 //! - `batch`: the commands of a pipeline that join. [`split`]: parts, and their merged replies.
-//! - `rounds`: at core 0. `parts`: at an owner.
+//! - `rounds`: at core 0. `parts`: at an owner. `passing`: reads while a round is late.
 
 pub(super) mod batch;
 mod parts;
+mod passing;
 pub(super) mod rounds;
 pub mod split;
 pub mod state;
@@ -59,12 +60,13 @@ pub(super) fn send(
     if scatters.builders[usize::from(writes)].layout.batches.is_empty() {
         return;
     }
-    let mut builder = std::mem::take(&mut scatters.builders[usize::from(writes)]);
+    let next = scatters.spare_builders.pop().unwrap_or_default();
+    let mut builder = std::mem::replace(&mut scatters.builders[usize::from(writes)], next);
     let outgoing = &mut builder.scatter;
     (outgoing.origin, outgoing.id, outgoing.has_writes) =
         (context.id, context.next_ticket(), writes);
     (outgoing.epoch, outgoing.unix_ms) = (epoch, context.now.unix_ms);
-    let sent = builder.finish(context);
+    let sent = builder.finish(context, &mut scatters.spare_parts);
     let scatter = || Arc::clone(&sent.scatter);
     if writes {
         scatters.queued_writes += 1;
@@ -227,4 +229,5 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
         core.clients.mark_dirty(batch.conn);
     }
     core.waiting.forwards.recycle_buffer(out);
+    core.scatters.recycle(sent);
 }

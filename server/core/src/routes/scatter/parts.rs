@@ -33,9 +33,12 @@ impl Core {
     pub(crate) fn on_scatter(&mut self, scatter: &Scatter) {
         let is_admitted = check(self, Operation::Scatter(scatter, (0, 0))).is_ok();
         let is_ready = |shard: &u16| {
-            self.store.shards.holds((*shard).into())
-                && (!self.waiting.has_line(*shard) && self.waiting.forwards.has_run_all()
-                    || is_injected(Fault::ScatterJumpsLine))
+            let has_run_all = self.waiting.forwards.has_run_all();
+            match self.store.shards.holds((*shard).into()) {
+                true if is_injected(Fault::ScatterJumpsLine) => true,
+                true => has_run_all && !self.waiting.has_line(*shard),
+                false => has_run_all && self.may_pass_scattered(*shard, scatter),
+            }
         };
         // The client's forwarded commands have run at this core's time, which must not go back.
         let is_in_time = !scatter.follows_commands || scatter.unix_ms >= self.context.now.unix_ms;
@@ -46,8 +49,12 @@ impl Core {
             && (self.context.budget.has_room_for_others() || is_injected(Fault::ScatterJumpsLine))
             && !takes_rare_path(Point::ScatterRefused)
         {
-            self.run_parts(scatter, scatter.unix_ms);
-            return self.end_operation(shards);
+            let read = |core: &mut Core| {
+                core.run_parts(scatter, scatter.unix_ms);
+                core.end_operation(shards);
+            };
+            let is_held = shards.iter().all(|shard| self.store.shards.holds((*shard).into()));
+            return if is_held { read(self) } else { self.read_suspended(read) };
         }
         let (id, from, refusal) = (scatter.id, self.context.id, Some(Refusal::Busy));
         let replies = PartReplies { id, from, refusal, ..PartReplies::default() };

@@ -3,13 +3,13 @@
 //!
 //! The coordinator (core 0) reserves the shards and learns the indexes of their open entries. Then
 //! it sends the round to all owners at once. Nothing runs before that, so a reservation may be
-//! refused.
+//! refused. A round also links the shards of delegated operations (`delegation::link`).
 
 use std::sync::Arc;
 
 use base::limits::{ROUND_BYTES_MAX, ROUND_PARTS_MAX};
-use base::placement::ShardSet;
-use replication::fault::{Fault, is_injected};
+use base::placement::{ShardSet, add_shard};
+use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::ids::{Index, ShardId};
 use replication::release::{Participant, Transaction};
 
@@ -17,9 +17,13 @@ use super::state::OpenRound;
 use super::state::Scatters;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
+use crate::mesh::internal::InternalMessage;
+use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
+use crate::mesh::routing::delegation::LinkRequest;
 use crate::mesh::routing::scatter::{Round, Scatter};
 use crate::mesh::routing::trip::{Claim, ClaimKind, Grant};
+use crate::routes::delegation::link;
 use crate::routes::trip::claims::send_claims;
 
 pub(crate) fn on_grant(scatters: &mut Scatters, id: u64, grant: &Grant) {
@@ -36,46 +40,54 @@ pub(crate) fn drive(core: &mut Core) {
     if let Some(round) = core.scatters.round.take_if(|round| round.pending_claims == 0) {
         send_round(core, round);
     }
-    if core.scatters.round.is_some() || core.scatters.round_queue.is_empty() {
+    let Scatters { round, round_queue, link_queue, .. } = &core.scatters;
+    if round.is_some() || round_queue.is_empty() && link_queue.is_empty() {
         return;
     }
-    let shards = union_of_shards(core.context.shard_count(), core.scatters.round_queue.iter());
+    let shards = union_of_shards(round_queue.iter(), link_queue);
     let (id, epoch) = (core.trips.next_id(), core.replication.leadership.epoch());
     let claim = Claim { origin: core.context.id, id, epoch, kind: ClaimKind::Reserve };
     send_claims(&mut core.context, claim, &shards);
-    let (claimed_scatters, pending_claims) = (core.scatters.round_queue.len(), shards.len());
-    core.scatters.round =
-        Some(OpenRound { id, epoch, claimed_scatters, pending_claims, reserved: Vec::new() });
+    core.scatters.round = Some(OpenRound {
+        id,
+        epoch,
+        claimed_scatters: round_queue.len(),
+        claimed_links: link_queue.len(),
+        pending_claims: shards.len(),
+        reserved: Vec::with_capacity(shards.len()),
+    });
 }
 
 fn union_of_shards<'a>(
-    shard_count: usize,
     scatters: impl Iterator<Item = &'a Arc<Scatter>>,
+    links: &'a [LinkRequest],
 ) -> ShardSet {
-    let mut is_used = vec![false; shard_count];
-    scatters.flat_map(|it| &it.shards).for_each(|shard| is_used[usize::from(*shard)] = true);
-    (0..shard_count as u16).filter(|shard| is_used[usize::from(*shard)]).collect()
+    let linked = links.iter().map(|it| &it.delegation.needed_shards);
+    let mut union = ShardSet::new();
+    for shards in scatters.map(|it| &it.shards).chain(linked) {
+        shards.iter().for_each(|shard| add_shard(&mut union, *shard));
+    }
+    union
 }
 
 fn send_round(core: &mut Core, mut open_round: OpenRound) {
     open_round.reserved.sort_unstable_by_key(|participant| participant.shard);
-    let scatters = select_scatters(core, &open_round);
+    let (scatters, links) = (select_scatters(core, &open_round), select_links(core, &open_round));
     let Core { context, store, .. } = core;
     let owners =
         open_round.reserved.iter().map(|participant| context.owner_of(participant.shard.0));
-    let mut receivers: Vec<u16> = owners.chain(scatters.iter().map(|it| it.origin)).collect();
+    let mut receivers: ShardSet = owners.chain(scatters.iter().map(|it| it.origin)).collect();
     receivers.sort_unstable();
     receivers.dedup();
 
-    let written =
-        union_of_shards(context.shard_count(), scatters.iter().filter(|it| it.has_writes));
-    open_round.reserved.retain(|participant| written.binary_search(&participant.shard.0).is_ok());
+    let ordering_links =
+        if ExtraFault::DelegationUnordered.is_injected() { &[][..] } else { &links };
+    let written = union_of_shards(scatters.iter().filter(|it| it.has_writes), ordering_links);
     let is_linked = written.len() > 1 && store.log.is_some() && !is_injected(Fault::RoundUnlinked);
     let transaction = is_linked.then(|| {
-        Arc::new(Transaction {
-            id: store.transactions.next_id(),
-            participants: open_round.reserved.into(),
-        })
+        let is_written = |it: &Participant| written.binary_search(&it.shard.0).is_ok();
+        let participants = open_round.reserved.iter().copied().filter(is_written).collect();
+        Arc::new(Transaction { id: store.transactions.next_id(), participants })
     });
     let round = Arc::new(Round {
         epoch: open_round.epoch,
@@ -86,26 +98,53 @@ fn send_round(core: &mut Core, mut open_round: OpenRound) {
     receivers
         .into_iter()
         .for_each(|to| context.outbox.send(to, Message::Round(Arc::clone(&round))));
+    for request in links {
+        let shard = request.delegation.head.shard;
+        let index = round.transaction.as_ref().and_then(|it| it.index_in(ShardId(shard)));
+        let message = InternalMessage::Linked(request, index.unwrap_or_default());
+        context.outbox.send(context.owner_of(shard), Message::internal(message));
+    }
+}
+
+/// Whether a round has reserved these shards for work of this epoch.
+fn has_reserved(core: &Core, open_round: &OpenRound, epoch: LeaderEpoch, shards: &[u16]) -> bool {
+    let is_reserved =
+        |shard| open_round.reserved.binary_search_by_key(shard, |it| it.shard.0).is_ok();
+    epoch == open_round.epoch
+        && epoch == core.replication.leadership.epoch()
+        && shards.iter().all(is_reserved)
+}
+
+/// Takes the delegations of a round from their queue, by the rules of [`select_scatters`]. The
+/// owner checks their admission.
+fn select_links(core: &mut Core, open_round: &OpenRound) -> Vec<LinkRequest> {
+    let mut selected = Vec::new();
+    for (position, request) in std::mem::take(&mut core.scatters.link_queue).into_iter().enumerate()
+    {
+        let (is_claimed, delegation) = (position < open_round.claimed_links, &request.delegation);
+        let has_shards =
+            has_reserved(core, open_round, delegation.head.period, &delegation.needed_shards);
+        if has_shards && (is_claimed || !delegation.follows_commands) {
+            selected.push(request);
+        } else if is_claimed {
+            link::decline(&mut core.context, request);
+        } else {
+            core.scatters.link_queue.push(request);
+        }
+    }
+    selected
 }
 
 /// Takes the scatters of a round from the queue. Rejects those that were refused a shard, or whose
 /// admission may no longer hold.
 fn select_scatters(core: &mut Core, open_round: &OpenRound) -> Vec<Arc<Scatter>> {
-    let mut is_reserved = vec![false; core.context.shard_count()];
-    if open_round.epoch == core.replication.leadership.epoch() {
-        open_round
-            .reserved
-            .iter()
-            .for_each(|participant| is_reserved[usize::from(participant.shard.0)] = true);
-    }
     let bytes_max = ROUND_BYTES_MAX.min(core.context.config.entry.closed_bytes);
     let (mut selected, mut parts, mut bytes) = (Vec::new(), 0, 0);
     for (position, scatter) in
         std::mem::take(&mut core.scatters.round_queue).into_iter().enumerate()
     {
         let is_claimed = position < open_round.claimed_scatters;
-        let has_shards = scatter.epoch == open_round.epoch
-            && scatter.shards.iter().all(|shard| is_reserved[usize::from(*shard)]);
+        let has_shards = has_reserved(core, open_round, scatter.epoch, &scatter.shards);
         // A claim (reservation request) is ordered only after commands forwarded before it. A
         // scatter queued later could overtake its client's commands, so it waits a round.
         let is_in_order = is_claimed || !scatter.follows_commands;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::limits::{SPARE_SCATTER_BYTES_MAX, SPARE_SCATTERS_MAX};
 use base::placement::add_shard;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
@@ -15,12 +16,16 @@ use super::split::{Batch, Merge, Step};
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::lead::LeaderEpoch;
+use crate::mesh::routing::delegation::LinkRequest;
 use crate::mesh::routing::scatter::{Part, PartReplies, Scatter};
 
 #[derive(Default)]
 pub struct Scatters {
     /// The scatters being built: one for read-only batches, one for batches that write.
     pub(crate) builders: [ScatterBuilder; 2],
+    /// The buffers of answered scatters, and one in which parts are grouped.
+    pub(super) spare_builders: Vec<ScatterBuilder>,
+    pub(super) spare_parts: Vec<Part>,
     pub(crate) sent: BTreeMap<u64, SentScatter>,
     /// Those of `sent` that write, and wait for a round.
     pub(crate) queued_writes: usize,
@@ -28,9 +33,10 @@ pub struct Scatters {
     pub(crate) next_reads_ns: u64,
     /// The replies of unknown size that all batches await.
     pub(crate) unsized_replies: usize,
-    /// On the coordinator: the scatters that wait for a round, and the round that is being
-    /// prepared.
+    /// On the coordinator: the scatters and delegations that wait for a round, and the round that
+    /// is being prepared.
     pub(crate) round_queue: Vec<Arc<Scatter>>,
+    pub(crate) link_queue: Vec<LinkRequest>,
     pub(crate) round: Option<OpenRound>,
     /// Whether any operation may be waiting for a route, or is scattered or delegated.
     pub(crate) is_active: bool,
@@ -41,6 +47,7 @@ impl Scatters {
         self.builders.iter().all(|draft| draft.layout.batches.is_empty())
             && self.sent.is_empty()
             && self.round_queue.is_empty()
+            && self.link_queue.is_empty()
             && self.round.is_none()
     }
 
@@ -52,6 +59,29 @@ impl Scatters {
     pub fn enqueue(&mut self, scatter: Arc<Scatter>) {
         self.round_queue.push(scatter);
         self.is_active = true;
+    }
+
+    pub(crate) fn enqueue_link(&mut self, request: LinkRequest) {
+        self.link_queue.push(request);
+        self.is_active = true;
+    }
+
+    /// Keeps the buffers of an answered scatter, unless they are large or another core still has it.
+    pub(super) fn recycle(&mut self, SentScatter { scatter, mut layout, .. }: SentScatter) {
+        let is_worth_keeping = self.spare_builders.len() < SPARE_SCATTERS_MAX
+            && scatter.args.bytes() <= SPARE_SCATTER_BYTES_MAX;
+        if is_worth_keeping
+            && let Some(Scatter { mut args, mut parts, .. }) = Arc::into_inner(scatter)
+        {
+            args.clear();
+            parts.clear();
+            layout.batches.clear();
+            layout.resumptions.clear();
+            layout.steps.clear();
+            layout.owners.clear();
+            let scatter = Scatter { args, parts, ..Scatter::default() };
+            self.spare_builders.push(ScatterBuilder { scatter, layout, ..Default::default() });
+        }
     }
 
     /// At the end of a leader epoch, when the clients are disconnected.
@@ -100,8 +130,9 @@ pub(crate) struct SentScatter {
 pub(crate) struct OpenRound {
     pub id: u64,
     pub epoch: LeaderEpoch,
-    /// The scatters at the front of the queue whose shards were claimed.
+    /// The scatters and delegations at the front of their queues whose shards were claimed.
     pub claimed_scatters: usize,
+    pub claimed_links: usize,
     /// Requests to reserve shards that their owners have not answered yet.
     pub pending_claims: usize,
     pub reserved: Vec<Participant>,
@@ -167,13 +198,14 @@ impl ScatterBuilder {
         });
     }
 
-    /// Groups the parts by owner.
-    pub fn finish(self, context: &Context) -> SentScatter {
+    /// Groups the parts by owner. `spare_parts` is exchanged for their first buffer.
+    pub fn finish(self, context: &Context, spare_parts: &mut Vec<Part>) -> SentScatter {
         let ScatterBuilder { mut scatter, mut layout, .. } = self;
         let (mut ends, mut last_shards) =
             (vec![0; context.config.cores + 1], vec![u16::MAX; context.config.cores]);
-        layout.owners =
-            scatter.parts.iter().map(|part| context.owner_of(part.key_location.shard)).collect();
+        layout
+            .owners
+            .extend(scatter.parts.iter().map(|part| context.owner_of(part.key_location.shard)));
         for (part, owner) in scatter.parts.iter().zip(&layout.owners) {
             let (owner, shard) = (usize::from(*owner), part.key_location.shard);
             ends[owner] += 1;
@@ -182,13 +214,15 @@ impl ScatterBuilder {
             }
         }
         (1..ends.len()).for_each(|core| ends[core] += ends[core - 1]);
-        let mut grouped = scatter.parts.clone();
+        let mut grouped = std::mem::take(spare_parts);
+        grouped.clone_from(&scatter.parts);
         for (part, owner) in scatter.parts.iter().zip(&layout.owners).rev() {
             let end: &mut u32 = &mut ends[usize::from(*owner)];
             *end -= 1;
             grouped[*end as usize] = *part;
         }
-        (scatter.parts, scatter.part_offsets) = (grouped, ends);
+        *spare_parts = std::mem::replace(&mut scatter.parts, grouped);
+        scatter.part_offsets = ends;
         let owner_count = scatter.owners().count();
         SentScatter {
             scatter: Arc::new(scatter),

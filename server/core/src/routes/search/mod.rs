@@ -14,7 +14,7 @@ mod remote;
 pub(crate) mod state;
 mod tasks;
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use engine::args::Args;
 use engine::command::property::Property;
@@ -102,9 +102,15 @@ impl Core {
                         SearchMessage::Result { id, result },
                     );
                 }
-                let cutoff = Rc::default();
+                let cutoff = Arc::default();
                 let task = |shard| {
-                    Task::new(Requester::Core(origin), id, shard, query.clone(), Rc::clone(&cutoff))
+                    Task::new(
+                        Requester::Core(origin),
+                        id,
+                        shard,
+                        query.clone(),
+                        Arc::clone(&cutoff),
+                    )
                 };
                 self.searches.tasks.extend(self.context.local_shards().map(task));
                 self.searches.has_more = true;

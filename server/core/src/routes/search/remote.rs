@@ -10,7 +10,6 @@
 //! result  := counts:number…  rows:text…  |  null  error:text
 //! ```
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -136,7 +135,7 @@ fn on_request(core: &mut Core, (node, shard): (NodeId, u16), id: u64, cells: Cel
         Some(_) if is_full => {
             send_result(core, (node, shard), id, Err(too_many_queries_error().into()))
         }
-        Some(query) => tasks.push_back(Task::new(from, id, shard, query.into(), Rc::default())),
+        Some(query) => tasks.push_back(Task::new(from, id, shard, query.into(), Arc::default())),
     }
 }
 

@@ -3,9 +3,7 @@
 //! Invariant: a result is sent only after the log entries that it has read are released (committed
 //! with their whole transactions), under the leadership in which they were written.
 
-use std::cell::RefCell;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use engine::search::{BACKFILL_OOM, ShardQuery};
 use replication::fault::{Fault, is_injected};
@@ -46,7 +44,7 @@ impl Task {
         id: u64,
         shard: u16,
         query: Arc<Query>,
-        cutoff: Rc<RefCell<Cutoff>>,
+        cutoff: Arc<Mutex<Cutoff>>,
     ) -> Task {
         Task {
             requester,
@@ -145,7 +143,9 @@ impl Task {
         if context.system.is_loading(shard) {
             return Err(crate::core::role::LOADING.into());
         }
-        let (bytes_before, mut cutoff) = (self.scan.memory_bytes(), self.cutoff.borrow_mut());
+        let bytes_before = self.scan.memory_bytes();
+        // The lock is never contended. It lets the core move between threads.
+        let mut cutoff = self.cutoff.lock().unwrap_or_else(PoisonError::into_inner);
         let query = (&*self.query.request, &self.query.statistics[..], &mut *cutoff);
         let limits = (&mut *budget, &mut settings.backfill_spare_bytes);
         shard.begin_observing();

@@ -178,7 +178,8 @@ impl Core {
     }
 
     /// Suspends the reserved shards once the clock has moved on. The round has a time after their
-    /// reservation, but perhaps before this one, and a shard's time must not go back.
+    /// reservation, but perhaps before this one, and a shard's time must not go back. Most reads
+    /// still run (`scatter::passing`).
     #[inline(never)]
     pub(crate) fn suspend_all_reserved(&mut self) {
         for shard in ShardSet::from_slice(self.store.custody.reserved()) {

@@ -104,7 +104,7 @@ impl Core {
     }
 
     /// Puts a loan's shards into the store, where those of this core stay. Returns their IDs.
-    pub(super) fn attach(&mut self, loan: Loan) -> ShardSet {
+    pub(crate) fn attach(&mut self, loan: Loan) -> ShardSet {
         let shards = loan.ids();
         self.store.end_loan(&self.context, loan);
         if !self.cold.finished_reads.is_empty() {

@@ -185,8 +185,13 @@ impl Core {
         let (mut commands, mut may_continue) = (0, true);
         while may_continue && !query.is_empty() && commands < COMMANDS_PER_CLIENT_AND_TURN_MAX {
             let bytes = query.as_slice();
-            let (parsed_bytes, next) =
-                read_ahead(&self.context, &self.store, connection, &mut ahead, bytes);
+            let (parsed_bytes, next) = read_ahead(
+                &self.context,
+                &self.store,
+                connection,
+                &mut ahead,
+                (bytes, COMMANDS_AHEAD_MAX),
+            );
             let first_not_run = (0..ahead.count()).find(|position| {
                 !self.run_in_trip(connection, ahead.get(*position, bytes).0, held)
             });

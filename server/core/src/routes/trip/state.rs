@@ -87,6 +87,14 @@ impl Trips {
         self.held_replies.push((connection.id, ticket));
     }
 
+    /// Keeps this core busy until one owner reports a release under the returned id.
+    pub(crate) fn await_release(&mut self) -> u64 {
+        let (id, (remote_replies, held_replies)) = (self.next_id(), Default::default());
+        let unreleased = UnreleasedTrip { pending_owners: 1, remote_replies, held_replies };
+        self.unreleased.insert(id, unreleased);
+        id
+    }
+
     /// One owner has released a trip's entries. After the last one, the replies are sent.
     pub(crate) fn on_released(&mut self, context: &mut Context, clients: &mut Clients, id: u64) {
         let Some(unreleased) = self.unreleased.get_mut(&id) else { return };

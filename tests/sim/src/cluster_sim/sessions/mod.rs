@@ -20,6 +20,7 @@ use self::messages::{Publisher, Subscriber};
 use self::reference::{Frame, Reference, take_frames};
 use super::client::Client;
 use super::plan::Trouble;
+use super::shared_clients::SharedRole;
 use super::talk::redirect_target;
 use super::wires::End;
 use super::world::{Event, World};
@@ -55,11 +56,12 @@ pub(super) struct Sessions {
     reference: Option<Reference>,
 }
 
-/// What a client of this module does.
+/// What a client of this module, or of `shared_clients`, does.
 pub(super) enum Role {
     Session { connections: u64, current: Option<Box<Session>> },
     Publisher(Publisher),
     Subscriber(Subscriber),
+    Shared(Box<SharedRole>),
 }
 
 /// The state of one connection.
@@ -92,6 +94,10 @@ impl Role {
             Role::Session { current, .. } => *current = None,
             Role::Publisher(publisher) => *publisher = Publisher::default(),
             Role::Subscriber(subscriber) => *subscriber = Subscriber::default(),
+            Role::Shared(role) => {
+                role.refusal = None;
+                role.client.on_disconnect();
+            }
         }
     }
 }
@@ -119,6 +125,7 @@ impl World {
 
     pub(super) fn role_step(&mut self, client: usize) -> Result<(), String> {
         match self.clients[client].role {
+            Some(Role::Shared(_)) => self.shared_step(client),
             _ if self.left == 0 => {}
             Some(Role::Session { .. }) => return self.session_step(client),
             Some(Role::Publisher(_)) => self.publisher_step(client),
@@ -133,6 +140,7 @@ impl World {
         match self.clients[client].role {
             Some(Role::Session { .. }) => self.on_session_bytes(client, bytes),
             Some(Role::Publisher(_)) => self.on_publisher_bytes(client, bytes),
+            Some(Role::Shared(_)) => self.on_shared_bytes(client, bytes),
             _ => self.on_sequence_bytes(client, bytes),
         }
     }
@@ -153,6 +161,7 @@ impl World {
                 Role::Session { current: Some(session), .. } => self.may_close(machine, session),
                 Role::Session { current: None, .. } => true,
                 Role::Publisher(_) | Role::Subscriber(_) => !self.has_only_hand_overs(),
+                Role::Shared(role) => self.may_close_shared(machine, role),
             };
         match is_explained {
             true => Ok(()),
@@ -173,13 +182,13 @@ impl World {
     }
 
     /// Whether each change of leader is planned, and none is made to fail.
-    fn has_only_hand_overs(&self) -> bool {
+    pub(super) fn has_only_hand_overs(&self) -> bool {
         let is_planned = matches!(self.plan.only, Some(Trouble::Failover | Trouble::Stop));
         is_planned && !self.plan.buggify && !self.plan.spreads && !self.calm
     }
 
     /// Grows when a node gains or loses the lead, or answers a read that it cannot order.
-    fn leader_changes(&self, machine: usize) -> u64 {
+    pub(super) fn leader_changes(&self, machine: usize) -> u64 {
         let Some(node) = self.machines[machine].node() else { return u64::MAX };
         (0..node.cores()).map(|core| node.core(core).see().read_order().1).sum()
     }

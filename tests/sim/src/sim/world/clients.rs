@@ -120,6 +120,9 @@ impl World {
         if state.cache.is_some() {
             return self.on_cache_bytes(client, bytes);
         }
+        if state.shared.is_some() {
+            return self.on_shared_bytes(client, bytes);
+        }
         let mut refused = false;
         let ended = state.ended;
         for pending in state.on_bytes(bytes)? {
@@ -144,14 +147,17 @@ impl World {
 
     /// Service returns by itself once the disk has space again.
     fn check_refusal(&self, pending: &PendingOperation) -> Result<(), String> {
-        let Range { start, end } = self.disk_faults.full_ns;
         let is_disk_full = format!("{:?}", pending.replies).contains("MISCONF ");
-        let late = pending.started_ns > end + RESUME_NS_MAX;
-        if is_disk_full && (start == end || late) {
+        if is_disk_full && !self.may_lack_space(pending.started_ns) {
             let PendingOperation { operation, started_ns, .. } = pending;
             return Err(format!("no service although there is space: {operation:?} {started_ns}"));
         }
         Ok(())
+    }
+
+    pub(super) fn may_lack_space(&self, sent_ns: u64) -> bool {
+        let Range { start, end } = self.disk_faults.full_ns;
+        start != end && sent_ns <= end + RESUME_NS_MAX
     }
 
     pub(super) fn on_dropped(&mut self, client: usize) -> Result<(), String> {

@@ -2,10 +2,8 @@
 
 pub mod cursors;
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use base::machine::io::ConnId;
 use engine::command::spec::CommandSpec;
@@ -85,7 +83,7 @@ pub struct Task {
     pub replica_state: Option<ReplicaState>,
     pub scan: ShardQuery,
     /// Shared by the query's tasks on this core.
-    pub cutoff: Rc<RefCell<Cutoff>>,
+    pub cutoff: Arc<Mutex<Cutoff>>,
     /// A result, and the index of the log entry that must be final before it is sent.
     pub held_result: Option<(Partial, u64)>,
 }

@@ -1,0 +1,86 @@
+//! Tells the messages for which a sender may run the turn of a sleeping core (ADR 107).
+//!
+//! A light message is little work, and its turn probably ends without I/O. A wrong guess costs only
+//! time: the runtime then wakes the core for the I/O.
+
+use base::limits::{LIGHT_BYTES_MAX, LIGHT_COMMANDS_MAX, LIGHT_DELEGATIONS_MAX};
+use engine::args::Args;
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::WRITE;
+
+use crate::connection::CostClass;
+use crate::mesh::internal::InternalMessage;
+use crate::mesh::message::Message;
+use crate::mesh::routing::delegation::Delegation;
+use crate::mesh::routing::scatter::Scatter;
+use crate::mesh::routing::trip::Grant;
+
+/// `may_write`: the receiver may get a write logged without I/O of its own, and no client of its
+/// own is blocked.
+pub(super) fn is_light(message: &Message, may_write: bool) -> bool {
+    match message {
+        Message::Parcel(messages) => messages.iter().all(|it| is_light(it, may_write)),
+        Message::Run(commands) => {
+            commands.heads.len() <= LIGHT_COMMANDS_MAX
+                && commands.words.bytes() <= LIGHT_BYTES_MAX
+                && commands.heads.iter().all(|head| {
+                    (may_write || !head.spec.has(WRITE))
+                        && is_small(head.spec, commands.words.get(head.words.0, head.words.1))
+                })
+        }
+        Message::Scatter(scatter) => are_light_scatters([&**scatter].into_iter()),
+        Message::Round(round) => {
+            may_write && are_light_scatters(round.scatters.iter().map(|it| &**it))
+        }
+        Message::Delegations(delegations) => {
+            may_write
+                && delegations.len() <= LIGHT_DELEGATIONS_MAX
+                && delegations.iter().all(|it| is_light_delegation(it))
+        }
+        Message::Cold(message) => match &message.0 {
+            InternalMessage::ForLink(_) => true,
+            InternalMessage::Linked(request, _) => {
+                may_write && is_light_delegation(&request.delegation)
+            }
+            _ => false,
+        },
+        Message::Home { .. } => may_write,
+        Message::ForRound(_)
+        | Message::Claim { .. }
+        | Message::Grant { grant: Grant::Reserved { .. }, .. }
+        | Message::Journaled(_)
+        | Message::Reports(_)
+        | Message::Unwatch(_)
+        | Message::Memory { .. } => true,
+        _ => false,
+    }
+}
+
+fn are_light_scatters<'a>(mut scatters: impl Iterator<Item = &'a Scatter>) -> bool {
+    let (mut parts, mut bytes) = (0, 0);
+    scatters.all(|scatter| {
+        (parts, bytes) = (parts + scatter.parts.len(), bytes + scatter.args.bytes());
+        parts <= LIGHT_COMMANDS_MAX
+            && bytes <= LIGHT_BYTES_MAX
+            && scatter.parts.iter().all(|part| {
+                part.share_arg_count > 0
+                    || is_small(part.spec, scatter.args.get(part.args_ref.0, part.args_ref.1))
+            })
+    })
+}
+
+/// A result goes to a client's core, which has the socket. A slow script gives up after a slice.
+fn is_light_delegation(delegation: &Delegation) -> bool {
+    delegation.result.is_none()
+        && delegation.command.bytes() <= LIGHT_BYTES_MAX
+        && is_small(delegation.head.spec, delegation.command.as_args())
+        && delegation.transaction.as_ref().is_none_or(|transaction| {
+            transaction.cost_class == CostClass::Small
+                && transaction.commands().len() <= LIGHT_COMMANDS_MAX
+                && transaction.bytes <= LIGHT_BYTES_MAX
+        })
+}
+
+fn is_small(spec: &CommandSpec, args: Args<'_>) -> bool {
+    CostClass::of(spec, args) == CostClass::Small
+}

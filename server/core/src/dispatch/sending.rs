@@ -1,0 +1,62 @@
+//! The last step of a turn: passes the replies that are ready to the runtime.
+
+use base::machine::io::{ConnId, Output};
+
+use crate::clients::note_sending;
+use crate::core::Core;
+
+impl Core {
+    pub(crate) fn send_replies(&mut self) {
+        if self.clients.dirty.is_empty() || self.replication.withholds_replies(&self.context) {
+            return;
+        }
+        let mut dirty = self.clients.take_dirty();
+        for conn in dirty.drain(..) {
+            self.send_reply(conn);
+        }
+        // Closing a connection may have unblocked others, which send in the next turn.
+        dirty.append(&mut self.clients.dirty);
+        self.clients.dirty = dirty;
+    }
+
+    fn send_reply(&mut self, conn: ConnId) {
+        if self.enforce_output_limit(conn) {
+            return;
+        }
+        let released = &self.store.released;
+        let Some(connection) = self.clients.connections.get_mut(conn) else { return };
+        connection.dirty = false;
+        connection.replies.open(|shard| released[usize::from(shard)]);
+        if connection.sync.is_running {
+            return super::sync::intercept_replies(self, conn);
+        }
+        if connection.delays_ready_replies() {
+            return;
+        }
+        if let Some(bytes) = connection.replies.take_ready() {
+            connection.check_replies([&bytes[..]]);
+            if connection.unheard {
+                return self.on_sent(conn, bytes);
+            }
+            let await_sent = note_sending(&mut self.context, connection, bytes.len());
+            self.clients.connections.note(conn);
+            self.context.outputs.push(Output::Send { conn, bytes, await_sent });
+        } else if let Some(bytes) = connection.replies.take_spliced().map(Box::new) {
+            connection.check_replies(bytes.parts());
+            if connection.unheard {
+                return self.on_sent(conn, bytes.buffer);
+            }
+            let await_sent = note_sending(&mut self.context, connection, bytes.len());
+            self.clients.connections.note(conn);
+            self.context.outputs.push(Output::SendSpliced { conn, bytes, await_sent });
+        } else if connection.closing && connection.replies.is_empty() {
+            match connection.farewell.take() {
+                Some(text) => {
+                    connection.replies.begin().0.extend_from_slice(text);
+                    self.send_reply(conn);
+                }
+                None => self.close_connection(conn),
+            }
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! An operation on one shard follows its client's writes to other shards without a trip (ADR 90).
+//!
+//! Gain: the scripts of shared connections run at their owners, in parallel, and no shard moves.
+//!
+//! The operation joins the next round without any parts. That puts its shard and the earlier ones
+//! into one transaction. The coordinator sends the operation right behind the round, so the owner
+//! runs it in that entry or a later one, as any other delegation.
+
+use replication::ids::Index;
+
+use crate::context::{COORDINATOR, Context};
+use crate::core::Core;
+use crate::mesh::internal::InternalMessage;
+use crate::mesh::message::Message;
+use crate::mesh::routing::delegation::{Delegation, LinkRequest};
+use crate::store::gate::Waiter;
+
+/// A hand-over relies on the client's core staying busy until the transaction is committed, even if
+/// the operation writes nothing. So that core awaits the release.
+pub(super) fn send(core: &mut Core, delegation: Box<Delegation>) {
+    let request = LinkRequest { delegation, release_id: core.trips.await_release() };
+    core.context.outbox.send(COORDINATOR, Message::internal(InternalMessage::ForLink(request)));
+}
+
+/// Returns an operation whose shards were not linked to its client's core.
+pub(crate) fn decline(context: &mut Context, LinkRequest { delegation, release_id }: LinkRequest) {
+    context.outbox.send(delegation.origin, Message::Released { gathering: release_id });
+    super::decline(context, delegation);
+}
+
+impl Core {
+    /// At the owner, which has just run the round that has linked the entry with this index.
+    pub(crate) fn on_linked(&mut self, request: LinkRequest, Index(index): Index) {
+        if request.delegation.head.period != self.replication.leadership.epoch() {
+            return decline(&mut self.context, request);
+        }
+        let LinkRequest { mut delegation, release_id: id } = request;
+        let (origin, shard) = (delegation.origin, delegation.head.shard);
+        let is_open = self.store.transactions.is_open(shard);
+        let waiter = Waiter::Gathering { core: origin, id };
+        if self.store.gate.wait(waiter, &[(shard, index)], is_open).is_err() {
+            self.context.outbox.send(origin, Message::Released { gathering: id });
+        }
+        delegation.needed_shards.retain(|needed| *needed == shard);
+        self.on_message(Message::Delegations(vec![delegation]));
+    }
+}

@@ -1,0 +1,248 @@
+//! Stand-in turns: a core that has sent a little work to a sleeping core runs that core's turn on
+//! its own thread, since a wake-up costs more than the work (ADR 107).
+//!
+//! A core lends its state to its [`Seat`] while it sleeps. The stand-in delivers only messages of
+//! other cores, and executes only the outputs that are such messages. For any other output, or for
+//! an earlier deadline, it wakes the owner.
+//!
+//! Invariant: a machine's turns run one after another, and a turn's outputs are executed before the
+//! next turn begins.
+//!
+//! JUSTIFICATION: the state stays in its driver, so that a busy core pays neither a lock nor an
+//! indirection for it. Lending it for the duration of a call needs a raw pointer.
+#![allow(unsafe_code)]
+
+use std::collections::VecDeque;
+use std::ptr::NonNull;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use base::machine::io::{Input, Machine, Output};
+
+use super::error::RuntimeError;
+use super::limits::{CONFIRMED_SLEEPS_MAX, STAND_IN_CORES_MAX, STAND_IN_NS_MAX};
+use super::mesh::{Mesh, Packet};
+use super::ring::Ring;
+use super::shared::{CoreId, Shared};
+use super::token::{Kind, Token};
+use super::{placement, timer};
+
+/// The part of a core that a turn needs, without its sockets and files.
+pub(crate) struct CoreState<M: Machine> {
+    pub machine: M,
+    /// The message queues to and from other cores.
+    pub mesh: Mesh<M::Message>,
+    /// The outputs of the last turn that are not executed yet.
+    pub outputs: Vec<Output<M::Message, M::LogOperation>>,
+    /// When the machine wants its next turn.
+    pub deadline_ns: Option<u64>,
+    /// The core whose thread has run the last turn.
+    pub last_thread: CoreId,
+    /// The sleeping owner wakes by this time.
+    wakes_at_ns: Option<u64>,
+    /// The machine awaits `Input::Sent`, which only the owner can deliver. Until then it would keep
+    /// further output for those connections, and nobody would notice.
+    has_unconfirmed_sends: bool,
+    /// The owner confirms its sends before this many further sleeps, because a stand-in has come.
+    confirmed_sleeps_left: u8,
+}
+
+/// Proves that the state of machines of this type may move between threads.
+pub(crate) type Lender<M> = fn(&mut CoreState<M>) -> &mut (dyn Sleeper + Send + '_);
+
+/// A sleeping core's state, of any machine.
+pub(crate) trait Sleeper {
+    /// Runs a turn on `thread` if that is allowed. Returns whether the owner may stay asleep.
+    fn run_turn(&mut self, shared: &Shared, thread: CoreId, stand_ins: &mut StandIns) -> bool;
+
+    fn has_incoming(&self) -> bool;
+}
+
+/// The place of a core's state while that core sleeps.
+#[derive(Default)]
+#[repr(align(128))]
+pub(crate) struct Seat(Mutex<Option<Lent>>);
+
+struct Lent(NonNull<dyn Sleeper + Send>);
+
+// SAFETY: it stands for a `&mut (dyn Sleeper + Send)`, which is `Send`.
+unsafe impl Send for Lent {}
+
+/// The sleeping cores that one core has sent messages to.
+#[derive(Default)]
+pub(crate) struct StandIns {
+    /// The sleeping receivers of the current turn's light messages.
+    light_receivers: Vec<usize>,
+    /// This core has claimed the wake-up of each core in these two lists.
+    candidates: VecDeque<usize>,
+    to_wake: Vec<usize>,
+}
+
+impl<M: Machine> CoreState<M> {
+    pub fn new(core: CoreId, machine: M, mesh: Mesh<M::Message>) -> Self {
+        CoreState {
+            machine,
+            mesh,
+            outputs: Vec::new(),
+            deadline_ns: Some(0),
+            last_thread: core,
+            wakes_at_ns: None,
+            has_unconfirmed_sends: false,
+            confirmed_sleeps_left: 0,
+        }
+    }
+
+    /// Returns false if the owner should first confirm its sends in one more turn.
+    #[inline]
+    pub fn prepare_sleep(&mut self, has_unconfirmed_sends: bool) -> bool {
+        if has_unconfirmed_sends && self.confirmed_sleeps_left > 0 {
+            self.confirmed_sleeps_left -= 1;
+            return false;
+        }
+        (self.wakes_at_ns, self.has_unconfirmed_sends) = (self.deadline_ns, has_unconfirmed_sends);
+        true
+    }
+
+    pub fn move_to_thread(&mut self, thread: CoreId) {
+        if std::mem::replace(&mut self.last_thread, thread) != thread {
+            self.machine.on_thread_changed(thread.0);
+        }
+    }
+}
+
+impl<M: Machine> Sleeper for CoreState<M> {
+    fn run_turn(&mut self, shared: &Shared, thread: CoreId, stand_ins: &mut StandIns) -> bool {
+        self.confirmed_sleeps_left = CONFIRMED_SLEEPS_MAX;
+        if self.has_unconfirmed_sends || !self.outputs.is_empty() {
+            return false;
+        }
+        self.mesh.take_cut();
+        let now = timer::read_clocks();
+        let is_light = |packet: &Packet<M::Message>| match packet {
+            Packet::Message(message) => self.machine.is_light(message),
+            Packet::Connection(_) => false,
+        };
+        let is_due = self.deadline_ns.is_some_and(|at_ns| at_ns <= now.mono_ns);
+        if is_due || !self.mesh.peek_cut().all(is_light) {
+            return false;
+        }
+        self.move_to_thread(thread);
+        self.machine.begin_turn(now, self.mesh.waiting());
+        while let Some((from, Packet::Message(message))) = self.mesh.pop_cut() {
+            self.machine.on_input(Input::Mesh { from: from as u16, message });
+        }
+        self.deadline_ns = self.machine.end_turn(&mut self.outputs);
+        for output in self.outputs.extract_if(.., |it| matches!(it, Output::Mesh { .. })) {
+            if let Output::Mesh { to, message } = output {
+                stand_ins.on_send(shared, &self.machine, to, &message);
+                self.mesh.send(to.into(), Packet::Message(message));
+            }
+        }
+        stand_ins.publish(shared, &mut self.mesh);
+        let is_earlier =
+            self.deadline_ns.unwrap_or(u64::MAX) < self.wakes_at_ns.unwrap_or(u64::MAX);
+        self.outputs.is_empty() && !is_earlier && !self.mesh.has_waiting()
+    }
+
+    fn has_incoming(&self) -> bool {
+        self.mesh.has_incoming()
+    }
+}
+
+impl Seat {
+    /// Lets other threads use `state` until `sleep` returns. Then waits for the one that does.
+    pub fn lend<T>(&self, state: &mut (dyn Sleeper + Send + '_), sleep: impl FnOnce() -> T) -> T {
+        struct Reclaim<'a>(&'a Seat);
+        impl Drop for Reclaim<'_> {
+            fn drop(&mut self) {
+                *self.0.lock() = None;
+            }
+        }
+        // SAFETY: only the lifetime changes. `Reclaim` removes the pointer before the borrow ends,
+        // also after a panic.
+        let pointer = unsafe {
+            std::mem::transmute::<NonNull<dyn Sleeper + Send + '_>, NonNull<dyn Sleeper + Send>>(
+                NonNull::from(state),
+            )
+        };
+        let _reclaim = Reclaim(self);
+        *self.lock() = Some(Lent(pointer));
+        sleep()
+    }
+
+    /// Returns `None` if the state is not here, or if another thread uses it.
+    fn visit<T>(&self, visit: impl FnOnce(&mut dyn Sleeper) -> T) -> Option<T> {
+        let mut guard = self.0.try_lock().ok()?;
+        let Lent(pointer) = guard.as_mut()?;
+        // SAFETY: the owner has given up its access in `lend`, and cannot take it back, nor can
+        // another visitor get it, while this thread holds the lock.
+        Some(visit(unsafe { pointer.as_mut() }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Lent>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl StandIns {
+    /// Called for each message of a turn, before it is sent.
+    #[inline]
+    pub fn on_send<M: Machine>(&mut self, shared: &Shared, from: &M, to: u16, sent: &M::Message) {
+        if shared.bells[usize::from(to)].is_sleeping() && from.is_light(sent) {
+            self.light_receivers.push(to.into());
+        }
+    }
+
+    /// Publishes a turn's messages, and decides for each sleeping receiver whether it is woken.
+    pub fn publish<T>(&mut self, shared: &Shared, mesh: &mut Mesh<T>) {
+        // Many turns are done sooner in parallel, even after a wake-up.
+        let stands_in = self.light_receivers.len() <= STAND_IN_CORES_MAX;
+        for to in mesh.publish().filter(|to| shared.bells[*to].take_sleeper()) {
+            match stands_in && self.light_receivers.contains(&to) {
+                true => self.candidates.push_back(to),
+                false => self.to_wake.push(to),
+            }
+        }
+        self.light_receivers.clear();
+    }
+
+    #[inline]
+    pub fn has_candidates(&self) -> bool {
+        !self.candidates.is_empty()
+    }
+
+    /// Runs the next candidate's turn. The time for all of them counts from `began_ns`.
+    pub fn run_next(&mut self, shared: &Shared, seats: &[Seat], thread: CoreId, began_ns: u64) {
+        let Some(core) = self.candidates.pop_front() else { return };
+        let bell = &shared.bells[core];
+        // Keys must not be allocated on another NUMA node than that of their owner.
+        if timer::monotonic_ns() > began_ns + STAND_IN_NS_MAX
+            || !placement::are_near(thread.0.into(), core)
+        {
+            return self.to_wake.push(core);
+        }
+        let stays_asleep = seats[core].visit(|sleeper| {
+            let stays_asleep = sleeper.run_turn(shared, thread, self);
+            if stays_asleep {
+                // Other senders have taken the core for awake meanwhile, so look once more.
+                bell.set_sleeping();
+                if sleeper.has_incoming() && bell.take_sleeper() {
+                    self.candidates.push_back(core);
+                }
+            }
+            stays_asleep
+        });
+        if stays_asleep != Some(true) {
+            self.to_wake.push(core);
+        }
+    }
+
+    /// Queues the wake-ups that are due. Returns whether there were any.
+    #[inline]
+    pub fn push_wakes(&mut self, shared: &Shared, ring: &mut Ring) -> Result<bool, RuntimeError> {
+        let has_wakes = !self.to_wake.is_empty();
+        for to in self.to_wake.drain(..) {
+            ring.push_wake(&shared.bells[to], Token::new(Kind::Wake, 0, to as u32))?;
+        }
+        Ok(has_wakes)
+    }
+}
