@@ -65,6 +65,7 @@ def serve(options: argparse.Namespace, cell: Cell) -> Iterator[Server]:
         own = PROCESSORS[: min(cell.cores, options.processors)]
         words = [*pinned(own), options.programs / "quoring"]
         words += ["--cores", cell.cores, "--dir", directory, "--durability", options.durability]
+        words += ["--polling", "no"] * (options.command == "check")
         server = await_ready(*spawn(stack, [*words, "--maxclients", 2 * cell.clients + 100]))
         run_bench(options, server, cell, "-d", options.seconds / 2)
         yield server

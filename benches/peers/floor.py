@@ -45,6 +45,8 @@ def start(stack: ExitStack, programs: Path) -> dict[str, Server]:
     stack.callback(floor.kill)
     servers = {"floor": await_ready(floor.pid, port)}
     lines = {"quoring": [str(programs / "quoring"), "--cores", "1", "--durability", "none"]}
+    # Polling would count the time of the client.
+    lines["quoring"] += ["--polling", "no"]
     lines |= {name: [peer_path(name), "--save", ""] for name in PACKAGES}
     for name, words in lines.items():
         directory = stack.enter_context(tempfile.TemporaryDirectory())

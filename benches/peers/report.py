@@ -195,6 +195,8 @@ def failover(section: Section) -> Iterator[Row]:
 
 def commands(section: Section) -> Iterator[Row]:
     servers = section.start_all(False)
+    # Polling would count the client's time.
+    servers[OWN].client.run("CONFIG", "SET", "polling", "no")
     for server in servers.values():
         fill(server, section.scaled(KEYS))
         server.run_all(f"SET {key} {os.urandom(1 << 16).hex()}" for key in ("left", "right"))
@@ -211,6 +213,7 @@ def variants(section: Section) -> Iterator[Row]:
         "`--io epoll`": section.start(OWN, True, "--io epoll"),
     }
     for server in servers.values():
+        server.client.run("CONFIG", "SET", "polling", "no")
         fill(server, section.scaled(KEYS))
     for label, command in (("durable SET", SET), ("GET", GET)):
         found = section.compare(servers, partial(load, section.scaled(150_000), command))
