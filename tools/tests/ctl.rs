@@ -174,16 +174,23 @@ fn damage_is_found_with_file_and_offset() {
     let directory = written("2", true);
     let path = segment(directory.path(), 1);
     let sound = std::fs::read(&path).unwrap();
+    // Records that went through the journal share their blocks.
+    let (_, listing) = ctl(&["log", path.to_str().unwrap()]);
+    let (offset, _) = listing.lines().find_map(|line| line.split_once(" lsn 3 ")).unwrap();
+    let offset: usize = offset.trim().parse().unwrap();
     let mut damaged = sound.clone();
-    damaged[4096 * 3 + 80] ^= 1;
+    damaged[offset + 80] ^= 1;
     std::fs::write(&path, &damaged).unwrap();
     let (code, said) = verify(directory.path());
     assert_eq!(code, 1, "{said}");
-    assert!(said.contains("core-1/0000000000000001.log is corrupt at offset 12288"), "{said}");
+    assert!(
+        said.contains(&format!("core-1/0000000000000001.log is corrupt at offset {offset}")),
+        "{said}"
+    );
     assert!(said.contains("core-0: ") && said.contains("sealed"), "the other core's: {said}");
     let (code, said) = ctl(&["log", path.to_str().unwrap()]);
     assert_eq!(code, 1, "{said}");
-    assert!(said.contains("offset 12288: CORRUPT: record 3 is damaged"), "{said}");
+    assert!(said.contains(&format!("offset {offset}: CORRUPT: record 3 is damaged")), "{said}");
     assert!(said.contains("(not in the chain)"), "{said}");
 
     let mut header = sound.clone();

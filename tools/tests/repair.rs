@@ -61,7 +61,8 @@ fn written_by_two_cores() -> tempfile::TempDir {
     let server = Server::start(directory.path(), &["--cores", "2"]).unwrap();
     let mut client = server.client().unwrap();
     for n in 0..100 {
-        assert_eq!(client.run(&format!("SET key:{n} {n}")).unwrap(), Value::ok());
+        // Each log fills several blocks, even if the journal has packed its records.
+        assert_eq!(client.run(&format!("SET key:{n} {n:0100}")).unwrap(), Value::ok());
     }
     server.kill().unwrap();
     harness::files::replay_journal(directory.path()).unwrap();

@@ -3,7 +3,9 @@
 //! Records form a chain: each has the next log sequence number (LSN) and its predecessor's
 //! checksum. An incarnation numbers a startup.
 
+use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -84,7 +86,7 @@ struct Chain {
     durable: Lsn,
     incarnation: Incarnation,
     sealed: bool,
-    /// Where the last record's write ends.
+    /// Where the last record ends.
     end: u64,
     /// LSN, durable LSN and referenced checksum of records that do not continue the chain.
     unchained: Vec<(Lsn, Lsn, u32)>,
@@ -132,9 +134,17 @@ impl Chain {
         (self.last, self.last_crc) = (header.lsn, stored.crc);
         self.incarnation = header.incarnation;
         self.sealed = header.kind == RecordKind::Seal;
-        let end = stored.offset + (HEADER_BYTES + stored.payload.len()) as u64;
-        self.end = end.next_multiple_of(BLOCK_BYTES as u64);
+        self.end = stored.offset + (HEADER_BYTES + stored.payload.len()) as u64;
         true
+    }
+
+    /// Where the next record begins. The records of one write are adjacent, and zeros follow them
+    /// up to the next block.
+    fn next_offset(&self) -> u64 {
+        let block_end = self.end.next_multiple_of(BLOCK_BYTES as u64);
+        let mut rest = vec![0; (block_end - self.end) as usize];
+        let read = File::open(&self.file).and_then(|file| file.read_exact_at(&mut rest, self.end));
+        if read.is_ok() && rest.iter().any(|byte| *byte != 0) { self.end } else { block_end }
     }
 
     /// The record before the first one, if it must be there and is not.
@@ -304,7 +314,7 @@ impl Printer<'_> {
     /// Prints how the chain began and ended.
     fn finish_chain(&mut self) -> Result<()> {
         let Some(chain) = self.chain.take() else { return Ok(()) };
-        let (last, end, past_end) = (chain.last.0, chain.end, chain.records_past_end());
+        let (last, end, past_end) = (chain.last.0, chain.next_offset(), chain.records_past_end());
         match chain.first {
             None if past_end.records == 0 => return Ok(writeln!(self.out, "no records")?),
             None => write!(self.out, "no records of the chain; ")?,
