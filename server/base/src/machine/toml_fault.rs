@@ -10,8 +10,13 @@ pub fn toml_fault(text: &str, error: &toml::de::Error) -> String {
         .is_some_and(|it| it.starts_with(char::is_alphanumeric) && it.parse::<i64>().is_err());
     let message = error.message();
     // Drop the offending value, which serde quotes first.
-    match message.rsplit_once(", expected ").filter(|_| message.starts_with("invalid ")) {
-        _ if is_bare && message.starts_with("invalid date") => {
+    let expected = message.rsplit_once(", expected ").filter(|_| message.starts_with("invalid "));
+    // The parser takes a bare word for a date, or for a misspelt keyword with its first letter.
+    let is_keyword = |(_, it): (&str, &str)| ["`nan`", "`inf`", "`true`", "`false`"].contains(&it);
+    match expected {
+        _ if is_bare
+            && (message.starts_with("invalid date") || expected.is_some_and(is_keyword)) =>
+        {
             format!("line {number}: strings must be quoted")
         }
         Some((_, expected)) => format!("line {number}: expected {expected}"),
@@ -23,6 +28,15 @@ pub fn toml_fault(text: &str, error: &toml::de::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bare_word_asks_for_quotes_whatever_its_first_letter() {
+        for word in ["no", "yes", "interval", "tls", "fast", "sync"] {
+            let text = format!("setting = {word}");
+            let fault = toml_fault(&text, &text.parse::<toml::Table>().unwrap_err());
+            assert!(fault.contains("must be quoted"), "{word}: {fault}");
+        }
+    }
 
     #[test]
     fn malformed_lines_are_named_and_not_quoted() {
