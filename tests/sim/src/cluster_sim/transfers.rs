@@ -221,6 +221,10 @@ fn writes_outrun_the_transfer(seed: u64) -> Result<(), String> {
     let write = |world: &mut World| (0..4).try_for_each(|_| world.run_ok(writer, &command));
     world.stop(others(leader(&world))[0], false, DOWNTIME_NS);
     write(&mut world)?;
+    // This leader reads no entries from its log, so its checkpoint must cover those before the
+    // transfer. Otherwise a second one is needed, whatever is written meanwhile.
+    world.run_for(200 * MS)?;
+    world.run_ok(writer, "SAVE")?;
     let follower = start_transfer(&mut world)?;
     world.machines[follower].paused_until_ns = world.now_ns + 200 * MS;
     write(&mut world)?;
