@@ -172,14 +172,14 @@ pub const PARKED_NS_MAX: u64 = 10_000_000_000;
 /// takes a processor up to 290 µs.
 pub const AWAITED_POLL_NS: u64 = 100_000;
 
-/// How long a core runs the turns of sleeping cores before it returns to its own. A light turn takes
-/// 2 to 10 µs, and a round over two shards has about eight.
+/// How long a core runs the turns of sleeping cores before it returns to its own. A light turn
+/// takes 2 to 10 µs, and a round over two shards has about eight.
 pub(crate) const STAND_IN_NS_MAX: u64 = 200_000;
 
 /// A turn that sends to more sleeping cores wakes them all.
 pub(crate) const STAND_IN_CORES_MAX: usize = 16;
 
-/// After a visit of a stand-in, a core confirms its sends before this many sleeps. Each costs a turn.
+/// After a stand-in's visit, a core confirms its sends before this many sleeps. Each costs a turn.
 pub(crate) const CONFIRMED_SLEEPS_MAX: u8 = 4;
 
 /// How often a core reads how long it has waited for its processor.

@@ -13,6 +13,7 @@
 //! - [`memory_text`], [`output_limits`]: parsers for sizes and buffer limits.
 
 pub mod access;
+mod accessors;
 pub mod archive;
 pub mod cluster;
 pub mod defrag;

@@ -49,48 +49,6 @@ impl Default for Multicore {
     }
 }
 
-/// `Config` is released and cannot grow, so its later fields are in [`Multicore`], whether or not
-/// they concern cores. Other modules use these accessors.
-impl super::Config {
-    pub fn cpus(&self) -> &[usize] {
-        &self.multicore.cpus
-    }
-
-    #[inline]
-    pub fn orders_writes(&self) -> bool {
-        self.multicore.orders_writes
-    }
-
-    #[inline]
-    pub fn client_move_threshold(&self) -> u32 {
-        self.multicore.client_move_threshold
-    }
-
-    #[inline]
-    pub fn event_streams(&self) -> &EventStreams {
-        &self.multicore.event_streams
-    }
-
-    #[inline]
-    pub fn series_links(&self) -> &Arc<LinkTable> {
-        &self.multicore.series_links
-    }
-
-    pub fn totals(&self) -> &NodeTotals {
-        &self.multicore.totals
-    }
-
-    pub fn join_checks_capacity(&self) -> bool {
-        self.multicore.join_checks_capacity
-    }
-
-    /// The setting `polling`: whether a core polls for an event that it expects soon.
-    #[inline]
-    pub fn polls(&self) -> bool {
-        self.multicore.polls
-    }
-}
-
 /// Parses a list as `taskset -c` does, such as `0,4-7,16-31:2`. The result is ascending.
 pub fn parse_cpu_list(text: &str) -> Result<Vec<usize>, String> {
     let parse_range = |item: &str| {

@@ -40,6 +40,10 @@ pub const SCATTERS_SENT_MAX: usize = 256;
 /// than a scatter for each.
 pub const TRIP_SHARERS_MIN: usize = 2;
 
+/// How long a trip for clients keeps some shards while it waits for the others: two long turns.
+/// The time doubles with each trip in a row that gives up, so a slow machine still makes progress.
+pub const TRIP_PATIENCE_NS: u64 = 10_000_000;
+
 /// With this many waiting clients in the node, scatters are faster than trips: scatters overlap in
 /// time, and trips run one by one.
 pub const CONCURRENT_CLIENTS_MIN: usize = 16;

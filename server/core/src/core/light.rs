@@ -8,6 +8,7 @@ use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::WRITE;
 
+use super::Core;
 use crate::connection::CostClass;
 use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::Message;
@@ -15,11 +16,14 @@ use crate::mesh::routing::delegation::Delegation;
 use crate::mesh::routing::scatter::Scatter;
 use crate::mesh::routing::trip::Grant;
 
-/// `may_write`: the receiver may get a write logged without I/O of its own, and no client of its
-/// own is blocked.
-pub(super) fn is_light(message: &Message, may_write: bool) -> bool {
+/// `core` is the sender or the receiver.
+pub(super) fn is_light(core: &Core, message: &Message) -> bool {
+    // A write must be logged without I/O of the receiver, and must not serve a blocked client.
+    let may_write = !core.replication.replicas.is_grouped()
+        && core.store.scheduler.may_use_journal()
+        && core.waiting.blocked_count() == 0;
     match message {
-        Message::Parcel(messages) => messages.iter().all(|it| is_light(it, may_write)),
+        Message::Parcel(messages) => messages.iter().all(|it| is_light(core, it)),
         Message::Run(commands) => {
             commands.heads.len() <= LIGHT_COMMANDS_MAX
                 && commands.words.bytes() <= LIGHT_BYTES_MAX
@@ -35,12 +39,12 @@ pub(super) fn is_light(message: &Message, may_write: bool) -> bool {
         Message::Delegations(delegations) => {
             may_write
                 && delegations.len() <= LIGHT_DELEGATIONS_MAX
-                && delegations.iter().all(|it| is_light_delegation(it))
+                && delegations.iter().all(|it| is_light_delegation(core, it))
         }
         Message::Cold(message) => match &message.0 {
             InternalMessage::ForLink(_) => true,
             InternalMessage::Linked(request, _) => {
-                may_write && is_light_delegation(&request.delegation)
+                may_write && is_light_delegation(core, &request.delegation)
             }
             _ => false,
         },
@@ -69,13 +73,22 @@ fn are_light_scatters<'a>(mut scatters: impl Iterator<Item = &'a Scatter>) -> bo
     })
 }
 
-/// A result goes to a client's core, which has the socket. A slow script gives up after a slice.
-fn is_light_delegation(delegation: &Delegation) -> bool {
+/// A result goes to a client's core, which has the socket. A slow script gives up after a slice,
+/// but loading its code cannot. Only the owner knows whether it has done that.
+fn is_light_delegation(core: &Core, delegation: &Delegation) -> bool {
+    let (head, args) = (&delegation.head, delegation.command.as_args());
+    let needs_loading = || {
+        head.spec.is_script()
+            && core.context.owns_shard(head.shard.into())
+            && !core.scripts.is_loaded(head.spec, args)
+    };
     delegation.result.is_none()
         && delegation.command.bytes() <= LIGHT_BYTES_MAX
-        && is_small(delegation.head.spec, delegation.command.as_args())
+        && is_small(head.spec, args)
+        && !needs_loading()
         && delegation.transaction.as_ref().is_none_or(|transaction| {
             transaction.cost_class == CostClass::Small
+                && !transaction.has_script
                 && transaction.commands().len() <= LIGHT_COMMANDS_MAX
                 && transaction.bytes <= LIGHT_BYTES_MAX
         })

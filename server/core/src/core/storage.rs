@@ -300,6 +300,9 @@ impl Core {
         if self.scatters.is_active {
             self.route_operations();
         }
+        if self.store.custody.next_give_up_ns().is_some_and(|at| at <= self.context.now.mono_ns) {
+            self.abandon_overdue_trips();
+        }
         self.start_client_trip();
         self.run_ready();
         self.expire_wait_timeouts();

@@ -205,10 +205,7 @@ impl Machine for Core {
     }
 
     fn is_light(&self, message: &Message) -> bool {
-        let may_write = !self.replication.replicas.is_grouped()
-            && self.store.scheduler.may_use_journal()
-            && !self.has_blocked_clients();
-        light::is_light(message, may_write)
+        light::is_light(self, message)
     }
 
     fn on_thread_changed(&mut self, core: u16) {

@@ -289,8 +289,8 @@ impl<'a> Inspection<'a> {
         tunnels.map(|tunnel| (tunnel.queue.len(), tunnel.queue.bytes()))
     }
 
-    /// The clients whose finished replies stay here although they could be sent, each with the bytes
-    /// that it has received and sent. Replies that wait for a lease are still due to be sent.
+    /// The clients whose finished replies stay here although they could be sent, each with the
+    /// bytes that it has received and sent. Replies that wait for a lease are still due to be sent.
     pub fn kept_replies(self) -> impl Iterator<Item = (ConnId, u64, u64)> {
         let connections = self.0.clients.connections.iter();
         connections

@@ -88,6 +88,7 @@ impl Core {
         visit(context.auth.tokens.next_expiry_ns);
         let mut visit = |at_ns: Option<u64>| at_ns.into_iter().for_each(&mut visit);
         visit(waiting.next_deadline_ns());
+        visit(store.custody.next_give_up_ns());
         visit(store.scheduler.wake_ns(now_ns));
         visit(checkpoints.checkpoint_wake_ns(context, store, replication.blocks_checkpoints()));
         visit(replication.links.next_wake_ns());

@@ -85,6 +85,16 @@ impl Scripts {
         }
     }
 
+    /// Whether this core can run a command's script or function without first loading its code.
+    pub(crate) fn is_loaded(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        match calls_function(spec) {
+            true => self.libraries.get(args.at(1)).is_some_and(|it| it.function.is_some()),
+            false => script_sha(spec, args)
+                .and_then(|sha| self.cache.get(&sha))
+                .is_some_and(|it| it.function.is_some()),
+        }
+    }
+
     /// Protects a script that runs on another core from eviction here. Returns its hints.
     pub fn mark_used(&mut self, spec: &CommandSpec, args: Args<'_>) -> Option<&mut RunHints> {
         if calls_function(spec) {

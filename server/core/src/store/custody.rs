@@ -53,6 +53,14 @@ struct Collecting {
     /// `None` after a refusal.
     gather: Option<Box<Gather>>,
     pending_claims: usize,
+    /// From this time on, the trip gives up rather than keep the shards that it has.
+    deadline_ns: Option<u64>,
+}
+
+impl Collecting {
+    fn give_up_ns(&self) -> Option<u64> {
+        self.deadline_ns.filter(|_| self.gather.as_ref().is_some_and(|it| !it.collected.is_empty()))
+    }
 }
 
 /// What a grant means for its trip.
@@ -165,8 +173,32 @@ impl Custody {
     }
 
     /// Collects the shards of a trip that has sent this many claims.
-    pub fn begin_collecting(&mut self, gather: Box<Gather>, pending_claims: usize) {
-        self.collecting.insert(gather.id, Collecting { gather: Some(gather), pending_claims });
+    pub fn begin_collecting(
+        &mut self,
+        gather: Box<Gather>,
+        pending_claims: usize,
+        deadline_ns: Option<u64>,
+    ) {
+        let id = gather.id;
+        self.collecting
+            .insert(id, Collecting { gather: Some(gather), pending_claims, deadline_ns });
+    }
+
+    /// The first time at which a trip gives up.
+    #[inline]
+    pub fn next_give_up_ns(&self) -> Option<u64> {
+        if self.collecting.is_empty() {
+            return None;
+        }
+        self.collecting.values().filter_map(Collecting::give_up_ns).min()
+    }
+
+    /// Ends a trip that has waited too long, as if a claim had been refused.
+    pub fn take_overdue(&mut self, now_ns: u64) -> Option<Box<Gather>> {
+        let is_overdue = |it: &&mut Collecting| it.give_up_ns().is_some_and(|at| at <= now_ns);
+        let mut gather = self.collecting.values_mut().find(is_overdue)?.gather.take()?;
+        gather.is_turned_back = true;
+        Some(gather)
     }
 
     pub fn is_collecting(&self, trip: u64) -> bool {

@@ -131,7 +131,9 @@ impl<M: Drives> Driver<M> {
             if now_ns - begin_ns >= limit_ns {
                 return Ok(false);
             }
-            std::hint::spin_loop();
+            // The awaited event may need this processor: a client, or the kernel's worker that
+            // completes a write. The time that they take also reveals the contention.
+            std::thread::yield_now();
         }
     }
 }

@@ -207,9 +207,12 @@ impl SimCore {
     /// The sender that runs this turn, as the runtime's may if it has only light messages. In every
     /// third microsecond the owner counts as awake.
     fn stand_in(&self, now_ns: u64) -> Option<u16> {
-        let is_light = self.mesh.iter().all(|(_, message)| self.core.is_light(message));
         let is_asleep = self.inputs.is_empty() && !(now_ns / 1000).is_multiple_of(3);
-        self.mesh.front().filter(|_| is_light && is_asleep).map(|(from, _)| *from)
+        self.mesh.front().filter(|_| is_asleep && self.has_only_light_messages()).map(|it| it.0)
+    }
+
+    fn has_only_light_messages(&self) -> bool {
+        self.mesh.iter().all(|(_, message)| self.core.is_light(message))
     }
 }
 
@@ -331,6 +334,11 @@ impl Node {
 
     pub fn core(&self, core: u16) -> &Core {
         &self.cores[usize::from(core)].core
+    }
+
+    #[cfg(test)]
+    pub(super) fn needs_own_thread(&self, core: u16) -> bool {
+        !self.cores[usize::from(core)].has_only_light_messages()
     }
 
     pub fn cores(&self) -> u16 {

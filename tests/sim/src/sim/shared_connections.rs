@@ -5,7 +5,7 @@ use harness::client::encode;
 use replication::fault::ExtraFault;
 use server::config::{Config, Durability};
 
-use super::manual_node::{ManualDriver, client, config};
+use super::manual_node::{ManualDriver, client, config, key};
 use super::node::QueuedInput;
 use super::routes::{run, send};
 
@@ -137,19 +137,60 @@ fn a_trip_for_a_script_borrows_only_the_last_written_shard() {
     assert!(driver.messages.values().sum::<usize>() <= 100 * 3 * 6, "{:?}", driver.messages);
 }
 
+#[test]
+fn a_sleeping_core_is_woken_for_slow_work_and_for_a_blocked_client() {
+    let driver = &mut ManualDriver::start(config(2), 1);
+    let needs_wake_up = |driver: &mut ManualDriver, command: &str| {
+        send(driver, 0, command);
+        driver.turn(0);
+        let needs_wake_up = driver.node.needs_own_thread(1);
+        driver.settle();
+        needs_wake_up
+    };
+    run(driver, 0, "SCRIPT LOAD return(1)");
+    assert!(!needs_wake_up(driver, "GET FAR") && needs_wake_up(driver, "SMEMBERS FAR"));
+    // The first run loads the script.
+    assert!(needs_wake_up(driver, "EVAL return(1) 1 FAR"));
+    assert!(!needs_wake_up(driver, "EVAL return(1) 1 FAR"));
+    assert!(!needs_wake_up(driver, "LPUSHX FAR v"));
+    driver.node.add(1, QueuedInput::Accepted(client(1)));
+    driver.node.add(1, QueuedInput::Received(client(1), encode(&["BLPOP", &key(1, "key"), "0"])));
+    driver.settle();
+    assert!(!needs_wake_up(driver, "LLEN FAR") && needs_wake_up(driver, "LPUSH FAR v"));
+}
+
+/// INFO needs the client's core.
+#[test]
+fn a_transaction_is_not_delegated_again_after_its_script_could_not_finish() {
+    let runs = |key: &str| {
+        let driver = &mut ManualDriver::start(config(2), 1);
+        let transaction = format!("MULTI; INCR {key}; EVAL return(#redis.call('INFO')) 0; EXEC");
+        (0..20).for_each(|_| _ = run(driver, 0, &transaction));
+        let stats = run(driver, 0, "INFO commandstats");
+        let (_, rest) = stats.split_once("cmdstat_incr:calls=").unwrap();
+        rest.split(',').next().unwrap().parse::<usize>().unwrap()
+    };
+    assert!(runs("FAR") <= runs("NEAR") + 1);
+}
+
 fn key_among_three(shard: usize) -> String {
     let is_in_shard = |name: &String| shard_of_slot(slot_of(name.as_bytes()), 3) == shard;
     (0..).map(|number| format!("key{number}")).find(is_in_shard).unwrap()
 }
 
-/// Three cores. Client 0 has begun a round over the shards of core 1 and of core 2, which is paused.
+/// Three cores. Client 0 has begun a round over the shards of cores 1 and 2, and core 2 is paused.
 /// Client 1 is at core 0 too, and client 2 at core 1. Returns a key tag of core 1's shard.
 fn pause_during_round(setup: &str) -> (ManualDriver, String) {
+    pause_during(setup, "SET @round 1; SET PAUSED 1")
+}
+
+/// As [`pause_during_round`], for any commands. PAUSED is a key of the paused core.
+fn pause_during(setup: &str, commands: &str) -> (ManualDriver, String) {
     let (mut driver, tag) =
         (ManualDriver::start(config(3), 2), format!("{{{}}}", key_among_three(1)));
     driver.node.add(1, QueuedInput::Accepted(client(2)));
     run(&mut driver, 0, &setup.replace('@', &tag));
-    send(&mut driver, 0, &format!("SET {tag}round 1; SET {} 1", key_among_three(2)));
+    send(&mut driver, 0, &commands.replace('@', &tag).replace("PAUSED", &key_among_three(2)));
     run_unpaused(&mut driver);
     driver.now_ns += 500_000_000;
     (driver, tag)
@@ -187,6 +228,40 @@ fn a_paused_core_stops_no_reads_of_other_cores() {
         let scattered = format!("MGET {tag}a {}", key_among_three(0));
         assert_eq!(ask_during_pause(&mut driver, reader, &scattered), "*2 $1 1 $-1 ");
     }
+}
+
+#[test]
+fn a_trip_gives_its_shards_back_while_it_waits_for_a_paused_core() {
+    let scripts = ["@n", "PAUSED", "@n", "PAUSED"].map(|key| SCRIPT.replace('@', key)).join("; ");
+    for (commands, replies) in [("RENAME @b PAUSED", 1), (&scripts, 4)] {
+        let (mut driver, tag) = pause_during("MSET @a 1 @b 2", commands);
+        for _ in 0..3 {
+            driver.messages.clear();
+            for reader in [1, 2] {
+                assert_eq!(ask_during_pause(&mut driver, reader, &format!("GET {tag}a")), "$1 1 ");
+            }
+            assert!(!driver.messages.contains_key(&2), "claims pile up at the paused core");
+            driver.now_ns += 500_000_000;
+        }
+        driver.settle();
+        assert_eq!(driver.replies(0), replies, "{commands}");
+    }
+}
+
+/// Each turn of the third core takes 100 ms, which is more than a first trip waits.
+#[test]
+fn a_trip_ends_although_a_core_is_always_slow() {
+    let (mut driver, _) = pause_during("SET @b 2", "RENAME @b PAUSED");
+    for _ in 0..12 {
+        driver.now_ns += 100_000_000;
+        run_unpaused(&mut driver);
+        driver.turn(2);
+        run_unpaused(&mut driver);
+        for (core, operation) in std::mem::take(&mut driver.disk) {
+            driver.node.finish_disk(core, operation);
+        }
+    }
+    assert_eq!(driver.text(0), "+OK\r\n");
 }
 
 /// The round may have a time at which the key or field was alive.

@@ -18,13 +18,14 @@ use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::Run;
 use engine::command::spec::CommandSpec;
+use engine::command::table::find_command;
 use engine::reply::Reply;
 use replication::fault::{Fault, is_injected};
 
 use crate::clients::waiting_room::QueuedWork;
-use crate::connection::Connection;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, Transaction};
 use crate::context::COORDINATOR;
 use crate::context::Context;
 use crate::context::counting::LoggedClient;
@@ -87,9 +88,22 @@ fn can_run_without_client(
         None => spec.names_keys() && args.span_bytes() < core.context.settings.shared_bytes_min,
         Some(transaction) => {
             let is_long = transaction.is_long(core.context.config.large.command_elements);
-            transaction.can_run_as_job() && transaction.db.is_none() && !is_long
+            let allows = |(spec, args)| {
+                core.scripts.mark_used(spec, args).is_some_and(|it| it.allows_delegation())
+            };
+            transaction.can_run_as_job()
+                && transaction.db.is_none()
+                && !is_long
+                && scripts_of(transaction).all(allows)
         }
     }
+}
+
+fn scripts_of(transaction: &Transaction) -> impl Iterator<Item = (&'static CommandSpec, Args<'_>)> {
+    let commands = if transaction.has_script { transaction.commands() } else { &[] };
+    commands.iter().map(OwnedArgs::as_args).filter_map(|args| {
+        find_command(args).ok().filter(|spec| spec.is_script()).map(|spec| (spec, args))
+    })
 }
 
 #[expect(deprecated)]
@@ -283,11 +297,12 @@ fn on_result(core: &mut Core, delegation: Delegation) {
             core.add_earlier_writes(&connection, header.spec, &mut needed);
             if let DelegationResult::NeedsOtherShards(shards) = result {
                 // Without shards, it needs its connection or a thread, and probably will again.
-                if shards.is_empty()
-                    && header.spec.is_script()
-                    && let Some(hints) = core.scripts.mark_used(header.spec, command.as_args())
-                {
-                    hints.record_failed_delegation();
+                let own = header.spec.is_script().then(|| (header.spec, command.as_args()));
+                let scripts = connection.transaction.iter().flat_map(scripts_of).chain(own);
+                for (spec, args) in scripts.filter(|_| shards.is_empty()) {
+                    if let Some(hints) = core.scripts.mark_used(spec, args) {
+                        hints.record_failed_delegation();
+                    }
                 }
                 shards.into_iter().for_each(|shard| add_shard(&mut needed, shard));
             }

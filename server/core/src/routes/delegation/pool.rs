@@ -14,7 +14,9 @@ use crate::store::custody::Loan;
 
 /// Whether pooled operations wait, and no trip is under way for them.
 pub(crate) fn needs_trip(delegations: &Delegations, trips: &Trips) -> bool {
-    !delegations.pooled.is_empty() && !trips.has_request(|it| matches!(it, Purpose::Pool { .. }))
+    !delegations.pooled.is_empty()
+        && !trips.has_abandoned()
+        && !trips.has_request(|it| matches!(it, Purpose::Pool { .. }))
 }
 
 pub(crate) fn start_trip(core: &mut Core) {

@@ -66,7 +66,7 @@ impl Scatters {
         self.is_active = true;
     }
 
-    /// Keeps the buffers of an answered scatter, unless they are large or another core still has it.
+    /// Keeps the buffers of an answered scatter, unless they are large or still in use.
     pub(super) fn recycle(&mut self, SentScatter { scatter, mut layout, .. }: SentScatter) {
         let is_worth_keeping = self.spare_builders.len() < SPARE_SCATTERS_MAX
             && scatter.args.bytes() <= SPARE_SCATTER_BYTES_MAX;

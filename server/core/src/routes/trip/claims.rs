@@ -25,7 +25,7 @@ use crate::store::custody::{Collected, Holder};
 
 impl Core {
     /// Claims the wanted shards of a trip, and those that it has already.
-    pub(super) fn claim_shards(&mut self, mut gather: Box<Gather>) {
+    pub(super) fn claim_shards(&mut self, mut gather: Box<Gather>, deadline_ns: Option<u64>) {
         let wanted = std::mem::take(&mut gather.wanted);
         let kept: ShardSet = gather.collected.iter().map(|shard| shard.id()).collect();
         let (id, pending_claims) = (gather.id, wanted.len() + kept.len());
@@ -39,7 +39,16 @@ impl Core {
         let claim = Claim { origin: self.context.id, id, epoch: gather.period, kind };
         send_claims(&mut self.context, Claim { kind: ClaimKind::Keep, ..claim }, &kept);
         send_claims(&mut self.context, claim, &wanted);
-        self.store.custody.begin_collecting(gather, pending_claims);
+        self.store.custody.begin_collecting(gather, pending_claims, deadline_ns);
+    }
+
+    /// Gives back the shards of trips that wait for a paused core, so that they serve again.
+    #[cold]
+    pub(crate) fn abandon_overdue_trips(&mut self) {
+        while let Some(gather) = self.store.custody.take_overdue(self.context.now.mono_ns) {
+            self.trips.on_abandoned(gather.id);
+            self.waiting.wake_trip(gather);
+        }
     }
 
     pub(crate) fn on_claim(&mut self, claim: Claim, shards: &[u16]) {
@@ -154,7 +163,11 @@ impl Core {
         if !self.store.custody.is_collecting(id) {
             return crate::routes::scatter::rounds::on_grant(&mut self.scatters, id, &grant);
         }
-        match self.store.custody.collect(id, grant) {
+        let collected = self.store.custody.collect(id, grant);
+        if !self.store.custody.is_collecting(id) {
+            self.trips.on_claims_answered(id);
+        }
+        match collected {
             Collected::Incomplete => {}
             Collected::Complete(gather) => self.on_shards_collected(gather),
             Collected::Unused(loan) => self.return_loan(loan),

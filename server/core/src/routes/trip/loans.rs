@@ -42,10 +42,12 @@ impl Core {
             Purpose::Job { accepts_copies } => accepts_copies,
             _ => false,
         };
+        let deadline_ns = matches!(purpose, Purpose::Clients { .. } | Purpose::Pool { .. })
+            .then(|| self.context.now.mono_ns + self.trips.patience_ns());
         let id = self.trips.request(purpose);
         let mut gather = Gather::new(self.context.id, id, wanted.to_vec(), epoch);
         (gather.collected, gather.accepts_copies) = (kept.into_message(), accepts_copies);
-        self.claim_shards(gather);
+        self.claim_shards(gather, deadline_ns);
         id
     }
 

@@ -91,8 +91,9 @@ impl Core {
         self.trips.was_refused = gather.is_turned_back || !is_aligned;
         if gather.is_turned_back {
             // If a script blocked the trip, retry at once without the operations that need it.
-            let delay_ns =
-                if self.jobs.has_occupations() { 0 } else { self.context.config.group_tick_ns() };
+            // A trip that has given up is repeated when the late core has answered.
+            let is_prompt = self.jobs.has_occupations() || self.trips.has_abandoned();
+            let delay_ns = if is_prompt { 0 } else { self.context.config.group_tick_ns() };
             self.trips.not_before_ns = self.context.now.mono_ns + delay_ns;
             return self.return_loan(loan);
         }

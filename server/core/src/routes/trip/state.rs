@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use base::limits::TUNNEL_PRIMARY_NS_MAX;
+use base::limits::{TRIP_PATIENCE_NS, TUNNEL_PRIMARY_NS_MAX};
 use base::machine::io::ConnId;
 use base::placement::ShardSet;
 
@@ -39,6 +39,11 @@ pub struct Trips {
     pub(crate) not_before_ns: u64,
     /// The last trip failed, so the next claims no more than it needs.
     pub(crate) was_refused: bool,
+    /// Trips that have given up, and still have unanswered claims. No trip for clients starts
+    /// meanwhile, since it would probably wait for the same core.
+    abandoned: Vec<u64>,
+    /// The trips in a row that have given up.
+    abandoned_in_a_row: u32,
     /// The shards of the running trip, if a follower has aligned them.
     pub(crate) aligned: ShardSet,
     /// Times of the first and last of consecutive reads that found their shards unaligned.
@@ -128,8 +133,29 @@ impl Trips {
         self.has_request(|purpose| matches!(purpose, Purpose::Clients { .. }))
     }
 
+    pub(crate) fn patience_ns(&self) -> u64 {
+        // Twenty doublings are hours.
+        TRIP_PATIENCE_NS << self.abandoned_in_a_row.min(20)
+    }
+
+    pub(crate) fn on_abandoned(&mut self, id: u64) {
+        self.abandoned.push(id);
+        self.abandoned_in_a_row += 1;
+    }
+
+    pub(crate) fn on_claims_answered(&mut self, id: u64) {
+        match self.abandoned.iter().position(|other| *other == id) {
+            Some(position) => _ = self.abandoned.swap_remove(position),
+            None => self.abandoned_in_a_row = 0,
+        }
+    }
+
+    pub(crate) fn has_abandoned(&self) -> bool {
+        !self.abandoned.is_empty()
+    }
+
     pub fn can_start(&self, now_ns: u64) -> bool {
-        !self.serves_clients() && now_ns >= self.not_before_ns
+        !self.serves_clients() && now_ns >= self.not_before_ns && !self.has_abandoned()
     }
 
     pub fn is_idle(&self) -> bool {
