@@ -56,9 +56,6 @@ pub struct Options {
     #[arg(long, value_name = "RATE,…", default_value = "max", value_delimiter = ',')]
     #[arg(value_parser = parse_rate)]
     pub rate: Vec<Rate>,
-    /// Let the operations of an open loop arrive independently, instead of evenly spaced
-    #[arg(long)]
-    pub poisson: bool,
     /// Measured time of each stage
     #[arg(long, short, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     pub duration: Duration,

@@ -73,7 +73,7 @@ pub fn run(options: &Options) -> Result<Run> {
         let (from_s, at_s) = (from_ns.map(seconds), seconds(at_ns));
         (at_s > 0.0 && at_s <= end_s).then_some(Event { from_s, at_s, kind, text })
     });
-    let arrivals = if options.poisson { ", Poisson arrivals" } else { "" };
+    let arrivals = if options.settings.poisson { ", Poisson arrivals" } else { "" };
     Ok(Run {
         format: FORMAT,
         name: options.name.clone().unwrap_or(watcher.server.name.clone()),
@@ -147,7 +147,7 @@ fn build_shared(
         pipeline: options.pipeline as usize,
         timeout_ns: options.timeout.as_nanos() as u64,
         seed: options.seed,
-        is_poisson: options.poisson,
+        is_poisson: options.settings.poisson,
         stamp: options.verify.then(|| Random(started.as_nanos() as u64).next()),
         routes: Mutex::new(routes.clone()),
         routes_version: AtomicU64::new(0),

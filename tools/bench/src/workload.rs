@@ -46,6 +46,10 @@ pub struct Settings {
     /// Bytes of a value, as 100, 4kb or the range 16-1kb; 32 unless the workload says otherwise
     #[arg(long, value_name = "SIZE", value_parser = Size::parse)]
     value_size: Option<Size>,
+    /// Let the operations of an open loop arrive independently, instead of evenly spaced
+    #[arg(long)]
+    #[serde(skip)]
+    pub(crate) poisson: bool,
     #[arg(skip)]
     #[serde(default)]
     load: Vec<String>,
