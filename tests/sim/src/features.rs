@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::str::FromStr;
 
+/// A feature that no other crate names is a constant of [`Features`] instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Feature {
@@ -36,25 +37,24 @@ pub enum Feature {
     MixedSettings,
     /// Active once a connection's replies and data have equalled those of a lone server.
     Sessions,
-    /// Active once a reply was checked while several later requests were in flight.
-    SharedConnections,
 }
 
-const NAMES: [(Feature, &str); 14] = [
-    (Feature::Journal, "journal"),
-    (Feature::OrderedWrites, "ordered-writes"),
-    (Feature::Encryption, "encryption"),
-    (Feature::Tiering, "tiering"),
-    (Feature::Eviction, "eviction"),
-    (Feature::Splits, "splits"),
-    (Feature::SpreadLeaders, "spread-leaders"),
-    (Feature::Archive, "archive"),
-    (Feature::Standby, "standby"),
-    (Feature::EventStreams, "event-streams"),
-    (Feature::SmallDisk, "small-disk"),
-    (Feature::MixedSettings, "mixed-settings"),
-    (Feature::Sessions, "sessions"),
-    (Feature::SharedConnections, "shared-connections"),
+/// In the order of the bits of [`Features`]: first the variants of [`Feature`], then the constants.
+const NAMES: [&str; 14] = [
+    "journal",
+    "ordered-writes",
+    "encryption",
+    "tiering",
+    "eviction",
+    "splits",
+    "spread-leaders",
+    "archive",
+    "standby",
+    "event-streams",
+    "small-disk",
+    "mixed-settings",
+    "sessions",
+    "shared-connections",
 ];
 
 /// A set of features. As text, their names with commas between them.
@@ -70,6 +70,8 @@ impl Features {
     pub(crate) const ALL: Features = Features((1 << NAMES.len()) - 1);
     /// A server with default settings on a virtual disk.
     pub(crate) const DEFAULT: Features = Features::of(&[Feature::Journal, Feature::OrderedWrites]);
+    /// Active once a reply was checked while several later requests were in flight.
+    pub(crate) const SHARED_CONNECTIONS: Features = Features(1 << 13);
 
     pub(crate) const fn of(features: &[Feature]) -> Features {
         match features {
@@ -95,11 +97,24 @@ impl Features {
     }
 
     pub(crate) fn has(self, feature: Feature) -> bool {
-        self == self.with(feature)
+        self.includes(Features::of(&[feature]))
     }
 
-    pub(crate) fn iter(self) -> impl Iterator<Item = Feature> + Clone {
-        NAMES.into_iter().map(|(feature, _)| feature).filter(move |feature| self.has(*feature))
+    pub(crate) fn includes(self, other: Features) -> bool {
+        self == self.union(other)
+    }
+
+    /// Returns each feature as a set of its own.
+    pub(crate) fn iter(self) -> impl Iterator<Item = Features> + Clone {
+        (0..NAMES.len()).map(|bit| Features(1 << bit)).filter(move |it| self.includes(*it))
+    }
+
+    pub(crate) fn is_selected(self) -> bool {
+        SELECTED.get().is_some_and(|selected| selected.includes(self))
+    }
+
+    pub(crate) fn mark_active(self) {
+        ACTIVE.set(ACTIVE.get().union(self));
     }
 
     /// Applies to the nodes that `run` starts. Also returns the features that were active.
@@ -119,21 +134,17 @@ impl Feature {
     }
 
     pub(crate) fn is_selected(self) -> bool {
-        self.selection() == Some(true)
+        Features::of(&[self]).is_selected()
     }
 
     pub(crate) fn mark_active(self) {
-        ACTIVE.set(ACTIVE.get().with(self));
+        Features::of(&[self]).mark_active();
     }
 
     pub(crate) fn mark_active_if(self, is_active: bool) {
         if is_active {
             self.mark_active();
         }
-    }
-
-    pub(crate) fn name(self) -> &'static str {
-        NAMES[self as usize].1
     }
 }
 
@@ -145,7 +156,8 @@ impl FromIterator<Feature> for Features {
 
 impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.iter().map(Feature::name).collect::<Vec<_>>().join(","))
+        let names: Vec<_> = self.iter().map(|it| NAMES[it.0.ilog2() as usize]).collect();
+        f.pad(&names.join(","))
     }
 }
 
@@ -158,10 +170,12 @@ impl FromStr for Features {
             return Ok(Features::ALL);
         }
         let find = |name| {
-            let feature = Features::ALL.iter().find(|feature| feature.name() == name);
-            feature
+            let bit = NAMES.iter().position(|known| *known == name);
+            bit.map(|bit| Features(1 << bit))
                 .ok_or_else(|| format!("no feature is named {name}; there are {}", Features::ALL))
         };
-        text.split(',').filter(|name| !name.is_empty()).map(find).collect()
+        text.split(',')
+            .filter(|name| !name.is_empty())
+            .try_fold(Features::default(), |found, name| Ok(found.union(find(name)?)))
     }
 }

@@ -11,7 +11,7 @@ use super::sessions::Role;
 use super::talk::redirect_target;
 use super::wires::End;
 use super::world::{Event, World};
-use crate::features::Feature;
+use crate::features::{Feature, Features};
 use crate::sim::client::Reply;
 use crate::sim::shared_client::{Conditions, FAULT_DELAY_NS_MAX, Refusal, SharedClient};
 
@@ -116,7 +116,7 @@ impl World {
     }
 
     pub(super) fn note_shared_refusal(&mut self, wire: u64, bytes: &[u8]) {
-        if Feature::SharedConnections.is_selected()
+        if Features::SHARED_CONNECTIONS.is_selected()
             && self.wires.get_mut(wire).is_some_and(|it| matches!(it.ends[0], End::Client(_)))
             && bytes.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"-"))
         {
@@ -126,7 +126,7 @@ impl World {
 
     /// Delays each fault once, until requests are in flight. Returns whether it has done so now.
     pub(super) fn delay_fault_for_bursts(&mut self) -> bool {
-        self.shared_clients.is_fault_delayed ^= Feature::SharedConnections.is_selected();
+        self.shared_clients.is_fault_delayed ^= Features::SHARED_CONNECTIONS.is_selected();
         if self.shared_clients.is_fault_delayed {
             self.wake_shared_clients(SharedClient::end_pause);
             let delay_ns = self.rng.below(FAULT_DELAY_NS_MAX);

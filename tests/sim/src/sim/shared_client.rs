@@ -16,7 +16,7 @@ use harness::client::encode;
 use server::core::lead::IN_DOUBT;
 
 use super::client::{Reply, parse};
-use crate::features::Feature;
+use crate::features::Features;
 
 /// The most requests in flight, for each client of a run.
 const IN_FLIGHT_MAX: [usize; 3] = [32, 8, 1];
@@ -147,7 +147,8 @@ impl SharedClient {
                 is_auditing: false,
             }
         };
-        let count = if Feature::SharedConnections.is_selected() { IN_FLIGHT_MAX.len() } else { 0 };
+        let count =
+            if Features::SHARED_CONNECTIONS.is_selected() { IN_FLIGHT_MAX.len() } else { 0 };
         IN_FLIGHT_MAX.into_iter().zip(0..).take(count).map(client).collect()
     }
 
@@ -241,7 +242,9 @@ impl SharedClient {
             }
             let checked = self.key_sets[request.key_set].check(&request, now);
             checked.map_err(|problem| format!("{}: {problem}: {request:?}", self.name))?;
-            Feature::SharedConnections.mark_active_if(self.in_flight.len() > 1);
+            if self.in_flight.len() > 1 {
+                Features::SHARED_CONNECTIONS.mark_active();
+            }
         }
         Ok(refusals)
     }

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::features::{Feature, Features};
+use crate::features::Features;
 
 /// The active features of each run. As text, one run a line.
 #[derive(Debug, Default)]
@@ -26,13 +26,13 @@ impl Coverage {
     pub fn missing_pairs(&self) -> Vec<Features> {
         let all = Features::ALL.iter();
         let pairs = all.clone().enumerate().flat_map(|(position, first)| {
-            all.clone().skip(position + 1).map(move |second| [first, second])
+            all.clone().skip(position + 1).map(move |second| first.union(second))
         });
-        pairs.filter(|pair| self.count(*pair) == 0).map(|pair| Features::of(&pair)).collect()
+        pairs.filter(|pair| self.count(*pair) == 0).collect()
     }
 
-    fn count(&self, pair: [Feature; 2]) -> usize {
-        self.0.iter().filter(|active| pair.iter().all(|feature| active.has(*feature))).count()
+    fn count(&self, pair: Features) -> usize {
+        self.0.iter().filter(|active| active.includes(pair)).count()
     }
 }
 
@@ -48,11 +48,11 @@ impl FromStr for Coverage {
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "runs with both features active, of {}:\n{:14}", self.0.len(), "")?;
-        Features::ALL.iter().try_for_each(|column| write!(f, " {:>6.6}", column.name()))?;
+        Features::ALL.iter().try_for_each(|column| write!(f, " {column:>6.6}"))?;
         for (position, row) in Features::ALL.iter().enumerate() {
-            write!(f, "\n{:14}", row.name())?;
+            write!(f, "\n{row:14}")?;
             for column in Features::ALL.iter().take(position + 1) {
-                write!(f, " {:6}", self.count([row, column]))?;
+                write!(f, " {:6}", self.count(row.union(column)))?;
             }
         }
         Ok(())

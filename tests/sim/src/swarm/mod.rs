@@ -11,8 +11,8 @@ use engine::rng::Rng;
 pub use self::coverage::Coverage;
 use crate::cluster_sim::plan::Plan;
 use crate::features::Feature::{
-    Archive, Encryption, EventStreams, Eviction, MixedSettings, Sessions, SharedConnections,
-    Splits, SpreadLeaders, Standby,
+    Archive, Encryption, EventStreams, Eviction, MixedSettings, Sessions, Splits, SpreadLeaders,
+    Standby,
 };
 use crate::features::Features;
 use crate::{cluster_sim, sim};
@@ -39,14 +39,15 @@ impl Swarm {
     pub fn new(seed: u64, required: Features, excluded: Features) -> Swarm {
         let rng = &mut Rng::new(seed ^ 0x5A_A2A1);
         let eighths = 2 * (1 + rng.below(3));
-        let is_drawn = |feature: &_| match *feature {
+        let is_drawn = |feature: &Features| match *feature {
             // A standby doubles the nodes, and its runs are the longest.
-            Standby => rng.below(16) < eighths,
+            _ if feature.has(Standby) => rng.below(16) < eighths,
             // A separate generator, so that other draws are unaffected.
-            SharedConnections => Rng::new(seed ^ 0x5AA2_ED00).below(8) < eighths,
+            Features::SHARED_CONNECTIONS => Rng::new(seed ^ 0x5AA2_ED00).below(8) < eighths,
             _ => rng.below(8) < eighths,
         };
-        let drawn: Features = Features::ALL.iter().filter(is_drawn).collect();
+        let drawn =
+            Features::ALL.iter().filter(is_drawn).fold(Features::default(), Features::union);
         let features = drawn.union(required).without(excluded);
         if rng.below(3) == 0 && required.without(OF_CLUSTERS) == required {
             let features = features.without(OF_CLUSTERS);

@@ -10,7 +10,7 @@ use server::core::view::Inspection;
 use server::machine::io::ConnId;
 
 use super::{Effect, QueuedInput};
-use crate::features::Feature;
+use crate::features::Features;
 use crate::sim::client::parse;
 
 const VIOLATION: &str = "a finished reply waits for a later request";
@@ -49,7 +49,7 @@ impl ReplyAges {
     }
 
     pub(super) fn check(&mut self, id: u16, core: Inspection<'_>, effects: &[Effect], now_ns: u64) {
-        if !Feature::SharedConnections.is_selected() {
+        if !Features::SHARED_CONNECTIONS.is_selected() {
             return;
         }
         for effect in effects {

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use replication::fault::ExtraFault;
 
 use crate::cluster_sim::plan::{Plan, Trouble};
-use crate::features::{Feature, Features};
+use crate::features::Features;
 use crate::{cluster_sim, sim};
 
 type Run = fn(u64) -> Result<(), String>;
@@ -24,12 +24,15 @@ fn run_cluster(seed: u64) -> Result<(), String> {
 
 /// A node's own checks panic.
 fn run_with_feature(run: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
-    let (result, active) = Features::DEFAULT.with(Feature::SharedConnections).select(|| {
+    let (result, active) = Features::DEFAULT.union(Features::SHARED_CONNECTIONS).select(|| {
         let text = |panic: Box<dyn std::any::Any + Send>| panic.downcast_ref::<String>().cloned();
         catch_unwind(AssertUnwindSafe(run)).map_err(|panic| text(panic).unwrap_or_default())?
     });
     result?;
-    active.has(Feature::SharedConnections).then_some(()).ok_or("the feature is not active".into())
+    active
+        .includes(Features::SHARED_CONNECTIONS)
+        .then_some(())
+        .ok_or("the feature is not active".into())
 }
 
 /// The first seed is a hint. After a change of timing, the search goes on from it.
