@@ -14,6 +14,7 @@
 //! | 8 | settings, events and indexes in the system keyspace; JSON documents and Bloom filters |
 //! | 9 | time series, sketches, suggestions, synonyms, index options; splits with an archive |
 //! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
+//! | 11 | notices that a core is busy with a long turn, to each peer whose binary supports them |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -30,7 +31,7 @@ impl Version {
     /// The oldest version that this binary supports.
     pub const OLDEST: Version = Version(1);
     /// The newest supported version, which new clusters use.
-    pub const NEWEST: Version = Version(10);
+    pub const NEWEST: Version = Version(11);
     /// Adds short entry heads.
     pub const SHORT_HEADS: Version = Version(2);
     /// Adds streams and hash field expiry.
@@ -59,6 +60,8 @@ impl Version {
     pub const REQUESTED_ENTRIES: Version = Version(10);
     /// Subscribers move to the next leader in a planned hand-over.
     pub const MOVED_SUBSCRIBERS: Version = Version(10);
+    /// A node tells its peers that one of its cores is busy with a long turn.
+    pub const BUSY_NOTICES: Version = Version(11);
 
     /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
     pub fn encode(self) -> [u8; 2] {

@@ -44,6 +44,10 @@ type Step = (Field, Action, Overflow);
 
 pub fn bitfield(call: &mut Call<'_, '_>) -> CommandResult {
     let steps = parse_steps(call)?;
+    let writes = steps.iter().filter(|(_, action, _)| *action != Action::Get);
+    if let Some(end) = writes.map(|(field, ..)| field.bytes().end).max() {
+        super::string::admit_patch(call, end)?;
+    }
     run(call, &steps)
 }
 

@@ -33,6 +33,7 @@ pub fn setbit(call: &mut Call<'_, '_>) -> CommandResult {
         b"1" => mask,
         _ => return Err(CommandError::new("ERR bit is not an integer or out of range")),
     };
+    super::string::admit_patch(call, offset / 8 + 1)?;
     let old = byte_at(call, offset / 8)?;
     let new = old.unwrap_or(0) & !mask | bit;
     if old != Some(new) {

@@ -8,6 +8,7 @@ use crate::effect::EFFECT_BYTES;
 use crate::error::{
     CommandError, CommandResult, INDEX_OUT_OF_RANGE, NO_SUCH_KEY, NOT_POSITIVE, SYNTAX,
 };
+use crate::keyspace::entry::{Entry, ValueRef};
 use crate::keyspace::{Missing, Update};
 use crate::limits::LIST_SEARCH_ELEMENTS_MAX;
 use crate::value::List;
@@ -252,6 +253,13 @@ fn remove_indexes(call: &mut Call<'_, '_>, key: &[u8], mut indexes: Vec<usize>) 
 
 pub fn ltrim(call: &mut Call<'_, '_>) -> CommandResult {
     let (start, stop) = (integer(call.args.at(2))?, integer(call.args.at(3))?);
+    // Whole nodes are dropped quickly, but an undo log copies their elements.
+    if call.space.has_undo_log(call.args.at(1))
+        && let Some(ValueRef::List(list)) =
+            call.space.peek(call.args.at(1)).and_then(Entry::resident)
+    {
+        call.bound.admit(list.len() - index_range(start, stop, list.len()).len())?;
+    }
     call.space.update(call.args.at(1), Missing::Skip, |list: &mut ListUpdate<'_>| {
         let len = list.len();
         let kept = index_range(start, stop, len);

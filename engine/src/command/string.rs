@@ -9,6 +9,7 @@ use super::spec::KeyFlags;
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, NAN_OR_INFINITY, OVERFLOW, SYNTAX, wrong_arity};
 use crate::keyspace::space::{StringRef, string_of};
+use crate::keyspace::string::patch_elements;
 use crate::keyspace::{Entry, Expiry, ValueRef};
 use crate::limits::STRING_ELEMENT_BYTES;
 use crate::number::extended::Extended;
@@ -45,6 +46,12 @@ fn reply_shared(call: &mut Call<'_, '_>, range: Range<usize>) -> CommandResult {
         call.reply.bulk(&string_of(entry.try_value()?)?.bytes()[range]);
     }
     Ok(())
+}
+
+/// Checks the work limit for a write that ends at `end`: it may copy the string, and fill a gap.
+pub(super) fn admit_patch(call: &mut Call<'_, '_>, end: usize) -> CommandResult {
+    let value = call.space.peek(call.args.at(1)).and_then(Entry::resident);
+    call.bound.admit(patch_elements(value, end))
 }
 
 /// Checks the work limit if growing the string to `len_after(len)` requires copying it.
@@ -259,8 +266,8 @@ pub fn setrange(call: &mut Call<'_, '_>) -> CommandResult {
         Some(entry) => string_of(entry.try_value()?)?.bytes().len(),
         None => 0,
     };
-    if old_len >= call.space.settings.shared_bytes_min {
-        admit_change(call, |_| offset + bytes.len())?;
+    if !bytes.is_empty() && old_len.max(offset) >= call.space.settings.shared_bytes_min {
+        admit_patch(call, offset + bytes.len())?;
     }
     let len =
         if bytes.is_empty() { old_len } else { call.space.patch_string(key, offset, bytes)? };

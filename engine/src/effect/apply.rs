@@ -3,9 +3,11 @@
 
 use smallvec::SmallVec;
 
-use super::decode::{Change, DecodeError, Decoder, Effect};
+use super::decode::{Change, DecodeError, Decoder, Effect, Reader};
+use super::{Kind, SAME_KEY};
 use crate::image;
 use crate::keyspace::key::{flush, swap};
+use crate::keyspace::string::patch_elements;
 use crate::keyspace::{Expiry, KeyPlace, Missing, Shard, Shards, Space, Update, ValueRef};
 use crate::limits::TIER_BATCH_VALUES;
 use crate::limits::{DATABASE_COUNT, ELEMENT_BYTES_USUAL, PREFETCHED_KEYS_MAX};
@@ -116,6 +118,35 @@ pub fn has_elements(payload: &[u8], min_count: usize) -> bool {
         };
         count >= min_count
     })
+}
+
+/// The work that short effects of a shard's next payload cause, in elements of a collection:
+/// rewritten chunks of series, and strings that grow by a long gap or must be copied.
+pub fn implied_elements(shard: &Shard, payload: &[u8]) -> usize {
+    let padded = if may_patch_long_string(payload) { padded_elements(shard, payload) } else { 0 };
+    crate::types::series::rewrite_elements(shard, payload) + padded
+}
+
+/// Other data rarely looks like a patch at a high offset, and the search is much faster than
+/// decoding.
+fn may_patch_long_string(payload: &[u8]) -> bool {
+    const OFFSET_MIN: u64 = 1 << 20;
+    const WITH_KEY: u8 = Kind::Patch as u8;
+    memchr::memchr2_iter(WITH_KEY, WITH_KEY | SAME_KEY, payload).any(|at| {
+        let mut reader = Reader::new(&payload[at + 1..]);
+        (payload[at] != WITH_KEY || reader.varint().is_ok() && reader.bytes().is_ok())
+            && reader.varint().is_ok_and(|offset| offset >= OFFSET_MIN)
+    })
+}
+
+fn padded_elements(shard: &Shard, payload: &[u8]) -> usize {
+    let elements = |effect: Effect<'_>| {
+        let Change::Patch { offset, bytes } = effect.change else { return None };
+        let end = usize::try_from(offset).ok()?.saturating_add(bytes.len());
+        let hash = shard.databases.get(usize::from(effect.db))?.table.hash(effect.key);
+        Some(patch_elements(shard.live_value(effect.db, hash, effect.key, i64::MIN), end))
+    };
+    Decoder::new(payload).map_while(Result::ok).filter_map(elements).max().unwrap_or(0)
 }
 
 /// The payload's position in the batch, the shard number, and the effect.

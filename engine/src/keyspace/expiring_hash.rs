@@ -1,8 +1,9 @@
 //! Mutators of hashes whose fields may expire. They have the names of a plain hash's mutators.
 
 use super::entry::{Entry, Value, ValueMut, ValueRef};
+use super::shard::Shard;
 use super::space::Space;
-use super::undo_log::Part;
+use super::undo_log::{Part, PriorState};
 use super::update::{Collection, Missing, Update};
 use crate::effect::Kind;
 use crate::error::CommandError;
@@ -82,18 +83,28 @@ impl Space<'_> {
         let db = self.db();
         let (shard, hash) = self.shard_of(key);
         if let Some(ValueRef::Hash(_)) = shard.table(db).get(hash, key).and_then(Entry::resident) {
-            shard.save_whole(db, hash, key);
+            if shard.must_save_part(db, hash, key) {
+                shard.undo.push(db, hash, key, PriorState::PlainHash);
+            }
+            shard.change_hash_type(db, hash, key);
         }
-        shard.before_change(db, hash, key);
-        let Some(entry) = shard.table(db).get_mut(hash, key) else { return };
+    }
+}
+
+impl Shard {
+    /// Converts a hash without deadlines from one of its two types to the other. No field is copied.
+    pub(super) fn change_hash_type(&mut self, db: u16, hash: u64, key: &[u8]) {
+        self.before_change(db, hash, key);
+        let Some(entry) = self.table(db).get_mut(hash, key) else { return };
         let before = entry.memory_bytes() as isize;
-        let Some(ValueRef::Hash(_)) = entry.resident() else { return };
-        let Value::Hash(fields) = entry.replace_value(Value::Integer(0)) else {
-            unreachable!("it was a hash")
+        let converted = match entry.replace_value(Value::Integer(0)) {
+            Value::Hash(fields) => Value::ExpiringHash(Box::new(ExpiringHash::new(fields))),
+            Value::ExpiringHash(expiring) => Value::Hash(expiring.into_fields()),
+            _ => unreachable!("the value is a hash"),
         };
-        entry.replace_value(Value::ExpiringHash(Box::new(ExpiringHash::new(fields))));
+        entry.replace_value(converted);
         let grown = entry.memory_bytes() as isize - before;
-        shard.adjust_entry_bytes(db, grown);
+        self.adjust_entry_bytes(db, grown);
     }
 }
 

@@ -4,6 +4,7 @@ use super::entry::{Value, ValueMut};
 use super::undo_log::Part;
 use super::update::{Collection, Update};
 use crate::effect::Kind;
+use crate::effect::log::put_bytes;
 use crate::value::List;
 use crate::value::list::End;
 
@@ -99,6 +100,10 @@ impl Update<'_, List> {
     }
 
     fn save_range(&mut self, range: std::ops::Range<usize>) {
-        self.save(|list| Part::Removed(range.start, list.range(range).map(Box::from).collect()));
+        self.save(|list| {
+            let (at, count, mut elements) = (range.start, range.len(), Vec::new());
+            list.range(range).for_each(|element| put_bytes(&mut elements, &element));
+            Part::Removed { at, count, elements }
+        });
     }
 }

@@ -20,6 +20,18 @@ pub enum Expiry {
     At(i64),
 }
 
+/// The work of a write to a string that ends at `end`, in elements of a collection: the zeros
+/// before it, and the copy that a string needs if it is shared or must grow.
+pub(crate) fn patch_elements(value: Option<ValueRef<'_>>, end: usize) -> usize {
+    let shared = if let Some(ValueRef::Raw(text)) = value { text.shared() } else { None };
+    let bytes = match shared {
+        Some(text) if text.must_move(end.max(text.len())) => end.max(text.len()),
+        Some(text) => end.saturating_sub(text.len()),
+        None => end,
+    };
+    bytes / crate::limits::STRING_ELEMENT_BYTES
+}
+
 impl Space<'_> {
     /// Overwrites a key of any type with a string. A past expiry time deletes the key instead.
     pub fn set_string(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {

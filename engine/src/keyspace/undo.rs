@@ -9,6 +9,7 @@ use super::space::Space;
 use super::strings;
 use super::undo_log::{Part, PriorState, UndoLog, UndoStep};
 use super::update::{Collection, Missing, Update};
+use crate::effect::decode::Reader;
 use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
 use crate::settings::Settings;
 use crate::value::{ExpiringHash, Hash, List, Set, ZSet};
@@ -41,7 +42,7 @@ impl Shard {
     /// The elements that undoing would restore. The count of each step ends at about `limit`.
     pub fn undo_elements(&self, limit: usize) -> usize {
         let part_elements =
-            |part: &Part| if let Part::Removed(_, all) = part { all.len() } else { 1 };
+            |part: &Part| if let Part::Removed { count, .. } = part { *count } else { 1 };
         let step_elements = |step: &UndoStep| match &step.prior {
             PriorState::Parts(parts) => parts.iter().take(limit).map(part_elements).sum(),
             _ => 1,
@@ -116,6 +117,7 @@ fn restore(space: &mut Space<'_>, shard_index: usize, key: &[u8], prior: PriorSt
             shard.adjust_entry_bytes(db, delta_bytes);
         }
         PriorState::Parts(parts) => restore_parts(space, key, parts),
+        PriorState::PlainHash => shard.change_hash_type(db, hash, key),
         PriorState::RenamedFrom(name) => assert!(space.rename(key, &name) == Ok(true)),
         PriorState::Database(database) => {
             let newer = shard.take_database(db);
@@ -160,9 +162,11 @@ fn restore_parts(space: &mut Space<'_>, key: &[u8], parts: Vec<Part>) {
         Some(ValueRef::List(_)) => {
             restore_each::<List>(space, key, parts, |list, part| match part {
                 Part::Inserted(at) => assert!(list.remove_range(at, 1)),
-                Part::Removed(at, elements) => {
+                Part::Removed { at, count, elements } => {
+                    let mut reader = Reader::new(&elements);
                     assert!(
-                        elements.iter().zip(at..).all(|(element, at)| list.insert(at, element))
+                        (at..at + count)
+                            .all(|at| reader.bytes().is_ok_and(|it| list.insert(at, it)))
                     );
                 }
                 _ => unreachable!("no part of a list"),

@@ -46,8 +46,14 @@ pub(super) struct UndoStep {
 pub(super) enum PriorState {
     Whole(Option<Entry>),
     Expiry(Option<i64>),
-    Text { len: usize, offset: usize, bytes: Box<[u8]> },
+    Text {
+        len: usize,
+        offset: usize,
+        bytes: Box<[u8]>,
+    },
     Parts(Vec<Part>),
+    /// A large hash had no deadlines, and was of the plain type.
+    PlainHash,
     RenamedFrom(Box<[u8]>),
     Database(Box<Database>),
     SwappedWith(u16),
@@ -62,7 +68,12 @@ pub(super) enum Part {
     Score(Box<[u8]>, Option<f64>),
     /// A list element was inserted at this position.
     Inserted(usize),
-    Removed(usize, Vec<Box<[u8]>>),
+    /// This many list elements were removed at a position. Each follows its length.
+    Removed {
+        at: usize,
+        count: usize,
+        elements: Vec<u8>,
+    },
 }
 
 impl UndoStep {
@@ -77,7 +88,7 @@ impl UndoStep {
                         name.len()
                     }
                     Part::Inserted(_) => 0,
-                    Part::Removed(_, all) => all.iter().map(|it| size_of_val(it) + it.len()).sum(),
+                    Part::Removed { elements, .. } => elements.len(),
                 }
         };
         let saved = match &self.prior {
@@ -92,6 +103,7 @@ impl UndoStep {
             PriorState::Database(database) => size_of::<Database>() + database.memory_bytes(),
             PriorState::Whole(None)
             | PriorState::Expiry(_)
+            | PriorState::PlainHash
             | PriorState::SwappedWith(_)
             | PriorState::System(_) => 0,
         };
@@ -240,6 +252,11 @@ impl Shard {
 }
 
 impl Space<'_> {
+    /// Whether the changes of this key are saved for a rollback.
+    pub(crate) fn has_undo_log(&self, key: &[u8]) -> bool {
+        self.shards.get(self.shards.shard_of(key)).is_some_and(|shard| shard.undo.is_on)
+    }
+
     /// The elements that undo logs have to copy if these keys are removed during a checkpoint.
     pub(crate) fn elements_to_save<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> usize {
         let copies = |key: &&[u8]| {

@@ -35,6 +35,12 @@ impl ExpiringHash {
         ExpiringHash { fields, deadlines: ZSet::new(), snapshot_deadlines: None }
     }
 
+    /// No field may have a deadline.
+    pub(crate) fn into_fields(self) -> Hash {
+        assert!(self.deadlines.is_empty(), "a plain hash has no deadlines");
+        self.fields
+    }
+
     /// All fields, including expired ones.
     pub fn fields(&self) -> &Hash {
         &self.fields

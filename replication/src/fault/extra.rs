@@ -36,6 +36,22 @@ pub enum ExtraFault {
     ExpiredReadPasses,
     /// A read passes a reserved shard's suspension although its client's write waits there.
     ReadPassesOwnWrite,
+    /// A node ignores the notices of long turns.
+    BusyNoticesIgnored,
+    /// The leader of shard 0 keeps that shard however long it lacks the others.
+    NeverGivesWay,
+    /// A node keeps leading other shards although it knows no leader of shard 0.
+    StrayShardsKept,
+    /// A follower sends commands to a silent leader, and waits for their replies without a limit.
+    SilentLeaderTrusted,
+    /// A leader tells a follower that a command has not run although its job may still commit.
+    RunningJobDenied,
+    /// A follower gives up on the previous leader's replies while its own client is slow to read.
+    SlowReaderAbandoned,
+    /// A command on all led shards stays in its trip after one of them has moved away.
+    MovedShardAwaited,
+    /// A node admits clients without counting the descriptors of their tunnels.
+    TunnelsUncounted,
 }
 
 #[cfg(any(test, feature = "planted-faults"))]

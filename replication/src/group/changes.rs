@@ -123,6 +123,15 @@ impl Group {
         }
     }
 
+    /// Resigns, and leaves the next election to the other nodes for as long as a reluctant node.
+    pub fn stand_aside(&mut self) {
+        self.resign();
+        let is_reluctant = std::mem::replace(&mut self.is_reluctant, true);
+        self.randomize_election_timeout();
+        self.is_reluctant = is_reluctant;
+        self.sync_after_step();
+    }
+
     /// A reluctant node campaigns only if no other node does. It still votes, and still accepts a
     /// leadership transfer.
     pub fn set_reluctant(&mut self, reluctant: bool) {

@@ -107,7 +107,7 @@ pub struct Group {
     election_timeout: usize,
     /// Ticks since this leader asked all others to confirm that it leads.
     heartbeat_elapsed: usize,
-    /// Ticks for which an election is hurried, since the link with the leader has ended.
+    /// Ticks for which an election is hurried, since the leader was lost.
     fast_election_ticks: usize,
     /// Ticks of silence excused since the leader's last message.
     grace_ticks_used: usize,
@@ -304,6 +304,9 @@ impl Group {
         }
         let (is_from_leader, from) = (promise::is_leader_message(&message), message.from);
         let lease = promise::requested_lease(&message);
+        if message.get_msg_type() == MessageType::MsgRequestPreVote {
+            self.on_pre_vote_request(&message);
+        }
         self.record_readers(&message);
         self.round_trip.on_message(&message);
         if is_injected(Fault::LearnerCounted) {

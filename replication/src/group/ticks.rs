@@ -8,6 +8,7 @@
 //! message during which it grants no vote; the leader's lease depends on it.
 
 use raft::StateRole;
+use raft::eraftpb::Message;
 
 use super::lease::LeaseLength;
 use super::{Group, LEASE_ROUND, NodeId, Role, SHORT_LEASE_ROUND, read_index_context};
@@ -16,7 +17,7 @@ use crate::buggify::{Point, takes_rare_path};
 /// Timeout before a lease round is retried.
 const LEASE_RETRY_TICKS: u64 = 2;
 
-/// Pre-vote retry interval after the link to the leader has closed.
+/// Pre-vote retry interval after the leader was lost.
 const PREVOTE_RETRY_TICKS: usize = 2;
 
 /// Election timeouts for which a leader's silence is excused at most: a gigabyte at 1 Gbit/s.
@@ -30,6 +31,9 @@ impl Group {
             return;
         }
         self.promise.tick();
+        if self.raft.raft.election_elapsed + 1 == self.config.election_ticks {
+            self.hasten_election();
+        }
         let is_quorum_check_due = self.raft.raft.election_elapsed + 1 >= self.config.election_ticks;
         if self.role() == Role::Leader && is_quorum_check_due {
             let active = self.raft.raft.prs().iter().filter(|(_, it)| it.recent_active);
@@ -72,24 +76,49 @@ impl Group {
         self.sync_after_step();
     }
 
-    /// This follower has no link with its leader: it waits only until the lease has expired. All
-    /// followers of a killed leader notice at once, so they campaign in the order of their ids.
+    /// This follower has no link with its leader: it waits only until the lease has expired.
     pub fn on_leader_unlinked(&mut self) {
-        let Some(leader) = self.leader().filter(|_| self.role() == Role::Follower) else { return };
-        self.raft.raft.election_elapsed += self.promise.shorten();
-        self.fast_election_ticks = 2 * self.config.election_ticks;
-        let local_id = self.raft.raft.id;
-        let lower_voters =
-            self.members.voters.iter().filter(|voter| voter.0 < local_id && **voter != leader);
-        // Wait one tick for other nodes' promises to expire, and two for each earlier candidate.
-        self.set_election_timeout(
-            (1 + 2 * lower_voters.count()).min(self.config.election_ticks - 1),
-        );
-        self.sync_after_step();
+        if self.role() == Role::Follower && self.leader().is_some() {
+            self.raft.raft.election_elapsed += self.promise.shorten();
+            self.hasten_election();
+        }
     }
 
-    /// Call before a tick while a long message from the leader's node delays its heartbeats. That
-    /// message may be for another group, so the grace period is limited.
+    /// All followers of a lost leader notice its loss at about the same time. So they campaign in
+    /// the order of their ids instead of waiting for a random time.
+    fn hasten_election(&mut self) {
+        if self.role() == Role::Follower && self.leader().is_some() {
+            self.fast_election_ticks = 2 * self.config.election_ticks;
+            self.set_election_timeout(self.campaign_delay_ticks());
+            self.sync_after_step();
+        }
+    }
+
+    /// One tick for other nodes' promises to expire, and two for each earlier candidate.
+    fn campaign_delay_ticks(&self) -> usize {
+        let (local_id, leader) = (self.raft.raft.id, self.leader());
+        let is_earlier = |voter: &&NodeId| voter.0 < local_id && Some(**voter) != leader;
+        let earlier_count = self.members.voters.iter().filter(is_earlier).count();
+        (1 + 2 * earlier_count).min(self.config.election_ticks - 1)
+    }
+
+    /// A patient follower leaves the election to another node. It stops waiting once that node
+    /// turns out to lack entries, and so cannot get its vote.
+    pub(super) fn on_pre_vote_request(&mut self, request: &Message) {
+        let raft = &self.raft.raft;
+        let is_patient = self.config.patience_ticks > 0 && !self.is_reluctant;
+        if is_patient
+            && self.role() == Role::Follower
+            && !raft.raft_log.is_up_to_date(request.index, request.log_term)
+        {
+            let due_ticks = raft.election_elapsed + self.campaign_delay_ticks();
+            self.election_timeout =
+                self.election_timeout.min(due_ticks.max(self.config.election_ticks));
+        }
+    }
+
+    /// Call before a tick while a long message or a long turn delays the leader's heartbeats. The
+    /// delay may concern only another group, so the grace period is limited.
     pub fn excuse_leader(&mut self) {
         if self.grace_ticks_used < GRACE_TIMEOUTS_MAX * self.config.election_ticks {
             self.grace_ticks_used += self.raft.raft.election_elapsed.max(1);
@@ -98,8 +127,8 @@ impl Group {
         }
     }
 
-    /// Call before a leader's tick: nodes receiving a long message count as active for the quorum
-    /// check, but not for the lease.
+    /// Call before a leader's tick: nodes that a long message or a long turn delays count as active
+    /// for the quorum check, but not for the lease.
     pub fn excuse_voters(&mut self, mut is_excused: impl FnMut(NodeId) -> bool) {
         for (node, progress) in self.raft.raft.mut_prs().iter_mut() {
             progress.recent_active |= is_excused(NodeId(*node));

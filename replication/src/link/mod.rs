@@ -6,7 +6,7 @@
 //! - [`hello`]: the handshake, which checks identities and versions.
 //! - [`start`]: detection of stale or copied directories.
 //! - [`frame`]: message framing.
-//! - [`join_protocol`]: the join protocol.
+//! - [`join_protocol`]: the join protocol. [`busy`]: the notice of a long turn.
 //! - [`outbox`]: the bounded send queue.
 //! - [`backoff`]: when a broken link is tried again.
 //!
@@ -14,6 +14,7 @@
 //! delivers one twice or changed. Those of one shard keep their order, except heartbeats.
 
 pub mod backoff;
+pub mod busy;
 pub mod channel;
 pub mod frame;
 pub mod hello;

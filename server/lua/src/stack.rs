@@ -2,7 +2,9 @@
 //!
 //! Invariant: no call here raises a Lua error, which would jump over Rust's destructors. The
 //! allocator never fails while a [`Stack`] exists, tables are accessed raw, and the other causes
-//! are checked first.
+//! are checked first. Luau also raises by itself at 1 GiB for a string, a table and a stack. The
+//! heap's limit is checked before each string and element, so it is reached before the first two.
+//! A large stack gets its room before a native function begins.
 //!
 //! JUSTIFICATION: Luau is a C interface. `mlua` needs unwinding, which the server lacks (ADR 37).
 #![allow(unsafe_code)]
@@ -332,7 +334,7 @@ impl<'a> Stack<'a> {
     fn grow(&mut self, count: At) -> At {
         const STEP: At = 16;
         if self.top + count > self.capacity {
-            // SAFETY: the thread is alive. A frame of ours stays far below the bound of a stack.
+            // SAFETY: the thread is alive. The stack is far below its limit, or has room already.
             unsafe { ffi::lua_rawcheckstack(self.lua, STEP as c_int) };
             self.capacity = self.top + STEP;
         }

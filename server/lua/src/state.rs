@@ -419,6 +419,13 @@ impl State {
                 ffi::LUA_OK => Ending::Returned,
                 _ => Ending::Failed { line: failed_line(coroutine) },
             };
+            if status != ffi::LUA_OK {
+                // The failed frames may fill the stack up to Luau's limit. Keep only the error.
+                let error_count = ffi::lua_gettop(coroutine).min(1);
+                ffi::lua_xmove(coroutine, lua, error_count);
+                ffi::lua_resetthread(coroutine);
+                ffi::lua_xmove(lua, coroutine, error_count);
+            }
             let mut stack = Stack::new(coroutine);
             if status == ffi::LUA_YIELD {
                 stack.push(Value::Bytes(b"attempt to yield across metamethod/C-call boundary"));
@@ -428,10 +435,7 @@ impl State {
             if frame.session.paused_result.is_some() {
                 return Resumed::Paused;
             }
-            match status {
-                ffi::LUA_OK => ffi::lua_settop(coroutine, 0),
-                _ => ffi::lua_resetthread(coroutine),
-            }
+            ffi::lua_settop(coroutine, 0);
             Resumed::Ended(ended)
         }
     }

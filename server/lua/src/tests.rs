@@ -203,3 +203,32 @@ fn top_level_is_not_a_coroutine() {
     let source = "return type(coroutine.running()) .. type(coroutine.wrap(coroutine.running)())";
     assert_eq!(run(&mut Sandbox::default(), source, "").unwrap(), "$9\r\nnilthread\r\n");
 }
+
+/// Each script takes about 850 MB.
+#[test]
+fn stack_at_the_limit_of_luau_causes_an_error() {
+    let common = "local packed, wide = string.rep('\\1', 7000), {}
+        for i = 1, 6000 do wide[i] = i end
+        local depth = 0
+        local function descend(...)
+          depth = depth + 1
+          if depth > 5000 then call(packed) end
+          return 1 + descend(...)
+        end";
+    let mut sandbox = Sandbox::default();
+    let mut reply_to = |call: &str, body: &str| {
+        let source = format!("local call = {call} {common} {body}");
+        let (mut place, mut out) = (start(&mut sandbox, &source, ""), Vec::new());
+        let mut host = Impatient { questions_left: usize::MAX, has_paused: false };
+        let mut reply = Reply::new(&mut out, Protocol::Resp2);
+        while sandbox.resume(&mut place, &mut host, &mut reply) == Pace::Pause {}
+        (0..10_000)
+            .for_each(|_| sandbox.has_garbage().then(|| sandbox.collect_slice()).map_or((), drop));
+        String::from_utf8(out).unwrap()
+    };
+    let caught = reply_to("cmsgpack.unpack", "return select(2, pcall(descend, unpack(wide)))");
+    assert!(caught.contains("stack overflow"), "{caught}");
+    let uncaught = reply_to("type", "return descend(unpack(wide))");
+    assert!(uncaught.starts_with("-") && uncaught.contains("memory"), "{uncaught}");
+    assert_eq!(reply_to("type", "return 1"), ":1\r\n");
+}

@@ -28,6 +28,7 @@ use super::socket::CoreListeners;
 use super::stand_in::{CoreState, Lender, Seat, StandIns};
 use super::timer::{self, Wait};
 use super::token::{Completion, Kind, Token};
+use super::turn_marks::TurnMark;
 use super::wake::Bell;
 
 mod opening;
@@ -47,6 +48,7 @@ pub struct Driver<M: Drives> {
     stand_ins: StandIns,
     /// One for each core.
     seats: Arc<[Seat]>,
+    turn_mark: Arc<TurnMark>,
     core: CoreId,
     shared: Arc<Shared>,
     poll_ns: u64,
@@ -76,7 +78,7 @@ impl<M: Drives> Driver<M> {
         (machine, lender): (M, Option<Lender<M>>),
         mesh: Mesh<M::Message>,
         listeners: CoreListeners,
-        (shared, seats): (Arc<Shared>, Arc<[Seat]>),
+        (shared, seats, turn_mark): (Arc<Shared>, Arc<[Seat]>, Arc<TurnMark>),
         contention: Contention,
     ) -> Result<Self, RuntimeError> {
         let sizes = &config.sizes;
@@ -92,6 +94,7 @@ impl<M: Drives> Driver<M> {
         // are dropped in order: the ring first.
         let buffers =
             unsafe { Buffers::new(&ring, sizes.receive_buffers, sizes.receive_buffer_bytes)? };
+        turn_mark.attach_thread();
         let driver = Self {
             ring,
             buffers,
@@ -103,6 +106,7 @@ impl<M: Drives> Driver<M> {
             lender,
             stand_ins: StandIns::default(),
             seats,
+            turn_mark,
             core,
             poll_ns: u64::from(config.poll_us) * 1_000,
             poll_backoff: Backoff::default(),
@@ -160,8 +164,19 @@ impl<M: Drives> Driver<M> {
     fn turn(&mut self) -> Result<(), RuntimeError> {
         self.wait()?;
         if self.state.last_thread != self.core {
-            self.resume_after_stand_in()?;
+            self.state.move_to_thread(self.core);
+            // A stand-in's outputs are executed before the next turn, which then follows at once.
+            self.settled &= self.state.outputs.is_empty();
         }
+        if self.state.outputs.is_empty() {
+            self.run_machine()?;
+        }
+        self.finish_turn()?;
+        self.turn_mark.end();
+        Ok(())
+    }
+
+    fn run_machine(&mut self) -> Result<(), RuntimeError> {
         // While this thread polled or was preempted, a message may have overtaken a disconnect that
         // the kernel has yet to report. It could hand an element to the client that has left.
         if self.state.machine.has_blocked_clients()
@@ -175,6 +190,7 @@ impl<M: Drives> Driver<M> {
         // request, the message is then delivered no later than the request.
         self.state.mesh.take_cut();
         let now = timer::read_clocks();
+        self.turn_mark.begin(now.mono_ns);
         self.contention.on_turn(now.mono_ns);
         self.state.machine.begin_turn(now, self.state.mesh.waiting());
         self.signal_shutdown()?;
@@ -187,21 +203,9 @@ impl<M: Drives> Driver<M> {
         self.deliver_sent();
         self.deliver_completions()?;
         self.state.deadline_ns = self.state.machine.end_turn(&mut self.state.outputs);
-        self.finish_turn()
+        Ok(())
     }
 
-    /// Executes the outputs that another thread's turn has left, before the next turn begins.
-    #[inline(never)]
-    fn resume_after_stand_in(&mut self) -> Result<(), RuntimeError> {
-        self.state.move_to_thread(self.core);
-        if self.state.outputs.is_empty() {
-            return Ok(());
-        }
-        self.finish_turn()?;
-        self.enter(Wait::No)
-    }
-
-    #[inline(always)]
     fn finish_turn(&mut self) -> Result<(), RuntimeError> {
         if !self.state.outputs.is_empty() {
             self.execute_outputs()?;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base::limits::CORES_MAX;
 use base::machine::audit::AuditQueue;
+use base::machine::busy::BusyNodes;
 use base::machine::host::{ClientCounts, Heap, Host, RestartObstacle, ShouldMove};
 use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
@@ -44,6 +45,7 @@ pub struct Machine {
     node_tls: Option<Arc<NodeTls>>,
     log_device: Option<Arc<Device>>,
     client_counts: Arc<ClientCounts>,
+    busy_nodes: Arc<BusyNodes>,
 }
 
 impl Machine {
@@ -58,6 +60,7 @@ impl Machine {
             audit: None,
             log_device: None,
             client_counts: Arc::default(),
+            busy_nodes: Arc::default(),
         }
     }
 
@@ -67,6 +70,10 @@ impl Machine {
 
     pub fn with_client_counts(self, client_counts: Arc<ClientCounts>) -> Machine {
         Machine { client_counts, ..self }
+    }
+
+    pub fn with_busy_nodes(self, busy_nodes: Arc<BusyNodes>) -> Machine {
+        Machine { busy_nodes, ..self }
     }
 
     pub fn with_tls(self, tls: Option<Arc<Acceptor>>, node_tls: Option<Arc<NodeTls>>) -> Machine {
@@ -166,6 +173,10 @@ impl Host for Machine {
 
     fn client_counts(&self) -> Arc<ClientCounts> {
         Arc::clone(&self.client_counts)
+    }
+
+    fn busy_nodes(&self) -> Arc<BusyNodes> {
+        Arc::clone(&self.busy_nodes)
     }
 
     fn log_device(&self) -> Option<Arc<Device>> {

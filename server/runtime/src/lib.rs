@@ -17,6 +17,7 @@
 //!   connecting to other nodes. `connections`: open connections. [`unix_socket`]: its file.
 //! - `mesh`: messages between cores, hand-over of connections. `wake`: how a sleeping core is
 //!   woken. `stand_in`: how another core runs its turn instead.
+//! - [`turn_marks`]: the current turn of each core, for a watching thread.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
 //! - [`log_output`]: log lines, which can be lost. [`tls`]: a layer between driver and machine.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
@@ -75,6 +76,7 @@ mod timer;
 pub mod tls;
 mod token;
 pub mod topology;
+pub mod turn_marks;
 pub mod unix_socket;
 mod uring;
 mod wake;

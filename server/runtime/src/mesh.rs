@@ -201,6 +201,13 @@ impl<M> Mesh<M> {
         if !self.deferred.is_empty() {
             self.spare.splice(..0, self.deferred.drain(..));
         }
+        if let [envelope] = &self.spare[..]
+            && self.batch.is_empty()
+            && let number = self.counter.sequence_number(&envelope.stamp)
+            && number < end
+        {
+            return self.batch.extend(self.spare.pop().map(|it| (number, it.from, it.packet)));
+        }
         // A stand-in may have left its cut to the owner.
         self.batch.reverse();
         for envelope in self.spare.drain(..) {

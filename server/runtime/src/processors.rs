@@ -1,7 +1,8 @@
-//! CPU affinity: lists the CPUs that this process may use, and pins threads to them.
+//! CPU affinity: lists the CPUs that this process may use, and pins threads to them. Also
+//! reads the CPU time of other threads.
 //!
 //! JUSTIFICATION: `rustix` has masks of 1024 processors at most, and Linux refuses a mask that is
-//! shorter than its own.
+//! shorter than its own. It has no call for the clock of another thread.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -35,6 +36,27 @@ pub(crate) fn restrict_thread(processors: &[usize]) -> io::Result<()> {
     let all = affinity_of(std::process::id() as libc::pid_t)?;
     let wanted: Vec<usize> = all.iter().copied().filter(|it| processors.contains(it)).collect();
     set_affinity(if wanted.is_empty() { &all } else { &wanted })
+}
+
+/// The CPU clock of one thread, which any other thread may read.
+#[derive(Clone, Copy)]
+pub(crate) struct CpuClock(libc::clockid_t);
+
+impl CpuClock {
+    pub fn of_this_thread() -> Option<CpuClock> {
+        let mut clock = 0;
+        // SAFETY: the calling thread exists, and the call writes only to `clock`.
+        let result = unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &mut clock) };
+        (result == 0).then_some(CpuClock(clock))
+    }
+
+    /// `None` once the thread has ended.
+    pub fn read_ns(self) -> Option<u64> {
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: the call writes only to `time`, and refuses a clock that no longer exists.
+        let result = unsafe { libc::clock_gettime(self.0, &mut time) };
+        (result == 0).then(|| time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
+    }
 }
 
 /// 0 stands for the calling thread.

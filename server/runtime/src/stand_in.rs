@@ -12,9 +12,11 @@
 //! indirection for it. Lending it for the duration of a call needs a raw pointer.
 #![allow(unsafe_code)]
 
+use std::cell::UnsafeCell;
 use std::collections::VecDeque;
 use std::ptr::NonNull;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use base::machine::io::{Input, Machine, Output};
 
@@ -60,12 +62,19 @@ pub(crate) trait Sleeper {
 /// The place of a core's state while that core sleeps.
 #[derive(Default)]
 #[repr(align(128))]
-pub(crate) struct Seat(Mutex<Option<Lent>>);
+pub(crate) struct Seat {
+    /// Set while the state is here and unused. Whoever clears it has the state.
+    is_available: AtomicBool,
+    state: UnsafeCell<Option<NonNull<dyn Sleeper + Send>>>,
+    /// Held during a visit, so that an owner that wakes meanwhile can wait without spinning.
+    visitor: Mutex<()>,
+}
 
-struct Lent(NonNull<dyn Sleeper + Send>);
-
-// SAFETY: it stands for a `&mut (dyn Sleeper + Send)`, which is `Send`.
-unsafe impl Send for Lent {}
+// SAFETY: `state` stands for a `&mut (dyn Sleeper + Send)`, which is `Send`. The owner writes it
+// only while no other thread can clear `is_available`, and a visitor reads it only after that.
+unsafe impl Send for Seat {}
+// SAFETY: as above.
+unsafe impl Sync for Seat {}
 
 /// The sleeping cores that one core has sent messages to.
 #[derive(Default)]
@@ -149,37 +158,49 @@ impl<M: Machine> Sleeper for CoreState<M> {
 }
 
 impl Seat {
-    /// Lets other threads use `state` until `sleep` returns. Then waits for the one that does.
+    /// Lets other threads use `state` until `sleep` returns. Then waits for the one that does. Only
+    /// the seat's own core may call this.
+    #[inline]
     pub fn lend<T>(&self, state: &mut (dyn Sleeper + Send + '_), sleep: impl FnOnce() -> T) -> T {
         struct Reclaim<'a>(&'a Seat);
         impl Drop for Reclaim<'_> {
+            #[inline]
             fn drop(&mut self) {
-                *self.0.lock() = None;
+                if !self.0.is_available.swap(false, Ordering::Acquire) {
+                    self.0.reclaim_from_visitor();
+                }
             }
         }
-        // SAFETY: only the lifetime changes. `Reclaim` removes the pointer before the borrow ends,
-        // also after a panic.
-        let pointer = unsafe {
-            std::mem::transmute::<NonNull<dyn Sleeper + Send + '_>, NonNull<dyn Sleeper + Send>>(
-                NonNull::from(state),
-            )
-        };
+        // SAFETY: only the lifetime changes, and `Reclaim` ends all access before the borrow ends,
+        // also after a panic. No visitor can read the cell now, since `is_available` is clear.
+        unsafe {
+            *self.state.get() = Some(std::mem::transmute::<
+                NonNull<dyn Sleeper + Send + '_>,
+                NonNull<dyn Sleeper + Send>,
+            >(NonNull::from(state)));
+        }
         let _reclaim = Reclaim(self);
-        *self.lock() = Some(Lent(pointer));
+        self.is_available.store(true, Ordering::Release);
         sleep()
+    }
+
+    #[cold]
+    fn reclaim_from_visitor(&self) {
+        let _no_visit = self.visitor.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_available.store(false, Ordering::Relaxed);
     }
 
     /// Returns `None` if the state is not here, or if another thread uses it.
     fn visit<T>(&self, visit: impl FnOnce(&mut dyn Sleeper) -> T) -> Option<T> {
-        let mut guard = self.0.try_lock().ok()?;
-        let Lent(pointer) = guard.as_mut()?;
-        // SAFETY: the owner has given up its access in `lend`, and cannot take it back, nor can
-        // another visitor get it, while this thread holds the lock.
-        Some(visit(unsafe { pointer.as_mut() }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Lent>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let _visit = self.visitor.try_lock().ok()?;
+        if !self.is_available.swap(false, Ordering::Acquire) {
+            return None;
+        }
+        // SAFETY: this thread has cleared `is_available`, so the owner is still in `lend`. It stays
+        // there until the flag is set again or the lock is released.
+        let result = unsafe { *self.state.get() }.map(|mut it| visit(unsafe { it.as_mut() }));
+        self.is_available.store(true, Ordering::Release);
+        result
     }
 }
 
@@ -193,6 +214,7 @@ impl StandIns {
     }
 
     /// Publishes a turn's messages, and decides for each sleeping receiver whether it is woken.
+    #[inline]
     pub fn publish<T>(&mut self, shared: &Shared, mesh: &mut Mesh<T>) {
         // Many turns are done sooner in parallel, even after a wake-up.
         let stands_in = self.light_receivers.len() <= STAND_IN_CORES_MAX;

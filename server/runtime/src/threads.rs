@@ -22,6 +22,7 @@ use super::mesh::{self, Mesh};
 use super::shared::{CoreId, Shared};
 use super::socket::{self, Addresses, CoreListeners};
 use super::stand_in::{Lender, Seat};
+use super::turn_marks::{TurnMark, TurnMarks};
 use super::wake::Bell;
 use super::{placement, processors};
 
@@ -46,6 +47,7 @@ pub struct Running {
     addresses: Addresses,
     clients_max: u32,
     shared: Arc<Shared>,
+    turn_marks: Arc<[Arc<TurnMark>]>,
     threads: Vec<JoinHandle<()>>,
     exits: Receiver<(CoreId, Result<(), RuntimeError>)>,
 }
@@ -138,8 +140,14 @@ where
         signals.route_to(&shared);
     }
     let (exit_sender, exits) = channel();
-    let mut running =
-        Running { addresses, clients_max, shared: shared.clone(), threads: Vec::new(), exits };
+    let mut running = Running {
+        addresses,
+        clients_max,
+        shared: shared.clone(),
+        turn_marks: (0..cores).map(|_| Arc::default()).collect(),
+        threads: Vec::new(),
+        exits,
+    };
     let pinned = pinned_cpus(cores, allowed);
     let (ready_sender, ready) = channel();
     let make_machine = Arc::new(make_machine);
@@ -156,7 +164,7 @@ where
             processor: pinned.get(index).copied(),
             mesh,
             listeners,
-            shared: (shared.clone(), seats.clone()),
+            shared: (shared.clone(), seats.clone(), running.turn_marks[index].clone()),
             ready: ready_sender.clone(),
             start_signal: start_receiver,
         };
@@ -205,6 +213,10 @@ impl Running {
 
     pub fn messenger(&self) -> Messenger {
         Messenger(self.shared.clone())
+    }
+
+    pub fn turn_marks(&self) -> TurnMarks {
+        TurnMarks(Arc::downgrade(&self.turn_marks))
     }
 
     /// Asks every core to drain and stop.
@@ -261,7 +273,7 @@ struct CoreThread<T> {
     processor: Option<usize>,
     mesh: Mesh<T>,
     listeners: CoreListeners,
-    shared: (Arc<Shared>, Arc<[Seat]>),
+    shared: (Arc<Shared>, Arc<[Seat]>, Arc<TurnMark>),
     ready: Sender<()>,
     start_signal: Receiver<()>,
 }

@@ -38,6 +38,7 @@ pub enum Wait {
 }
 
 /// The wait up to the earlier of two deadlines.
+#[inline]
 pub fn wait_until(now_ns: u64, deadline_ns: Option<u64>, other_ns: Option<u64>) -> Wait {
     let earliest = match (deadline_ns, other_ns) {
         (Some(a), Some(b)) => Some(a.min(b)),

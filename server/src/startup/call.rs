@@ -1,5 +1,5 @@
-//! An outgoing peer connection, used before joining a cluster. It blocks, with a short timeout. TLS
-//! failures are errors of the kind `InvalidData`.
+//! An outgoing peer connection of a thread other than a core: for joining a cluster, or for a busy
+//! notice. It blocks, with a short timeout. TLS failures are errors of the kind `InvalidData`.
 
 use std::io::{Error, ErrorKind, Read, Result, Write};
 use std::net::{SocketAddr, TcpStream};

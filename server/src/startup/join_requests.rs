@@ -242,11 +242,15 @@ pub fn read_request_as(
 
 /// The greeting of a server that has not joined a cluster yet.
 fn greeting(node: u64, encrypts: bool) -> Result<Greeting, String> {
+    Ok(Greeting { kind: Kind::Token, encrypts, node, to_node: 0, nonce: random_nonce()? })
+}
+
+pub(super) fn random_nonce() -> Result<[u8; 32], String> {
     let mut nonce = [0; 32];
     let (first, second) = nonce.split_at_mut(16);
     first.copy_from_slice(&random()?.to_le_bytes());
     second.copy_from_slice(&random()?.to_le_bytes());
-    Ok(Greeting { kind: Kind::Token, encrypts, node, to_node: 0, nonce })
+    Ok(nonce)
 }
 
 #[doc(hidden)]

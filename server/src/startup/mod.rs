@@ -9,7 +9,7 @@
 //! - `wiped`: detects a cluster member whose directory was emptied.
 //! - `unattended`: records an automatic founding, and sets a removed directory aside.
 //! - `split`: increases the number of shards. `tiering`: value files.
-//! - `access`: token issuers and the audit log.
+//! - `access`: token issuers and the audit log. `watcher`: tells the peers of long turns.
 
 mod access;
 mod banner;
@@ -30,6 +30,7 @@ mod startup_auth;
 mod tiering;
 mod tls;
 mod unattended;
+mod watcher;
 mod wiped;
 
 use std::net::SocketAddr;
@@ -58,6 +59,7 @@ use crate::core::{Core, CoreStart};
 use crate::endpoint::Endpoint;
 use crate::glue::DrivenCore;
 use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
+use crate::machine::busy::BusyNodes;
 use crate::machine::host::{ClientCounts, Host};
 use crate::runtime::config::LogSync;
 use crate::runtime::disk::{DataLock, is_copied, list_segments, remove_file};
@@ -129,7 +131,9 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let _socket_file = open_unix_socket(&config, &listening)?;
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals.clone()) };
     let exit_state = Arc::new(ExitState::default());
-    let starts = prepared.into_starts(&config, seeds, &exit_state, &access, &tls, &client_counts);
+    let (busy_nodes, node_tls) = (Arc::default(), tls.nodes.clone());
+    let shared = (&client_counts, &busy_nodes);
+    let starts = prepared.into_starts(&config, seeds, &exit_state, &access, &tls, shared);
     // A failed start must not leave a journal, which earlier releases refuse.
     let remove_journal = || {
         let cores = lock.as_ref().and_then(|_| core_directories(&config.dir).ok());
@@ -146,6 +150,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     access.warn_of_users(&users);
     tls.run(runtime_config, make, |running| {
         endpoint.iter().for_each(|endpoint| endpoint.attach(running.messenger()));
+        watcher::start(&config, running.turn_marks(), busy_nodes, node_tls);
         banner.announce(running, &config, &users);
         on_ready(running);
     })
@@ -454,7 +459,7 @@ impl InitialState {
         exit_state: &Arc<ExitState>,
         access: &AccessStart,
         tls: &TlsStart,
-        client_counts: &Arc<ClientCounts>,
+        (client_counts, busy_nodes): (&Arc<ClientCounts>, &Arc<BusyNodes>),
     ) -> Vec<CoreStart> {
         let mut peers =
             PersistedPeers::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
@@ -469,6 +474,7 @@ impl InitialState {
             let machine = runtime::host::Machine::new(known_peers.clone(), Arc::clone(exit_state));
             let machine = machine.with_log_device(Arc::clone(&device));
             let machine = machine.with_client_counts(Arc::clone(client_counts));
+            let machine = machine.with_busy_nodes(Arc::clone(busy_nodes));
             Box::new(
                 access.attach_to_host(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()),
             )

@@ -1,7 +1,6 @@
 //! Opens the value files at startup, and checks that the settings fit them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use base::config::Config;
 use base::config::shared::TIERING;
@@ -95,9 +94,7 @@ pub(super) fn share_descriptors(config: &mut Config, total: usize) -> Arc<Client
     let counts = Arc::<ClientCounts>::default();
     if let Some(store) = &config.tiering.store {
         let counts = Arc::clone(&counts);
-        store.share_descriptors(total, move || {
-            counts.served.load(Relaxed) + counts.tunnelled.load(Relaxed)
-        });
+        store.share_descriptors(total, move || counts.descriptors());
     }
     config.limit_clients(total.min(config.tiering.clients_max(config.shards.unwrap_or(0))));
     counts

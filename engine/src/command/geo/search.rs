@@ -66,10 +66,17 @@ fn search(call: &mut Call<'_, '_>, form: Form) -> CommandResult {
         Some((zset, shape)) => {
             let area = Area { center: query.center, shape };
             if zset.len() > call.bound.elements_max {
-                let count_max = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
-                call.bound.admit(
-                    ranks_in(zset, &area).map(|it| it.len()).sum::<usize>().min(count_max),
-                )?;
+                let len = ranks_in(zset, &area).map(|it| it.len()).sum();
+                match query.count.filter(|_| query.any) {
+                    // The search stops at that many matches, but may pass over any number of others.
+                    Some(count) if len > call.bound.elements_max => {
+                        let candidates = ranks_in(zset, &area).flat_map(|ranks| zset.range(ranks));
+                        let is_inside =
+                            |(_, score)| area.distance_m(Point::from_score(score)).is_some();
+                        call.bound.count_matches(len, count, candidates.map(is_inside))?;
+                    }
+                    _ => call.bound.admit(len)?,
+                }
             }
             find(zset, &area, &query)
         }

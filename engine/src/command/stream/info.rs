@@ -20,8 +20,13 @@ pub fn stream(call: &mut Call<'_, '_>) -> CommandResult {
     let stream = call.space.stream(call.args.at(2))?.ok_or(NO_SUCH_KEY)?;
     let (full, reply) = (parse_full(call.args)?, &mut call.reply);
     if let Some(count) = full {
-        let pending: usize = stream.groups().map(|it| it.pending_count().min(count)).sum();
-        call.bound.admit(stream.len().min(count) + pending)?;
+        call.bound.admit(stream.group_count())?;
+        // Each consumer lists its own pending entries too.
+        let listed = |group: &Group| {
+            let lists = 1 + group.consumer_count();
+            lists + group.pending_count().min(count.saturating_mul(lists))
+        };
+        call.bound.admit(stream.len().min(count) + stream.groups().map(listed).sum::<usize>())?;
     }
     reply.map(9 + usize::from(full.is_none()) + stream.idempotence().map_or(0, |_| 6));
     named(reply, "length").count(stream.len());
@@ -101,6 +106,7 @@ fn write_full_group(reply: &mut Reply<'_>, stream: &Stream, group: &Group, count
 
 pub fn groups(call: &mut Call<'_, '_>) -> CommandResult {
     let stream = call.space.stream(call.args.at(2))?.ok_or(NO_SUCH_KEY)?;
+    call.bound.admit(stream.group_count())?;
     write::array(&mut call.reply, stream.groups(), |reply, group| {
         reply.map(6);
         named(reply, "name").bulk(&group.name);
@@ -115,6 +121,7 @@ pub fn consumers(call: &mut Call<'_, '_>) -> CommandResult {
     let now_ms = call.space.now_ms();
     let stream = call.space.stream(call.args.at(2))?.ok_or(NO_SUCH_KEY)?;
     let group = stream.group(call.args.at(3)).ok_or_else(|| no_group(call.args))?;
+    call.bound.admit(group.consumer_count())?;
     write::array(&mut call.reply, group.consumers(), |reply, consumer| {
         reply.map(4);
         named(reply, "name").bulk(&consumer.name);
@@ -134,6 +141,7 @@ pub fn xpending(call: &mut Call<'_, '_>) -> CommandResult {
     let group = call.space.stream(args.at(1))?.and_then(|stream| stream.group(args.at(2)));
     let (group, reply) = (group.ok_or_else(|| no_key_or_group(args))?, &mut call.reply);
     let Some(range) = range else {
+        call.bound.admit(group.consumer_count())?;
         write_summary(reply, group);
         return Ok(());
     };

@@ -4,13 +4,14 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub use engine::defrag::ShouldMove;
 use replication::link::channel::Credential;
 use replication::log::device::Device;
 
 use super::audit::AuditQueue;
+use super::busy::BusyNodes;
 use super::keyring::Keyring;
 use super::known_peers::KnownPeers;
 use super::tls::{TlsSettings, TlsStats};
@@ -69,6 +70,16 @@ pub struct ClientCounts {
     pub served: AtomicUsize,
     /// Those that other nodes proxy.
     pub tunnelled: AtomicUsize,
+    /// The connections by which this node proxies its own clients.
+    pub upstreams: AtomicUsize,
+}
+
+impl ClientCounts {
+    /// The file descriptors that clients take.
+    pub fn descriptors(&self) -> usize {
+        let counts = [&self.served, &self.tunnelled, &self.upstreams];
+        counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+    }
 }
 
 pub trait Host: Send {
@@ -123,6 +134,11 @@ pub trait Host: Send {
 
     /// All cores of a node should share these.
     fn client_counts(&self) -> Arc<ClientCounts> {
+        Arc::default()
+    }
+
+    /// All cores of a node should share these.
+    fn busy_nodes(&self) -> Arc<BusyNodes> {
         Arc::default()
     }
 

@@ -5,9 +5,10 @@
 //! - [`exchange`]: MIGRATE's requests. [`founding`]: a standalone server becomes a cluster.
 //! - [`tls`]: TLS settings and statistics. [`large`]: work for a background thread.
 //! - [`keyring`]: token issuers. [`audit`]: the audit log's queue.
-//! - [`online_split`]: what a node stores about splits.
+//! - [`online_split`]: what a node stores about splits. [`busy`]: long turns.
 
 pub mod audit;
+pub mod busy;
 pub mod exchange;
 pub mod founding;
 pub mod host;

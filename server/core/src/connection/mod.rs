@@ -269,7 +269,13 @@ impl Connection {
     /// Whether a follower stops reading from the leader until this client has read. A subscriber's
     /// output limit applies instead, so that its subscriptions can follow a hand-over at once.
     pub(crate) fn pauses_upstream(&self) -> bool {
-        self.must_read() && !self.subscribed_upstream
+        // A former leader runs no more commands, and may be about to stop. So its last replies are
+        // read at once.
+        let is_draining = || {
+            self.tunnel.as_ref().is_some_and(|tunnel| tunnel.stale_leader_since_ns.is_some())
+                && !replication::fault::ExtraFault::SlowReaderAbandoned.is_injected()
+        };
+        self.must_read() && !self.subscribed_upstream && !is_draining()
     }
 
     /// Whether the client is blocked on another client or node.
@@ -495,6 +501,21 @@ impl Connection {
         self.replies.open(released);
         self.unreleased.retain(|(shard, index)| released(*shard) < *index);
         self.replies.has_held() || !self.unreleased.is_empty()
+    }
+
+    /// Whether a command may still take effect, or has taken effect without its reply being ready.
+    /// Ending the connection's wait does not stop such a command.
+    pub(crate) fn has_running_command(&self) -> bool {
+        let is_running = matches!(
+            self.waiting,
+            Waiting::Script
+                | Waiting::Scatter { .. }
+                | Waiting::Delegation
+                | Waiting::Publishing(_)
+                | Waiting::Answer
+        );
+        self.replies.has_held()
+            || is_running && !replication::fault::ExtraFault::RunningJobDenied.is_injected()
     }
 
     /// Whether each of its commands has been answered, or else has not begun.

@@ -15,11 +15,14 @@ mod polling;
 pub mod system;
 pub mod tokens;
 
+use std::sync::Arc;
+
 use auth::Auth;
 use base::config::Config;
 use base::config::shared::node::NodeSettings;
 use base::directory::orders::{StorageOperation, VerifyOrder};
 use base::directory::public_id;
+use base::machine::busy::BusyNodes;
 use base::machine::host::Host;
 use base::machine::io::{Now, Output};
 use base::machine::large::LargeWork;
@@ -33,6 +36,7 @@ use engine::settings::Settings;
 use lifecycle::Lifecycle;
 use pause::Pause;
 use replication::fault::{Fault, is_injected};
+use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
 use system::SystemCopy;
@@ -88,6 +92,9 @@ pub struct Context {
     pub(crate) has_blocking_clients: bool,
     /// See `Core::disable_ordering`.
     pub(crate) is_ordering_disabled: bool,
+    pub(crate) busy_nodes: Arc<BusyNodes>,
+    /// The descriptors that this node reserves for each of `maxclients`, including tunnels.
+    pub(crate) descriptors_per_client: usize,
 
     #[deprecated = "a core neither reads nor writes this"]
     pub is_spread: bool,
@@ -111,9 +118,28 @@ pub struct Context {
 pub const COORDINATOR: u16 = 0;
 
 impl Context {
-    /// `maxclients`, or fewer if value files need the descriptors.
+    /// `maxclients`, or fewer if tunnels or value files need the descriptors.
     pub(crate) fn clients_max(&self) -> usize {
-        self.config.maxclients.min(self.settings.tiering.clients_max(self.shard_count()))
+        self.config.maxclients.min((self.client_descriptors() / self.descriptors_per_client).max(1))
+    }
+
+    /// The file descriptors that clients and their tunnels may take.
+    pub(crate) fn client_descriptors(&self) -> usize {
+        self.config.clients_possible.min(self.settings.tiering.clients_max(self.shard_count()))
+    }
+
+    /// The nodes that were busy with a long turn within the last election timeout.
+    pub(crate) fn recently_busy_nodes(&self) -> Vec<u64> {
+        match replication::fault::ExtraFault::BusyNoticesIgnored.is_injected() {
+            true => Vec::new(),
+            false => {
+                self.busy_nodes.recently_busy(self.now.mono_ns, self.config.election_timeout_ns())
+            }
+        }
+    }
+
+    pub(crate) fn is_node_busy(&self, node: Option<NodeId>) -> bool {
+        node.is_some_and(|node| self.recently_busy_nodes().contains(&node.0))
     }
 
     #[expect(deprecated)]
@@ -135,6 +161,8 @@ impl Context {
             splits: host.acquaintances().split_history(),
             now: Now::default(),
             rng: Rng::new(seed),
+            busy_nodes: host.busy_nodes(),
+            descriptors_per_client: 1,
             host,
             own_news: Vec::new(),
             last_ticket: 0,

@@ -494,6 +494,10 @@ impl Core {
                     self.checkpoints.request_advance(shard);
                 }
             }
+            InternalMessage::LeaderSilent(silent) => {
+                self.replication.leadership.silent_leader = silent;
+                self.advance_all_tunnels();
+            }
             InternalMessage::JournalDue => self.store.scheduler.request_journal_write(),
             InternalMessage::ForLink(request) => self.scatters.enqueue_link(request),
             InternalMessage::Linked(request, index) => self.on_linked(request, index),
@@ -520,7 +524,12 @@ impl Core {
                 self.replication.handle_join_request(&self.context, &mut self.store, &request);
             self.replication.links.answer(conn, response.encode());
         }
-        let Some(mut incoming) = incoming else { return self.accept_tunnel() };
+        let Some(mut incoming) = incoming else {
+            if let Some(node) = self.replication.links.busy_peer.take() {
+                self.context.busy_nodes.record_notice(node.0, self.context.now.mono_ns);
+            }
+            return self.accept_tunnel();
+        };
         let split_tag = incoming.split_tag;
         while let Some((from, mut message)) = incoming.next_frame() {
             if !split::untag(self, split_tag, from, &mut message) {

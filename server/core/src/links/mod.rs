@@ -48,6 +48,7 @@ use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::Incarnation;
 use replication::link::LinkError;
+use replication::link::busy::decode_notice;
 use replication::link::channel::Fingerprint;
 use replication::link::frame::{FrameReader, Received};
 use replication::link::hello::{DirectoryId, FIRST_BYTES, HELLO_BYTES, Hello, Purpose};
@@ -81,6 +82,8 @@ pub struct Links {
     /// A node of this cluster has more shards than this one.
     pub heard_shards: Option<u16>,
     join_request: Option<(ConnId, JoinRequest)>,
+    /// The peer whose notice of a long turn has just arrived.
+    pub(crate) busy_peer: Option<NodeId>,
     connections: ConnectionTable,
     /// Candidate peer addresses from the configuration and from DNS, and the confirmed ones.
     seed_addresses: Vec<SocketAddr>,
@@ -167,6 +170,7 @@ impl Links {
             told_out: None,
             heard_shards: None,
             join_request: None,
+            busy_peer: None,
             connections: ConnectionTable::default(),
             seed_addresses: Vec::new(),
             resolved_addresses: Vec::new(),
@@ -274,6 +278,10 @@ impl Links {
             return None;
         }
         let prefix = *self.connections.get_mut(conn)?.received.first_chunk::<FIRST_BYTES>()?;
+        if let Some(node) = decode_notice(&prefix) {
+            self.on_busy_notice(conn, NodeId(node));
+            return None;
+        }
         let request = JoinRequest::decode(&prefix);
         if (prefix == ONLY_ASKS || request.is_some())
             && let Some(reason) = self.plaintext_refusal(conn, request.as_ref())

@@ -96,14 +96,18 @@ impl Links {
             &self.last_connection_number.to_le_bytes(),
         ];
         let nonce = key.nonce(&nonce_input.concat());
+        Greeting { to_node, nonce, ..self.blank_greeting() }
+    }
+
+    fn blank_greeting(&self) -> Greeting {
         let kind = if self.identity.keys.is_some() { Kind::Token } else { Kind::HashedId };
-        Greeting {
-            kind,
-            encrypts: self.identity.encrypts,
-            node: self.identity.node.0,
-            to_node,
-            nonce,
-        }
+        let (encrypts, node) = (self.identity.encrypts, self.identity.node.0);
+        Greeting { kind, encrypts, node, to_node: 0, nonce: [0; 32] }
+    }
+
+    /// What another thread needs to prove the token. `None` if no link has needed a proof yet.
+    pub(crate) fn credentials(&self) -> Option<(Greeting, Keys)> {
+        Some((self.blank_greeting(), self.identity.keys.or(self.key_of_hashed_id.map(Keys::from))?))
     }
 
     fn keys(&mut self) -> Keys {

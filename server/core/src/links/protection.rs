@@ -133,6 +133,16 @@ impl Links {
         }
     }
 
+    /// Accepts a notice only from a member that has proven the token over TLS.
+    pub(super) fn on_busy_notice(&mut self, conn: ConnId, node: NodeId) {
+        let has_key =
+            self.channel_of(conn).is_some_and(|it| !it.peer.contradicts(self.pin_of(node)));
+        if has_key && self.proven_key(conn).is_some() && self.peers.contains_key(&node) {
+            self.busy_peer = Some(node);
+        }
+        self.close_connection(conn);
+    }
+
     /// Why a non-member's request on this connection is refused, if it is.
     pub(super) fn plaintext_refusal(
         &mut self,

@@ -5,7 +5,7 @@ use engine::tier::Read;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
-use crate::mesh::lead::{LeaderEpoch, SubscriberStep};
+use crate::mesh::lead::{LeaderEpoch, SilentLeader, SubscriberStep};
 use crate::mesh::routing::delegation::LinkRequest;
 
 pub struct ColdMessage(pub(crate) InternalMessage);
@@ -30,6 +30,8 @@ pub(crate) enum InternalMessage {
     LogCovered(ShardId, Index),
     /// A follower needs a further index of the shard for a checkpoint.
     EntryRequested(u16),
+    /// From the coordinator: the leader that has fallen silent, or `None` once it is heard again.
+    LeaderSilent(Option<SilentLeader>),
     /// To a stand-in: the turn that it has run has left records in the journal for it to write.
     JournalDue,
     /// To the coordinator: an operation that must follow its client's writes to other shards.

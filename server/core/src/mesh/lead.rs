@@ -61,6 +61,13 @@ pub struct Lead {
     pub is_handing_over: bool,
 }
 
+/// A node that has stopped sending while it was the known leader of shard 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SilentLeader {
+    pub(crate) node: NodeId,
+    pub(crate) last_heard_ns: u64,
+}
+
 /// Messages from the coordinator to the other cores. Any core may send `Ended`.
 #[derive(Clone, Debug)]
 pub enum CoordinatorMessage {

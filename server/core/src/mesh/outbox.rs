@@ -128,8 +128,15 @@ impl Outbox {
     }
 
     /// Hands all parcels to the runtime.
-    #[inline(never)]
+    #[inline]
     pub fn flush<L>(&mut self, outputs: &mut Vec<Output<Message, L>>) {
+        if !self.receivers.is_empty() || !self.parcels.is_empty() {
+            self.flush_parcels(outputs);
+        }
+    }
+
+    #[inline(never)]
+    fn flush_parcels<L>(&mut self, outputs: &mut Vec<Output<Message, L>>) {
         while let Some(to) = self.receivers.pop() {
             self.close_parcel(to);
             self.by_core[usize::from(to)].is_receiver = false;

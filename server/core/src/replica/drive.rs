@@ -19,6 +19,7 @@ use super::lead::transitions::advance_replica_state;
 use super::members::Membership;
 use super::replicas::Replicas;
 use super::shard::Replica;
+use super::stall_warnings::excuse_busy_nodes;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::links::Links;
@@ -255,7 +256,7 @@ impl Replication {
             is_raft_stopped(&self.membership, &self.handover, context),
             self.membership.is_removed,
         );
-        let is_steady = self.is_steady(context);
+        let (is_steady, busy_nodes) = (self.is_steady(context), context.recently_busy_nodes());
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
             let (clock, index) = (&self.replicas.clock, usize::from(shard));
@@ -269,7 +270,9 @@ impl Replication {
                 if !is_stopped {
                     this.replicas.clock.applied_tick[index] += 1;
                     match replica.group.leader() {
-                        Some(leader) if !this.links.is_linked(leader) => {
+                        Some(leader)
+                            if leader.0 != context.node.node && !this.links.is_linked(leader) =>
+                        {
                             replica.group.on_leader_unlinked()
                         }
                         Some(leader)
@@ -277,7 +280,7 @@ impl Replication {
                         {
                             replica.group.excuse_leader()
                         }
-                        _ => {}
+                        _ => excuse_busy_nodes(context, &busy_nodes, &mut replica.group),
                     }
                     extend_peer_timeouts(&mut this.links, context, ShardId(shard), replica);
                 }
@@ -300,9 +303,12 @@ impl Replication {
                 self.propose_single_leader();
                 self.colocate_leaders(context, store);
             }
+            self.settle_leadership(context);
             self.propose_due_markers(store);
             self.request_floors(context);
         }
+        self.check_leader_contact(context);
+        self.stall_warnings.publish_audience(&self.links, &self.replicas, context);
         self.spread.has_ticked = true;
         store.shards.has_slot_cursors =
             self.roster().version >= replication::version::Version::ONLINE_SPLITS;
@@ -315,7 +321,10 @@ impl Replication {
     fn is_steady(&self, context: &Context) -> bool {
         let is_role_stable = match self.leadership.serving() {
             Serving::Everything => true,
-            Serving::AsReplica(leader) => leader.is_some_and(|node| self.links.is_linked(node)),
+            Serving::AsReplica(leader) => {
+                !self.leadership.is_in_doubt(leader)
+                    && leader.is_some_and(|node| self.links.is_linked(node))
+            }
             Serving::Waits => false,
         };
         let is_idle = self.handover.is_idle() && !self.catch_up.is_receiving();

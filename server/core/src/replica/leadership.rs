@@ -8,9 +8,9 @@
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 
-use super::lead::{Coordinator, LastReport, Serving};
+use super::lead::{Coordinator, LastReport, LeaderContact, Serving, Settling};
 use crate::context::Context;
-use crate::mesh::lead::{Lead, LeaderEpoch};
+use crate::mesh::lead::{Lead, LeaderEpoch, SilentLeader};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -41,6 +41,10 @@ pub struct Leadership {
     serving: Serving,
     /// The leader, as the coordinator has announced it.
     pub(super) leader_view: Lead,
+    /// The present or a former leader that no longer sends, as the coordinator has announced it.
+    pub(crate) silent_leader: Option<SilentLeader>,
+    pub(super) contact: LeaderContact,
+    pub(super) settling: Settling,
 
     // The leader epoch, which the cores of a single leader enter and leave together (ADR 16).
     pub(super) epoch: LeaderEpoch,
@@ -111,6 +115,12 @@ impl Leadership {
             Serving::Everything => Some(NodeId(context.node.node)),
             Serving::Waits => self.leader_view.leader,
         }
+    }
+
+    /// Whether a leader is unknown, or has fallen silent.
+    #[inline]
+    pub(crate) fn is_in_doubt(&self, leader: Option<NodeId>) -> bool {
+        leader.is_none_or(|leader| self.silent_leader.is_some_and(|it| it.node == leader))
     }
 
     /// A core's work on another core's shard is valid only if both are in the same epoch.

@@ -158,7 +158,11 @@ impl Replication {
         // An election in the first shard may outlast the leases, and should move no other leader.
         let is_long_expired =
             self.spread.time_without_lease_ns(context) > Some(lease_duration_ns(context));
-        self.set_isolated(self.leadership.mode() == Mode::PerShard && is_long_expired);
+        self.set_isolated(
+            self.leadership.mode() == Mode::PerShard
+                && is_long_expired
+                && !context.is_node_busy(self.leadership.leader(context)),
+        );
         Freshness { is_behind: self.system.partial.0 != 0, ..self.system.freshness }
     }
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use base::limits::APPLIED_BYTES_PER_TURN_MAX;
 use bytes::Bytes;
 use engine::effect::apply::apply_batch;
+use engine::effect::apply::implied_elements;
 use engine::keyspace::Shard;
 use engine::tier::Residency;
-use engine::types::series::rewrite_elements;
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_injected};
 use replication::group::payload::{content, decided, to_record};
@@ -163,7 +163,7 @@ impl Replicas {
             let effects = effects_of(next, shard).unwrap_or_default();
             let is_long = context.is_large_entry(effects);
             let data = store.shards.get(position).filter(|_| !is_long);
-            let rewritten = data.map_or(0, |data| rewrite_elements(data, effects));
+            let rewritten = data.map_or(0, |data| implied_elements(data, effects));
             let is_large = is_long || context.is_large_work(rewritten);
             let residency = if store.shards.may_have_cold_values && !is_large {
                 load_values(context, store, shard, replica)

@@ -13,7 +13,7 @@ use mlua_sys as ffi;
 
 use super::{Exit, Frame, Native, Running, Shared};
 use crate::host::Pace;
-use crate::limits::BYTES_PER_TICK;
+use crate::limits::{BYTES_PER_TICK, NATIVE_SLOTS_MAX, SAFE_HEAP_BYTES_MAX};
 use crate::stack::{Stack, Value};
 use crate::wording;
 
@@ -105,6 +105,14 @@ pub(super) unsafe extern "C-unwind" fn call_native(lua: *mut ffi::lua_State) -> 
         let shared = &*(*ffi::lua_callbacks(lua)).userdata.cast::<Shared>();
         let row = ffi::lua_tolightuserdata(lua, ffi::lua_upvalueindex(1));
         let (name, native) = *row.cast::<(&'static CStr, Native)>();
+        // A native cannot survive an error, so a stack near Luau's limit must grow beforehand.
+        if shared.used_bytes.get() > SAFE_HEAP_BYTES_MAX
+            && ffi::lua_checkstack(lua, NATIVE_SLOTS_MAX as c_int) == 0
+        {
+            ffi::lua_settop(lua, 0);
+            ffi::lua_pushstring_(lua, c"stack overflow".as_ptr());
+            ffi::lua_error(lua);
+        }
         assert!(shared.in_lua.replace(false), "only scripts call the libraries");
         let Running { thread, session, host } = shared.running.get().expect("in Lua").as_mut();
         let can_yield = *thread == lua && ffi::lua_isyieldable(lua) != 0;

@@ -20,10 +20,11 @@ impl<M: Drives> Driver<M> {
             return self.enter(Wait::No);
         }
         if self.poll_ns > 0 || !self.contention.is_shared() {
-            if self.poll()? {
-                return Ok(());
+            match self.poll()? {
+                Some(true) => return Ok(()),
+                Some(false) => wait = self.choose_wait(),
+                None => {}
             }
-            wait = self.choose_wait();
         }
         if self.shared.bells.len() == 1 {
             return self.enter(wait);
@@ -73,24 +74,21 @@ impl<M: Drives> Driver<M> {
         if !self.settled || busy {
             return Wait::No;
         }
-        let mut next_retry_ns =
-            [self.listeners.retry_ns(), self.jobs.retry_ns()].into_iter().flatten().min();
-        if self.state.deadline_ns.is_none()
-            && next_retry_ns.is_none()
-            && !self.state.mesh.has_waiting()
-        {
-            return Wait::Forever;
+        let retries_ns = [self.listeners.retry_ns(), self.jobs.retry_ns()];
+        let has_waiting = self.state.mesh.has_waiting();
+        if retries_ns == [None; 2] && !has_waiting {
+            let until = |at_ns| timer::wait_until(timer::monotonic_ns(), Some(at_ns), None);
+            return self.state.deadline_ns.map_or(Wait::Forever, until);
         }
         let now_ns = timer::monotonic_ns();
-        if self.state.mesh.has_waiting() {
-            let retry_ns = now_ns + OUTBOX_RETRY_NS;
-            next_retry_ns = Some(next_retry_ns.map_or(retry_ns, |at| at.min(retry_ns)));
-        }
+        let outbox_retry_ns = has_waiting.then_some(now_ns + OUTBOX_RETRY_NS);
+        let next_retry_ns = retries_ns.into_iter().flatten().chain(outbox_retry_ns).min();
         timer::wait_until(now_ns, self.state.deadline_ns, next_retry_ns)
     }
 
-    /// Polls if the machine expects an event soon, or `poll-us` is set. Returns whether one came.
-    fn poll(&mut self) -> Result<bool, RuntimeError> {
+    /// Polls if the machine expects an event soon, or `poll-us` is set. Returns whether one came,
+    /// or `None` if this core has not polled.
+    fn poll(&mut self) -> Result<Option<bool>, RuntimeError> {
         let machine = &self.state.machine;
         let is_awaited = machine.awaits_prompt_event() && self.poll_backoff.takes_turn();
         let mut limit_ns = match self.poll_ns {
@@ -101,13 +99,13 @@ impl<M: Drives> Driver<M> {
             limit_ns = limit_ns.max(until_ns.saturating_sub(timer::monotonic_ns()));
         }
         if limit_ns == 0 {
-            return Ok(false);
+            return Ok(None);
         }
         let has_work = self.busy_poll(limit_ns)?;
         if is_awaited {
             self.poll_backoff.record(has_work);
         }
-        Ok(has_work)
+        Ok(Some(has_work))
     }
 
     /// Spins for work. `true` if there is some, or the machine's deadline has passed.

@@ -64,7 +64,6 @@ pub struct Client {
     /// Operations answered so far, for detecting timeouts.
     pub answers: u64,
     /// If set, replies are kept here for a test to read, and nothing else checks them.
-    #[cfg(test)]
     pub(super) transcript: Option<Vec<u8>>,
 }
 

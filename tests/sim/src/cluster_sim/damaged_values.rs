@@ -84,3 +84,34 @@ fn follower_with_skipped_edits_is_repaired_before_it_leads() {
         ExtraFault::StaleValueLed.plant_in(|| on_seeds(SEEDS, damaged_follower_is_elected));
     assert!(result.as_ref().is_err_and(|it| it.contains("IOERR")), "{result:?}");
 }
+
+/// Only the damaged node has the last entry of shard 0, so it wins that shard. Its damaged value is
+/// in the other shard.
+fn damaged_node_wins_the_first_shard(seed: u64) -> Result<(), String> {
+    let mut world = cold_cluster(2 * seed + 1)?;
+    let first = leader(&world);
+    let (damaged, lagging) = (others(first)[0], others(first)[1]);
+    let writer = world.open_client(first);
+    world.run_ok(writer, "SET a old")?;
+    world.pass_time(1_000 * MS)?;
+    damage(&mut world, damaged);
+    world.cut_off(lagging);
+    world.run_command(writer, "APPEND a er")?;
+    world.run_ok(writer, "SET b new")?;
+    world.machines[first].is_lost = true;
+    world.stop(first, false, 1);
+    world.check_lasting_fault(&[], None, 0)?;
+    let reader = world.open_client(damaged);
+    match world.run_command(reader, "GET a")? {
+        Reply::Bulk(text) if text == b"older" => Ok(()),
+        other => Err(format!("GET is answered with {other:?}")),
+    }
+}
+
+#[test]
+fn node_that_cannot_repair_a_shard_gives_way() {
+    let run = || on_seeds(SEEDS, damaged_node_wins_the_first_shard);
+    run().unwrap();
+    let result = ExtraFault::NeverGivesWay.plant_in(run);
+    assert!(result.as_ref().is_err_and(|it| it.contains("served no write")), "{result:?}");
+}

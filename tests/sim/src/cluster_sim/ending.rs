@@ -138,8 +138,6 @@ impl World {
 
     /// Checks that every member answers requests promptly.
     fn check_prompt_replies(&mut self) -> Result<(), String> {
-        // A follower that still awaits a checkpoint delays its readers, as documented.
-        self.run_until(SETTLE_NS_MAX, "a healthy cluster", World::are_replicas_equal)?;
         self.history.note(self.now_ns, || "all is to be answered".into());
         let since_ns = self.now_ns + 1;
         self.patient = true;

@@ -215,6 +215,7 @@ impl World {
         let target = &mut self.machines[machine];
         if in_turn {
             target.stops_in_turn_ns = for_ns;
+            target.is_next_pause_busy = for_ns.is_multiple_of(2);
             // Otherwise the resumed turn would also read the peers' messages.
             if self.rng.below(2) == 0 {
                 self.isolate(machine);

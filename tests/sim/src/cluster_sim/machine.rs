@@ -68,6 +68,10 @@ pub struct Machine {
     pub paused_until_ns: u64,
     /// The next turn of any core pauses this long after reading the clock.
     pub stops_in_turn_ns: u64,
+    /// During that pause the core uses its processor, as in a long command.
+    pub(super) is_next_pause_busy: bool,
+    /// By core: a long turn in progress.
+    pub(super) long_turns: BTreeMap<u16, super::long_turns::LongTurn>,
     /// By core: whether it is paused within a turn.
     pub in_turn: Vec<bool>,
     /// By shard: the boot count and index at which its digest was last compared.
@@ -147,6 +151,8 @@ impl Machine {
             turns: Vec::new(),
             paused_until_ns: 0,
             stops_in_turn_ns: 0,
+            is_next_pause_busy: false,
+            long_turns: BTreeMap::new(),
             in_turn: Vec::new(),
             compared: vec![(0, 0); shards],
             voids: vec![0; shards],
@@ -319,6 +325,8 @@ impl Machine {
         self.state = State::Down(Box::new(disk));
         self.paused_until_ns = 0;
         self.stops_in_turn_ns = 0;
+        self.is_next_pause_busy = false;
+        self.long_turns.clear();
         self.deaf_when_handing_over = false;
         self.told_to_stop = false;
         self.disk_fails = false;
@@ -491,6 +499,12 @@ impl Machine {
     pub fn wire_of(&self, conn: ConnId) -> Option<u64> {
         let slot = self.slots.get(conn.index as usize)?;
         slot.wire.filter(|_| slot.generation == conn.generation)
+    }
+
+    /// The sockets that the node has open.
+    #[cfg(test)]
+    pub(super) fn open_sockets(&self) -> usize {
+        self.slots.iter().filter(|slot| slot.wire.is_some()).count()
     }
 
     pub fn free_slot(&mut self, conn: ConnId) {

@@ -6,6 +6,7 @@
 //! - [`world`]: the event loop; [`network`] and [`nodes`]: its events. [`ending`]: final checks.
 //! - [`faults`]: fault injection. [`rot`]: bit rot. [`spoiling`]: checkpoint I/O errors.
 //!   [`clocks`]: clock jumps. [`pins`]: lost node keys. [`wipes`]: lost data directories.
+//! - `long_turns`: busy cores. `lasting_faults`: progress while links stay cut.
 //! - [`healing`]: a lost node is replaced without an operator.
 //! - Operator actions: [`timeouts`] (election timeout), [`members`], [`upgrades`], [`lone`]
 //!   (standalone to cluster), [`spread`] (per-shard leaders), [`split`] (more shards).
@@ -45,7 +46,9 @@ pub mod growth;
 pub mod healing;
 pub mod history;
 pub mod holders;
+mod lasting_faults;
 pub mod lone;
+mod long_turns;
 pub mod machine;
 pub mod members;
 pub mod network;
@@ -59,6 +62,7 @@ pub mod probes;
 pub mod register;
 pub mod rights;
 pub mod rot;
+mod scripted;
 mod searches;
 mod sessions;
 mod shared_clients;
@@ -89,8 +93,6 @@ mod hangs;
 mod joins;
 #[cfg(test)]
 mod pauses;
-#[cfg(test)]
-mod scripted;
 #[cfg(test)]
 mod stops;
 #[cfg(test)]

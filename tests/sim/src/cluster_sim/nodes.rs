@@ -130,6 +130,7 @@ impl World {
         let pause_ns = std::mem::take(&mut host.stops_in_turn_ns);
         if pause_ns > 0 {
             host.in_turn[core_index] = true;
+            let pause_ns = self.begin_pause((machine, core), pause_ns);
             self.after(pause_ns, Event::Rest { machine, core, start, began_ns });
             return Ok(());
         }
@@ -143,11 +144,15 @@ impl World {
         start: u32,
         began_ns: u64,
     ) -> Result<(), String> {
-        let host = &mut self.machines[machine];
+        let host = &self.machines[machine];
         if host.start != start || !host.is_up() {
             return Ok(());
         }
-        host.in_turn[usize::from(core)] = false;
+        if let Some(pause_ns) = self.watch_long_turn((machine, core), began_ns) {
+            self.after(pause_ns, Event::Rest { machine, core, start, began_ns });
+            return Ok(());
+        }
+        self.machines[machine].in_turn[usize::from(core)] = false;
         self.turn((machine, core), began_ns)?;
         self.schedule_soon(machine, core);
         Ok(())

@@ -1,32 +1,26 @@
-//! A fault-free cluster, and clients whose commands and replies a test writes and reads as text.
+//! Clients whose commands and replies are written and read as text, and a fault-free cluster for
+//! tests.
 
 use harness::client::encode;
 
-use super::bounds::MS;
 use super::client::Client;
-use super::plan::Plan;
-use super::tests::plan;
 use super::wires::End;
 use super::world::World;
+#[cfg(test)]
+use super::{bounds::MS, plan::Plan, tests::plan};
 use crate::sim::client::{Reply, parse};
 use crate::sim::node::QueuedInput;
 
+#[cfg(test)]
 pub const TIMEOUT_NS: u64 = 20_000 * MS;
 
 /// Three nodes with one shard and one core, without random clients or faults.
+#[cfg(test)]
 pub fn quiet_plan(seed: u64) -> Plan {
     Plan { nodes: 3, shards: 1, cores: 1, clients: 0, operations: 0, kinds: 0, ..plan(seed) }
 }
 
 impl World {
-    /// A cluster whose first election is over.
-    pub(super) fn with_leader(plan: Plan) -> Result<World, String> {
-        let mut world = World::new(plan)?;
-        world.run_until(TIMEOUT_NS, "a leader", |world| world.newest_leader().is_some())?;
-        world.pass_time(4 * plan.election_timeout_ms * MS)?;
-        Ok(world)
-    }
-
     /// Lets exactly this time pass.
     pub(super) fn pass_time(&mut self, ns: u64) -> Result<(), String> {
         self.run_to(self.now_ns + ns)
@@ -52,17 +46,34 @@ impl World {
         Ok(())
     }
 
+    /// The client's next reply, if it has arrived.
+    pub(super) fn take_reply(&mut self, client: usize) -> Result<Option<Reply>, String> {
+        let transcript = self.clients[client].transcript.as_mut();
+        let transcript = transcript.expect("`open_client` made the client");
+        let Some((reply, len)) = parse(transcript)? else { return Ok(None) };
+        transcript.drain(..len);
+        Ok(Some(reply))
+    }
+}
+
+#[cfg(test)]
+impl World {
+    /// A cluster whose first election is over.
+    pub(super) fn with_leader(plan: Plan) -> Result<World, String> {
+        let mut world = World::new(plan)?;
+        world.run_until(TIMEOUT_NS, "a leader", |world| world.newest_leader().is_some())?;
+        world.pass_time(4 * plan.election_timeout_ms * MS)?;
+        Ok(world)
+    }
+
     /// Waits for the client's next reply.
     pub(super) fn next_reply(&mut self, client: usize) -> Result<Reply, String> {
         let until_ns = self.now_ns + TIMEOUT_NS;
         loop {
-            let state = &mut self.clients[client];
-            let transcript = state.transcript.as_mut().expect("`open_client` made the client");
-            if let Some((reply, len)) = parse(transcript)? {
-                transcript.drain(..len);
+            if let Some(reply) = self.take_reply(client)? {
                 return Ok(reply);
             }
-            if state.wire.is_none() {
+            if self.clients[client].wire.is_none() {
                 return Err(format!("client {client} is disconnected"));
             }
             if self.now_ns > until_ns {
@@ -98,6 +109,7 @@ impl World {
 }
 
 /// Runs a scenario on the first `count` seeds.
+#[cfg(test)]
 pub fn on_seeds(count: u64, scenario: fn(u64) -> Result<(), String>) -> Result<(), String> {
     (0..count).try_for_each(|seed| scenario(seed).map_err(|error| format!("seed {seed}: {error}")))
 }

@@ -32,6 +32,9 @@ pub const PORT_STEP: u16 = 100;
 impl World {
     pub fn client_step(&mut self, client: usize) {
         let state = &self.clients[client];
+        if state.transcript.is_some() {
+            return;
+        }
         if state.actor.is_some() {
             return self.actor_step(client);
         }
@@ -379,7 +382,6 @@ impl World {
             self.outcome.digest =
                 (self.outcome.digest ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
         }
-        #[cfg(test)]
         if let Some(transcript) = &mut self.clients[client].transcript {
             transcript.extend_from_slice(bytes);
             return Ok(());

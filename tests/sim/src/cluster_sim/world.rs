@@ -207,7 +207,8 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     }
     let mut world = World::new(plan)?;
     world.live()?;
-    world.audit_chains().map(|()| world.outcome)
+    world.audit_chains()?;
+    world.check_random_lasting_fault().map(|()| world.outcome)
 }
 
 impl World {

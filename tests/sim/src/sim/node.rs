@@ -3,7 +3,7 @@
 mod completion;
 mod reply_ages;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -20,6 +20,7 @@ use replication::log::device::Device;
 use server::config::Config;
 use server::core::Core;
 use server::core::view::Inspection;
+use server::machine::busy::BusyNodes;
 use server::machine::founding::GrowthOrder;
 use server::machine::host::{ClientCounts, Host};
 use server::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
@@ -60,6 +61,7 @@ struct SimHost {
     credential: Option<Credential>,
     device: Option<Arc<Device>>,
     client_counts: Arc<ClientCounts>,
+    busy_nodes: Arc<BusyNodes>,
 }
 
 impl Host for SimHost {
@@ -96,6 +98,10 @@ impl Host for SimHost {
 
     fn client_counts(&self) -> Arc<ClientCounts> {
         Arc::clone(&self.client_counts)
+    }
+
+    fn busy_nodes(&self) -> Arc<BusyNodes> {
+        Arc::clone(&self.busy_nodes)
     }
 
     fn log_device(&self) -> Option<Arc<Device>> {
@@ -228,6 +234,9 @@ pub struct Node {
     holders: Holders,
     moved: MovedSockets,
     pub(crate) reply_ages: ReplyAges,
+    pub(crate) busy_nodes: Arc<BusyNodes>,
+    /// The connections that carry a proxied client. TCP never gives up on their data.
+    pub(crate) tunnels: BTreeSet<ConnId>,
     pub disk: Disk,
     /// The backlog behind full inter-core rings that is reported to each core.
     pub mesh_waiting: u32,
@@ -271,7 +280,8 @@ impl Node {
         world: (TurnClock, Known, Option<Credential>),
         has_peers: bool,
     ) -> Result<Node, Box<RefusedStart>> {
-        match Node::recover(config, &mut disk, rng, world) {
+        let busy_nodes = Arc::default();
+        match Node::recover(config, &mut disk, rng, world, &busy_nodes) {
             Ok((sim_cores, keys)) => {
                 let (mesh_waiting, wall_ahead_ms, hosts) = (0, 0, Hosts::default());
                 let mut holders = Holders::default();
@@ -280,6 +290,8 @@ impl Node {
                     holders,
                     moved: MovedSockets::default(),
                     reply_ages: ReplyAges::default(),
+                    busy_nodes,
+                    tunnels: BTreeSet::new(),
                     cores: sim_cores,
                     keys,
                     disk,
@@ -298,6 +310,7 @@ impl Node {
         disk: &mut Disk,
         rng: &mut Rng,
         (clock, peers, credential): (TurnClock, Known, Option<Credential>),
+        busy_nodes: &Arc<BusyNodes>,
     ) -> Result<(Vec<SimCore>, Option<Keys>), String> {
         let hasher = Hasher64::new(std::array::from_fn(|_| rng.next_u64()));
         let config = &crate::tiering::configure(config, disk, rng)?;
@@ -312,7 +325,17 @@ impl Node {
             let (clock, peers) = (clock.clone(), peers.clone());
             let (available, reach) = (disk.available.clone(), disk.reach.clone());
             let (device, client_counts) = (device.clone(), Arc::clone(&client_counts));
-            Box::new(SimHost { clock, peers, available, reach, credential, device, client_counts })
+            let busy_nodes = Arc::clone(busy_nodes);
+            Box::new(SimHost {
+                clock,
+                peers,
+                available,
+                reach,
+                credential,
+                device,
+                client_counts,
+                busy_nodes,
+            })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
         let sim_core = |core| SimCore {
@@ -445,6 +468,7 @@ impl Node {
             }
             Output::Close { conn } => {
                 self.moved.on_closed(conn);
+                self.tunnels.remove(&conn);
                 Some(Effect::Close(conn))
             }
             Output::EndSend { conn } => Some(Effect::EndSend(conn)),
@@ -479,8 +503,12 @@ impl Node {
                     .for_each(|it| it.watch(core, &operation, &mut self.disk.labels));
                 Some(Effect::Disk(self.disk.start(core, operation)))
             }
+            Output::AllowBackpressure { conn } => {
+                self.tunnels.insert(conn);
+                None
+            }
             // Simulated clients are never idle that long.
-            Output::AllowBackpressure { .. } | Output::Keepalive { .. } => None,
+            Output::Keepalive { .. } => None,
             // Nobody connects to a node before it has welcomed them.
             Output::ListenToNodes { .. } => None,
             Output::Fail(message) => Some(Effect::Fail(message)),

@@ -234,7 +234,15 @@ impl CatchUp {
                 && leader.is_some_and(|leader| leader != receiving.from)
                 && !is_injected(Fault::AbandonedAwaited);
             let has_timed_out = now_ns > receiving.last_received_ns + TRANSFER_SILENCE_NS;
-            if is_abandoned || has_timed_out || takes_rare_path(Point::ReceivingGivenUp) {
+            // The replica has caught up from the log instead, so no further chunk will come.
+            let is_needless = receiving.shard == shard
+                && receiving.from.0 != context.node.node
+                && replica.applied >= receiving.index;
+            if is_abandoned
+                || is_needless
+                || has_timed_out
+                || takes_rare_path(Point::ReceivingGivenUp)
+            {
                 receiving.step = Step::Remove;
                 self.submit_receive_step(context);
             }

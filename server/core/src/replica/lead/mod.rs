@@ -6,14 +6,17 @@
 //!   leadership.
 //! - [`serving`]: what clients may do. [`handover`]: planned failover. [`stopping`]: shutdown.
 //! - `barrier`: pauses clients. `subscribers`: a new leader waits for its predecessor's.
+//! - `settling`: a node that cannot get all shards gives way. `contact`: a silent leader.
 //! - [`growth`]: a standalone server becomes a one-node cluster.
 
 pub mod aside;
 pub(crate) mod barrier;
+mod contact;
 pub mod coordinator;
 pub mod growth;
 pub mod handover;
 pub mod serving;
+mod settling;
 mod shard_handover;
 pub mod single_leader;
 pub mod stopping;
@@ -28,7 +31,7 @@ use replication::ids::{Index, Term};
 
 use self::barrier::{Barrier, Reason};
 use crate::mesh::growth::IdleReport;
-use crate::mesh::lead::{CoreStatus, Drained, LeaderEpoch};
+use crate::mesh::lead::{CoreStatus, Drained, LeaderEpoch, SilentLeader};
 use crate::mesh::routing::fan_out::Requester;
 
 /// What this node may do for clients at the moment.
@@ -62,6 +65,12 @@ impl Coordinator {
         self.statuses.iter().all(|status| status.as_ref().is_some_and(&predicate))
     }
 
+    /// The cores that have reported that they do not lead all their shards.
+    fn cores_without_their_shards(&self) -> Vec<u16> {
+        let statuses = self.statuses.iter().flatten();
+        statuses.filter(|status| status.ready.is_none()).map(|status| status.from).collect()
+    }
+
     /// The earliest lease expiry of the other cores in this epoch.
     pub fn others_leased_until_ns(&self, epoch: LeaderEpoch) -> u64 {
         let lease_of = |status: &Option<CoreStatus>| match status {
@@ -70,6 +79,28 @@ impl Coordinator {
         };
         self.statuses.iter().skip(1).map(lease_of).min().unwrap_or(u64::MAX)
     }
+}
+
+/// The coordinator's contact with the leader of shard 0, if that is another node.
+#[derive(Default)]
+pub(super) struct LeaderContact {
+    leader: Option<NodeId>,
+    last_heard_ns: u64,
+    /// What the cores were last told.
+    announced: Option<SilentLeader>,
+}
+
+/// How long this core has waited for one node to lead all shards.
+#[derive(Default)]
+pub(super) struct Settling {
+    /// This node has led shard 0 for so many ticks without serving.
+    elected_ticks: u64,
+    /// That has taken too long, so clients are treated as if there were no leader.
+    is_overdue: bool,
+    leaderless_ticks: u64,
+    /// How often this node has recently given way, and when it last did.
+    failure_count: u32,
+    gave_way_ns: u64,
 }
 
 /// A core's last status report to the coordinator.

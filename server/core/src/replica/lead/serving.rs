@@ -48,6 +48,9 @@ impl Replication {
         match leader_view.leader {
             _ if first_shard_state == Some(LocalLeadState::Serves) => Serving::Everything,
             _ if first_shard_state == Some(LocalLeadState::Holds) => Serving::Waits,
+            _ if leader_view.is_own && self.leadership.settling.is_overdue => {
+                Serving::AsReplica(None)
+            }
             _ if leader_view.is_own => Serving::Waits,
             None if self.handover.awaits_leader() => Serving::Waits,
             leader => Serving::AsReplica(leader),

@@ -277,7 +277,7 @@ pub(crate) fn advance_replica_state(
                 shard = shard.0,
                 "stepping down: damaged values must first be repaired by another leader"
             );
-            replica.group.resign();
+            replica.group.stand_aside();
             true
         }
         // Check the term: entries appended by another leader were not executed here.

@@ -55,8 +55,8 @@ impl Replication {
         // entries in flight.
         let delay_ns =
             if self.leadership.serving() == Serving::Everything { FULL_NS_MIN } else { 0 };
-        let is_out_of_space = log.is_gone() || log.lack() == Some(Shortage::Space);
-        fitness.full_since_ns = is_out_of_space.then(|| fitness.full_since_ns.unwrap_or(now_ns));
+        let cannot_grow = log.is_gone() || log.lack().is_some();
+        fitness.full_since_ns = cannot_grow.then(|| fitness.full_since_ns.unwrap_or(now_ns));
         let is_full = fitness.full_since_ns.is_some_and(|since_ns| now_ns >= since_ns + delay_ns);
         let report = DiskReport { is_full, latency_us: fitness.meter.latency_us(now_ns) };
         if report != std::mem::replace(&mut fitness.reported, report) {

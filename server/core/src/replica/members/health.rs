@@ -187,7 +187,9 @@ impl Replica {
         let has_applied = |index: Index| is_loaded && self.applied >= index;
         let (index, since_ns) = *self.lag.target.get_or_insert((leader_commit, now_ns));
         if has_applied(index) {
-            self.lag.is_caught_up |= now_ns <= since_ns + CAUGHT_UP_NS_MAX;
+            // With a long election timeout, an idle core takes its samples seconds apart.
+            self.lag.is_caught_up |=
+                has_applied(leader_commit) || now_ns <= since_ns + CAUGHT_UP_NS_MAX;
             self.lag.target = Some((leader_commit, now_ns));
         } else if now_ns > since_ns + FALLEN_BEHIND_NS {
             self.lag.is_caught_up = false;

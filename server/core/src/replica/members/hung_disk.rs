@@ -3,7 +3,7 @@
 //! nodes can continue. Each core watches its own log.
 
 use base::limits::DISK_LOOKS_MAX;
-use replication::group::Role;
+use replication::group::{NodeId, Role};
 use replication::log::LogWriter;
 
 use super::DiskWatchdog;
@@ -16,7 +16,14 @@ impl Replication {
     /// Periodically checks that pending log writes make progress.
     pub(crate) fn check_disk_progress(&mut self, context: &Context, store: &Store) {
         let Some(log) = &store.log else { return };
-        let (progress, is_waiting) = ((log.durable(), log.ended_writes()), has_pending_writes(log));
+        // A hand-over would wait for records that lack space or a descriptor, and so never end.
+        let is_stranded = log.lack().is_some()
+            && log.appended() > log.durable()
+            && self.leadership.leads()
+            && self.membership.demotion_reason(NodeId(context.node.node)).is_some();
+        let ended_writes = if is_stranded { 0 } else { log.ended_writes() };
+        let progress = (log.durable(), ended_writes);
+        let is_waiting = has_pending_writes(log) || is_stranded;
         let watchdog = &mut self.membership.disk_watchdog;
         if !is_waiting || progress != watchdog.last_progress {
             let previous = std::mem::replace(
@@ -37,6 +44,7 @@ impl Replication {
             tracing::error!(
                 core = context.id,
                 %directory,
+                shortage = log.lack().map(tracing::field::debug),
                 "disk I/O stalled: writes are blocked, and leadership moves to another node if \
                  possible. Check the disk"
             );

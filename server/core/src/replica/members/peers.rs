@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use base::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
 use base::machine::founding::FOUNDER_DIAL_INTERVAL_NS;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::roster::{Duty, Roster, RosterEntry};
 use replication::group::{LogLoss, NodeId};
 use replication::ids::ShardId;
@@ -55,6 +55,7 @@ impl Replication {
         if let Some(roster) = first_roster.or_else(|| configured_roster(context)) {
             self.membership.apply_configured_addresses(&mut self.links, context, &roster);
             self.membership.view.peers = self.membership.effective_addresses(&roster.nodes);
+            reserve_descriptors(context, &roster);
             self.membership.view.roster = roster;
         }
         init_required_version(&mut self.links, &self.replicas);
@@ -164,6 +165,7 @@ impl Replication {
         self.links.require(view.roster.version);
         self.links.set_pins(&view.roster);
         self.links.set_looked_up(view.resolved_addresses.clone());
+        reserve_descriptors(context, &view.roster);
         self.spread.is_configured = view.roster.layout.is_spread();
         self.spread.leaders_changed = true;
         self.membership.view = view;
@@ -468,6 +470,26 @@ pub(crate) fn awaited_founder(
 && context.config.join.is_none()
 && !is_injected(Fault::VotesUnmet);
     is_new.then(|| voters.iter().copied().find(|node| !links.is_accepted_by(*node)))?
+}
+
+/// A proxied client takes two descriptors at its node. A single leader takes one for each client of
+/// every node, whereas spread leaders proxy only administrative commands.
+fn reserve_descriptors(context: &mut Context, roster: &Roster) {
+    if ExtraFault::TunnelsUncounted.is_injected() {
+        return;
+    }
+    let nodes = roster.nodes.len().max(1);
+    let before = context.clients_max();
+    context.descriptors_per_client = if roster.layout.is_spread() { nodes.min(2) } else { nodes };
+    if context.clients_max() < before && context.is_coordinator() {
+        tracing::warn!(
+            asked = context.config.maxclients,
+            maxclients = context.clients_max(),
+            open_files_per_client = context.descriptors_per_client,
+            "fewer clients are admitted, since forwarded clients need open files too; raise the \
+             limit (ulimit -n)"
+        );
+    }
 }
 
 /// The roster from the configuration. In tests, a node without replicas still has peers.

@@ -322,9 +322,10 @@ impl Core {
 
     /// Runs the tunnels' timers and sends at the end of a turn.
     pub(crate) fn drive_tunnels(&mut self) {
-        if self.tunnels.is_empty() {
+        if self.tunnels.is_empty() && self.tunnels.published_upstreams == 0 {
             return;
         }
+        self.tunnels.publish_upstreams(&self.context);
         if self.tunnels.wake_ns.is_some_and(|at_ns| at_ns <= self.context.now.mono_ns) {
             self.advance_all_tunnels();
         }
@@ -468,9 +469,11 @@ impl Core {
         let (out, _) = connection.replies.begin();
         out.extend_from_slice(&arrival.answer);
         // Every node bounds its own clients, and may have as many as this one.
-        if clients.connections.tunnelled_to_node()
-            >= context.config.maxclients * replication.membership.other_nodes().count()
-        {
+        let own_clients = context.clients_max().max(clients.connections.served_by_node());
+        let tunnels_max = (context.config.maxclients
+            * replication.membership.other_nodes().count())
+        .min(context.client_descriptors().saturating_sub(own_clients));
+        if clients.connections.tunnelled_to_node() >= tunnels_max {
             context.stats.connections_refused += 1;
             out.extend_from_slice(b"-ERR max number of clients reached\r\n");
             connection.closing = true;
@@ -483,7 +486,8 @@ impl Core {
     }
 
     /// Dismisses these nodes' proxied clients, so that they retry at the current leader. Unanswered
-    /// commands have not run. Returns the number of clients.
+    /// commands have not run: a client with a running one is disconnected instead. Returns the
+    /// number of clients.
     pub(crate) fn close_inbound_tunnels(&mut self, is_selected: impl Fn(NodeId) -> bool) -> usize {
         let proxied = self
             .clients
@@ -493,8 +497,7 @@ impl Core {
         let proxied: Vec<ConnId> = proxied.map(|connection| connection.id).collect();
         for &conn in &proxied {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
-            if connection.replies.has_held() {
-                // A request to all cores is still in flight.
+            if connection.has_running_command() {
                 self.clients.connections.put_back(connection);
                 self.close_connection(conn);
                 continue;

@@ -1,9 +1,12 @@
 //! The tunnels of a core. Each client's own state is in `connection::tunnel`.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::Ordering;
 
 use base::machine::io::ConnId;
 use replication::group::NodeId;
+
+use crate::context::Context;
 
 /// The tunnels of a core.
 #[derive(Default)]
@@ -14,6 +17,8 @@ pub struct Tunnels {
     pub(crate) client_by_upstream: HashMap<ConnId, ConnId>,
     pub(crate) pending_dials: HashMap<u64, (ConnId, NodeId)>,
     pub(super) last_attempt: u64,
+    /// This core's part of the node's connections to the leader.
+    pub(super) published_upstreams: usize,
     /// Clients whose tunnels have pending work, and those paused because of unread replies.
     pub(crate) dirty: Vec<ConnId>,
     pub(crate) paused: Vec<ConnId>,
@@ -35,6 +40,21 @@ impl Tunnels {
 
     pub fn is_empty(&self) -> bool {
         self.clients.is_empty()
+    }
+
+    pub(super) fn publish_upstreams(&mut self, context: &Context) {
+        let count = self.client_by_upstream.len() + self.pending_dials.len();
+        let change = count.wrapping_sub(std::mem::replace(&mut self.published_upstreams, count));
+        if change != 0 {
+            context.host.client_counts().upstreams.fetch_add(change, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether one more connection leaves the log its descriptors. The limit on clients provides
+    /// for that, except just after a change of leader or of members.
+    pub(super) fn has_descriptor(&mut self, context: &Context) -> bool {
+        self.publish_upstreams(context);
+        context.host.client_counts().descriptors() < context.client_descriptors()
     }
 
     pub(super) fn wake_by(&mut self, at_ns: u64) {

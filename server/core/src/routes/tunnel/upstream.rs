@@ -5,13 +5,17 @@
 //! read gets an error instead, since a command that crashed one leader must not crash the next. A
 //! leader that hands over reports that the rest did not run, and the rest is resent to its
 //! successor.
+//!
+//! While the leader is unknown or silent, nothing is sent to it, and every command has a deadline.
 
 use base::limits::{
-    TUNNEL_DRAIN_NS_MAX, TUNNEL_FAREWELL_NS_MAX, TUNNEL_PRIMARY_NS_MAX, TUNNEL_SEND_BYTES_MAX,
+    TUNNEL_DRAIN_NS_MAX, TUNNEL_FAREWELL_NS_MAX, TUNNEL_PRIMARY_NS_MAX, TUNNEL_RETRY_NS_MIN,
+    TUNNEL_SEND_BYTES_MAX,
 };
 use base::machine::io::{ConnId, Output};
 use replication::buggify::{self, Point};
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
+use replication::group::NodeId;
 use replication::link::hello::HELLO_BYTES;
 
 use super::follower::fail_proxied_commands;
@@ -29,6 +33,7 @@ use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
+use crate::mesh::lead::SilentLeader;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 
@@ -50,10 +55,11 @@ impl Tunnels {
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
     ) {
+        let silent = replication.leadership.silent_leader;
         let leader = match replication.leadership.serving() {
             Serving::AsReplica(leader) => leader,
             Serving::Waits => None,
-            Serving::Everything => return self.retire_tunnel(context, waiting, connection),
+            Serving::Everything => return self.retire_tunnel(context, waiting, connection, silent),
         };
         let Some(tunnel) = &mut connection.tunnel else { return };
         (tunnel.is_scheduled, tunnel.is_retiring) = (false, false);
@@ -69,15 +75,22 @@ impl Tunnels {
             let has_leader_changed = leader.map_or(tunnel.observer.any(), |leader| leader != node);
             if !has_leader_changed {
                 tunnel.stale_leader_since_ns = None;
-            } else if !self.drain_old_leader(context, waiting, connection) {
+            } else if !self.drain_old_leader(context, waiting, connection, silent) {
                 return;
             }
+        } else if let Upstream::Connecting { attempt } = tunnel.upstream
+            && self.pending_dials.get(&attempt).is_some_and(|(_, node)| Some(*node) != leader)
+        {
+            // A connect to a machine that has vanished takes seconds to fail.
+            self.pending_dials.remove(&attempt);
+            tunnel.upstream = Upstream::None;
         }
-        self.check_leader_timeout(context, waiting, connection);
+        let is_in_doubt = replication.leadership.is_in_doubt(leader);
+        self.check_leader_timeout(context, waiting, connection, (leader, is_in_doubt));
         let Some(tunnel) = &mut connection.tunnel else { return };
         let now_ns = context.now.mono_ns;
         match tunnel.upstream {
-            Upstream::None if replication.delays_new_tunnels(context) => {}
+            Upstream::None if is_in_doubt || replication.delays_new_tunnels(context) => {}
             // No new connection is opened during shutdown.
             Upstream::None if tunnel.has_work() && !context.lifecycle.is_draining() => {
                 let Some((leader, address)) =
@@ -87,6 +100,9 @@ impl Tunnels {
                 };
                 if now_ns < tunnel.retry_ns {
                     return self.wake_by(tunnel.retry_ns);
+                }
+                if !self.has_descriptor(context) {
+                    return self.wake_by(now_ns + TUNNEL_RETRY_NS_MIN);
                 }
                 if !self.handshakes.try_acquire(connection.id, tunnel, leader) {
                     return;
@@ -98,6 +114,9 @@ impl Tunnels {
                 context.outputs.push(Output::Connect { attempt, address });
             }
             Upstream::Handshaking { conn, .. } => send_upstream(context, tunnel, conn, false),
+            Upstream::Open { .. }
+                if (is_in_doubt || tunnel.stale_leader_since_ns.is_some())
+                    && !ExtraFault::SilentLeaderTrusted.is_injected() => {}
             Upstream::Open { conn, .. }
                 if !context.lifecycle.is_draining() || tunnel.queue.is_under_way() =>
             {
@@ -107,24 +126,33 @@ impl Tunnels {
         }
     }
 
-    /// Enforces the timeout for finding a leader.
+    /// Enforces the timeout for reaching a leader, which also covers commands in flight.
     fn check_leader_timeout(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
+        (leader, is_in_doubt): (Option<NodeId>, bool),
     ) {
         let now_ns = context.now.mono_ns;
         let Some(tunnel) = &mut connection.tunnel else { return };
-        if !tunnel.has_work() || matches!(tunnel.upstream, Upstream::Open { .. }) {
+        let is_trusted = !is_in_doubt || ExtraFault::SilentLeaderTrusted.is_injected();
+        if !tunnel.has_work() || is_trusted && matches!(tunnel.upstream, Upstream::Open { .. }) {
             tunnel.waits_since_ns = None;
             return;
         }
         self.handshakes.extend_timeout(tunnel);
-        let deadline_ns = *tunnel.waits_since_ns.get_or_insert(now_ns) + TUNNEL_PRIMARY_NS_MAX;
-        if now_ns < deadline_ns {
-            return self.wake_by(deadline_ns);
+        let since_ns = tunnel.waits_since_ns.get_or_insert(now_ns);
+        if now_ns >= *since_ns + TUNNEL_PRIMARY_NS_MAX && context.is_node_busy(leader) {
+            *since_ns = now_ns;
         }
+        if now_ns < *since_ns + TUNNEL_PRIMARY_NS_MAX {
+            return self.wake_by(*since_ns + TUNNEL_PRIMARY_NS_MAX);
+        }
+        if tunnel.queue.is_under_way() {
+            self.disconnect_upstream(context, waiting, connection, false);
+        }
+        let Some(tunnel) = &mut connection.tunnel else { return };
         tunnel.waits_since_ns = None;
         tunnel.resubscription = Vec::new();
         fail_proxied_commands(context, connection, NO_LEADER_ERROR);
@@ -139,6 +167,7 @@ impl Tunnels {
         context: &mut Context,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
+        silent: Option<SilentLeader>,
     ) -> bool {
         let now_ns = context.now.mono_ns;
         if !awaits_old_leader(connection) {
@@ -151,7 +180,14 @@ impl Tunnels {
             true => TUNNEL_FAREWELL_NS_MAX.max(context.config.election_timeout_ns()),
             false => TUNNEL_FAREWELL_NS_MAX,
         };
-        let deadline_ns = *tunnel.stale_leader_since_ns.get_or_insert(now_ns) + wait_ns;
+        let mut deadline_ns = *tunnel.stale_leader_since_ns.get_or_insert(now_ns) + wait_ns;
+        // A leader that was replaced for its silence has probably vanished. Only clients that wait
+        // anyway give it time to return, since it may yet keep them connected.
+        let is_waiting = connection.subscribed_upstream || tunnel.queue.is_blocked();
+        if let Some(silent) = silent.filter(|it| Some(it.node) == tunnel.node() && !is_waiting) {
+            deadline_ns =
+                deadline_ns.min(silent.last_heard_ns + context.config.election_timeout_ns());
+        }
         if now_ns < deadline_ns {
             self.wake_by(deadline_ns);
             return true;
@@ -166,6 +202,7 @@ impl Tunnels {
         context: &mut Context,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
+        silent: Option<SilentLeader>,
     ) {
         // A postponed command must not overtake those that were proxied, nor delay resubscribing.
         if (connection.is_tunnel_busy() || connection.subscribed_upstream)
@@ -177,7 +214,7 @@ impl Tunnels {
                 Waiting::Tunnel { command: Some(command), until: TunnelWait::Empty },
             );
         }
-        self.drain_old_leader(context, waiting, connection);
+        self.drain_old_leader(context, waiting, connection, silent);
         let must_wait = awaits_old_leader(connection);
         let Some(tunnel) = &mut connection.tunnel else { return };
         if must_wait {
@@ -234,6 +271,12 @@ impl Tunnels {
     ) {
         let handshake;
         let mut bytes = bytes;
+        // A former leader is awaited for as long as its replies keep arriving.
+        if let Some(since_ns) =
+            connection.tunnel.as_mut().and_then(|it| it.stale_leader_since_ns.as_mut())
+        {
+            *since_ns = context.now.mono_ns;
+        }
         if let Some(tunnel) = &mut connection.tunnel
             && let Upstream::Handshaking { conn, node, .. } = tunnel.upstream
         {

@@ -1,0 +1,110 @@
+//! Makes the shards of a single leader come together on a node that can serve them (`docs/adr/0013`).
+//!
+//! [`super::single_leader`] moves each shard to the leader of shard 0. That fails if a shard's leader
+//! cannot reach that node, or if that node has a damaged value. So each of the two gives way after a
+//! while. Times are counted in ticks, so a paused process does not count them.
+
+use base::limits::GROUP_ELECTION_TICKS;
+use replication::fault::ExtraFault;
+use replication::group::{NodeId, Role};
+
+use crate::context::Context;
+use crate::replica::Replication;
+use crate::replica::leadership::Mode;
+
+const TIMEOUT_TICKS: u64 = GROUP_ELECTION_TICKS as u64;
+
+/// A node gives up its other shards after it has known no leader of shard 0 for this long. An
+/// election of that shard takes one timeout, and a second one may be needed.
+const LEADERLESS_TICKS_MAX: u64 = 3 * TIMEOUT_TICKS;
+
+/// The time in which a new leader of shard 0 must get all other shards. The node that has a shard's
+/// last entries may need three timeouts to win it. The minimum allows for some slow disk writes.
+const TAKEOVER_TICKS_MAX: u64 = 6 * TIMEOUT_TICKS;
+const TAKEOVER_NS_MIN: u64 = 1_500_000_000;
+
+/// If no node can serve yet, for example while all reload a shard, each waits twice as long as
+/// before. A node forgets its failures after this many of its first waits.
+const TAKEOVER_DOUBLINGS_MAX: u32 = 3;
+const FAILURES_REMEMBERED_TAKEOVERS: u64 = 64;
+
+impl Replication {
+    /// Called on each tick.
+    pub(crate) fn settle_leadership(&mut self, context: &Context) {
+        let leadership = &mut self.leadership;
+        let is_unserved = leadership.mode() == Mode::Single && !leadership.is_single_leader();
+        let view = leadership.leader_view;
+        let is_leaderless = is_unserved && leadership.is_in_doubt(view.leader);
+        let settling = &mut leadership.settling;
+        let count = |ticks: u64, lasts: bool| if lasts { ticks + 1 } else { 0 };
+        settling.elected_ticks = count(settling.elected_ticks, is_unserved && view.is_own);
+        settling.leaderless_ticks = count(settling.leaderless_ticks, is_leaderless);
+        settling.is_overdue =
+            settling.elected_ticks > 0 && settling.elected_ticks >= takeover_ticks_max(context);
+        if settling.leaderless_ticks > LEADERLESS_TICKS_MAX {
+            settling.leaderless_ticks = 0;
+            self.resign_stray_shards(context);
+        } else if settling.is_overdue && context.is_coordinator() {
+            self.give_way(context);
+        }
+    }
+
+    /// The leader of shard 0 may be alive beyond a broken link. It cannot get these shards while
+    /// their other voters follow this node.
+    fn resign_stray_shards(&mut self, context: &Context) {
+        if ExtraFault::StrayShardsKept.is_injected() {
+            return;
+        }
+        let is_stray = |shard: u16, group: &replication::group::Group| {
+            shard != 0 && group.role() == Role::Leader && group.members().voters.len() > 1
+        };
+        let strays = self.replicas.iter().filter(|(shard, it)| is_stray(*shard, &it.group));
+        for shard in strays.map(|(shard, _)| shard).collect::<Vec<_>>() {
+            tracing::warn!(
+                core = context.id,
+                shard,
+                "giving up this shard: this node cannot reach a leader of shard 0. Check the \
+                 network between the nodes"
+            );
+            self.with_replica(shard, |_, replica| replica.group.stand_aside());
+        }
+    }
+
+    /// Transfers shard 0 to the next voter that has all its entries, so that each node gets a try.
+    /// The other shards stay until that node has their entries too.
+    fn give_way(&mut self, context: &Context) {
+        let (now_ns, ticks_max) = (context.now.mono_ns, takeover_ticks_max(context));
+        let settling = &mut self.leadership.settling;
+        let memory_ns = FAILURES_REMEMBERED_TAKEOVERS * ticks_max * context.config.group_tick_ns();
+        if now_ns > settling.gave_way_ns + memory_ns {
+            settling.failure_count = 0;
+        }
+        let ticks_max = ticks_max << settling.failure_count.min(TAKEOVER_DOUBLINGS_MAX);
+        if settling.elected_ticks < ticks_max || ExtraFault::NeverGivesWay.is_injected() {
+            return;
+        }
+        let cores = self.leadership.coordinator.cores_without_their_shards();
+        let Some(group) = self.replicas.get(0).map(|replica| &replica.group) else { return };
+        let local_node = NodeId(context.node.node);
+        let voters = group.members().voters.iter().copied();
+        let successor = voters
+            .filter(|node| *node != local_node && group.lag_of(*node) == Some(0))
+            .min_by_key(|node| (!self.should_lead(context, *node), *node < local_node, *node));
+        let Some(successor) = successor.filter(|_| !cores.is_empty() && group.accepts()) else {
+            return;
+        };
+        tracing::warn!(
+            node = successor.0,
+            ?cores,
+            "giving way to another node: this node leads shard 0, but cannot lead all shards of \
+             these cores. A link between nodes may be broken, or a shard damaged or still loading"
+        );
+        let settling = &mut self.leadership.settling;
+        (settling.failure_count, settling.gave_way_ns) = (settling.failure_count + 1, now_ns);
+        self.with_replica(0, |_, replica| replica.group.hand_over(successor));
+    }
+}
+
+fn takeover_ticks_max(context: &Context) -> u64 {
+    TAKEOVER_TICKS_MAX.max(TAKEOVER_NS_MIN / context.config.group_tick_ns())
+}

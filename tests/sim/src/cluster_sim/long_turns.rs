@@ -1,0 +1,122 @@
+//! Long turns: a core is paused within a turn while it uses its processor. This file stands in for
+//! the watcher's thread and connections, and runs its real judgement (ADR 108).
+
+use server::machine::busy::TurnWatch;
+
+use super::machine::Machine;
+use super::world::World;
+
+pub(super) struct LongTurn {
+    until_ns: u64,
+    watch: TurnWatch,
+}
+
+impl World {
+    /// Returns the time until the pause ends, or until the watcher first samples it.
+    pub(super) fn begin_pause(&mut self, (machine, core): (usize, u16), pause_ns: u64) -> u64 {
+        let host = &mut self.machines[machine];
+        if !std::mem::take(&mut host.is_next_pause_busy) {
+            return pause_ns;
+        }
+        let long_turn = LongTurn { until_ns: self.now_ns + pause_ns, watch: TurnWatch::default() };
+        host.long_turns.insert(core, long_turn);
+        pause_ns.min(sample_period_ns(host))
+    }
+
+    /// Takes a sample. Returns the time until the next one, or `None` if the pause is over.
+    pub(super) fn watch_long_turn(
+        &mut self,
+        (machine, core): (usize, u16),
+        began_ns: u64,
+    ) -> Option<u64> {
+        let (now_ns, host) = (self.now_ns, &mut self.machines[machine]);
+        let mut long_turn = host.long_turns.remove(&core).filter(|it| now_ns < it.until_ns)?;
+        let is_busy = host.paused_until_ns <= now_ns
+            && long_turn.watch.is_busy(host.local_ns(now_ns), Some((began_ns, now_ns)));
+        let pause_ns = sample_period_ns(host).min(long_turn.until_ns - now_ns);
+        host.long_turns.insert(core, long_turn);
+        if is_busy {
+            self.send_busy_notices(machine);
+        }
+        Some(pause_ns)
+    }
+
+    fn send_busy_notices(&self, from: usize) {
+        let Some(sender) = self.machines[from].node() else { return };
+        let audience = sender.busy_nodes.audience().into_values().map(Machine::at);
+        let is_reachable = |to: &usize| {
+            !self.wires.cut.contains(&(from, *to)) && !self.wires.cut.contains(&(*to, from))
+        };
+        for receiver in audience.filter(is_reachable).chain([from]).map(|it| &self.machines[it]) {
+            if let Some(node) = receiver.node() {
+                node.busy_nodes.record_notice(from as u64 + 1, receiver.local_ns(self.now_ns));
+            }
+        }
+    }
+}
+
+fn sample_period_ns(machine: &Machine) -> u64 {
+    TurnWatch::sample_period_ns(machine.config.election_timeout_ns())
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::fault::ExtraFault;
+
+    use super::super::bounds::{MS, leader, others};
+    use super::super::plan::Plan;
+    use super::super::scripted::{on_seeds, quiet_plan};
+    use super::*;
+
+    fn pause(world: &mut World, machine: usize, core: u16, ms: u64, is_busy: bool) {
+        let host = &mut world.machines[machine];
+        (host.stops_in_turn_ns, host.is_next_pause_busy) = (ms * MS, is_busy);
+        let core = core % host.cores();
+        world.schedule_turn(machine, core, world.now_ns);
+    }
+
+    /// The nodes have between one and four cores, so messages may pass through a busy one.
+    fn cluster(seed: u64) -> Result<World, String> {
+        let cores = if seed.is_multiple_of(3) { 1 } else { 4 };
+        World::with_leader(Plan { shards: 4, cores, ..quiet_plan(seed) })
+    }
+
+    fn long_turns_only_delay(seed: u64) -> Result<(), String> {
+        let mut world = cluster(seed)?;
+        let (first, terms) = (leader(&world), world.leaders.len());
+        let clients = [first, others(first)[0]].map(|machine| world.open_client(machine));
+        for (core, machines) in (0..).zip([vec![first], others(first), vec![first], vec![0, 1, 2]])
+        {
+            for machine in machines {
+                pause(&mut world, machine, core, 4_000, true);
+            }
+            world.pass_time(MS)?;
+            clients.iter().try_for_each(|client| world.send_commands(*client, "SET a 1"))?;
+            world.pass_time(4_500 * MS)?;
+            if world.leaders.len() != terms {
+                return Err("a long turn has caused an election".into());
+            }
+            clients.iter().try_for_each(|client| world.await_ok(*client))?;
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn long_turn_at_any_node_causes_no_election() {
+        let run = || on_seeds(9, long_turns_only_delay);
+        run().unwrap();
+        let result = ExtraFault::BusyNoticesIgnored.plant_in(run);
+        assert!(result.as_ref().is_err_and(|it| it.contains("caused an election")), "{result:?}");
+    }
+
+    #[test]
+    fn core_that_hangs_or_never_ends_its_turn_is_replaced() {
+        for (seed, is_busy, within_ms) in [(0, false, 450), (1, false, 450), (2, true, 6_100)] {
+            let mut world = cluster(seed).unwrap();
+            let first = world.newest_leader();
+            pause(&mut world, first.unwrap(), 0, 60_000, is_busy);
+            let is_replaced = |world: &World| world.newest_leader() != first;
+            world.run_until(within_ms * MS, "another leader", is_replaced).unwrap();
+        }
+    }
+}
