@@ -52,6 +52,8 @@ class Network:
     def __init__(self, round_trip_ms: int) -> None:
         self.spaces: list[int] = []
         self.devices: list[int] = []
+        # Packets from the first region of a pair to the second are dropped.
+        self.cuts: set[tuple[int, int]] = set()
         for region in range(3):
             check(LIBC.unshare(CLONE_NEWNET) == 0, "a network namespace needs root")
             self.spaces.append(os.open("/proc/thread-self/ns/net", os.O_RDONLY))
@@ -72,7 +74,8 @@ class Network:
             pause_s = max(0, packets[0][0] - time.monotonic()) if packets else None
             for device in select.select(self.devices, [], [], pause_s)[0]:
                 packet = os.read(device, 1 << 16)
-                if packet[0] >> 4 == 4 and 1 <= packet[19] <= 3:
+                is_routed = packet[0] >> 4 == 4 and 1 <= packet[19] <= 3
+                if is_routed and (self.devices.index(device), packet[19] - 1) not in self.cuts:
                     packets.append((time.monotonic() + delay_s, packet))
             while packets and packets[0][0] <= time.monotonic():
                 packet = packets.popleft()[1]

@@ -180,17 +180,21 @@ def replicated(section: Section) -> Iterator[Row]:
 
 
 def failover(section: Section) -> Iterator[Row]:
-    (lines, nodes), seconds = start_cluster(section), []
-    for _ in section.rounds(9):
-        # A node that has just started does not vote. The jitter varies the heartbeat's phase.
-        time.sleep(1 + random.random() / 10)
-        leader = nodes.index(leader_of(nodes))
-        began = time.perf_counter()
-        os.kill(nodes[leader].pid, signal.SIGKILL)
-        await_reply(nodes[leader - 1].port, "SET", "probe", "1")
-        seconds.append(time.perf_counter() - began)
-        nodes[leader] = await_ready(*spawn(section.stack, lines[leader]))
-    yield Row("kill -9 of the leader", {"median": median(seconds), "longest": max(seconds)})
+    lines, nodes = start_cluster(section)
+    for label, number in (("kill -9", signal.SIGKILL), ("silence", signal.SIGSTOP)):
+        seconds = []
+        for _ in section.rounds(15):
+            # A node that has just started does not vote. The jitter varies the heartbeat's phase.
+            time.sleep(1 + random.random() / 10)
+            leader = nodes.index(leader_of(nodes))
+            began = time.perf_counter()
+            os.kill(nodes[leader].pid, number)
+            await_reply(nodes[leader - 1].port, "SET", "probe", "1")
+            seconds.append(time.perf_counter() - began)
+            os.kill(nodes[leader].pid, signal.SIGKILL)
+            os.waitid(os.P_PID, nodes[leader].pid, os.WEXITED | os.WNOWAIT)
+            nodes[leader] = await_ready(*spawn(section.stack, lines[leader]))
+        yield Row(f"{label} of the leader", {"median": median(seconds), "longest": max(seconds)})
 
 
 def commands(section: Section) -> Iterator[Row]:

@@ -8,7 +8,9 @@
 //! Compiled in with the test-only feature `planted-faults`, and in this crate's own tests;
 //! otherwise every check is a constant.
 
-/// A branch with a rare path.
+use crate::open_list::open_list;
+
+/// A branch with a rare path. This list is released, so new branches go into [`ExtraPoint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
     // Log.
@@ -186,6 +188,42 @@ impl Point {
     }
 }
 
+open_list! {
+    /// A further branch with a rare path.
+    pub enum ExtraPoint {
+        /// A follower doubts its leader for one tick, although it has just heard that leader.
+        LeaderDoubted,
+        /// A new leader of shard 0 gives way before its time to gather the others has run out.
+        GivesWayEarly,
+    }
+}
+
+impl ExtraPoint {
+    /// Whether to take the rare path now.
+    #[inline(always)]
+    pub fn fires(self) -> bool {
+        #[cfg(any(test, feature = "planted-faults"))]
+        if run::fires(Point::ALL.len() + self as usize, self.rarity()) {
+            return true;
+        }
+        false
+    }
+
+    /// How often the point fired in the last run that has ended on this thread.
+    #[cfg(any(test, feature = "planted-faults"))]
+    pub fn count_of_last_run(self) -> u64 {
+        run::LAST_COUNTS.get()[Point::ALL.len() + self as usize]
+    }
+
+    /// See [`Point::rarity`].
+    #[cfg(any(test, feature = "planted-faults"))]
+    const fn rarity(self) -> u64 {
+        match self {
+            ExtraPoint::LeaderDoubted | ExtraPoint::GivesWayEarly => 10,
+        }
+    }
+}
+
 /// Returns `rare` if the point fires, otherwise `usual`.
 #[inline(always)]
 pub fn limit<T>(point: Point, usual: T, rare: T) -> T {
@@ -207,11 +245,11 @@ pub use crate::compat::buggify::*;
 
 #[cfg(any(test, feature = "planted-faults"))]
 mod run {
-    use std::cell::RefCell;
+    use std::cell::{Cell, RefCell};
 
-    use super::Point;
+    use super::{ExtraPoint, Point};
 
-    const COUNT: usize = Point::ALL.len();
+    const COUNT: usize = Point::ALL.len() + ExtraPoint::ALL.len();
     /// A run enables one in this many points.
     const ENABLED_ONE_IN: u64 = 3;
     /// An enabled point fires once in this many visits.
@@ -225,6 +263,7 @@ mod run {
 
     thread_local! {
         static RUN: RefCell<Option<Run>> = const { RefCell::new(None) };
+        pub(super) static LAST_COUNTS: Cell<[u64; COUNT]> = const { Cell::new([0; COUNT]) };
     }
 
     /// Enables buggify on this thread.
@@ -236,20 +275,24 @@ mod run {
     pub fn end() -> Vec<(Point, u64)> {
         let run = RUN.take();
         let taken = run.map_or([0; COUNT], |run| run.taken);
+        LAST_COUNTS.set(taken);
         Point::ALL.into_iter().zip(taken).collect()
     }
 
     /// Whether to take the rare path now.
     pub fn takes_rare_path(point: Point) -> bool {
+        fires(point as usize, point.rarity())
+    }
+
+    pub(super) fn fires(index: usize, rarity: u64) -> bool {
         RUN.with_borrow_mut(|run| {
             let Some(run) = run else { return false };
-            let index = point as usize;
             let point_seed = mix(run.seed ^ mix(index as u64 + 1));
             if !point_seed.is_multiple_of(ENABLED_ONE_IN) {
                 return false;
             }
             run.reached[index] += 1;
-            let rate = RATES[(point_seed / ENABLED_ONE_IN) as usize % RATES.len()] * point.rarity();
+            let rate = RATES[(point_seed / ENABLED_ONE_IN) as usize % RATES.len()] * rarity;
             let taken = mix(point_seed ^ run.reached[index]).is_multiple_of(rate);
             run.taken[index] += u64::from(taken);
             taken
@@ -288,7 +331,7 @@ mod run {
         #[test]
         fn every_point_is_taken_in_some_runs_and_not_in_others() {
             let runs: Vec<_> = (0..100).map(|seed| taken_with(seed, 2_000)).collect();
-            for index in 0..COUNT {
+            for index in 0..Point::ALL.len() {
                 let used = runs.iter().filter(|run| run[index].1 > 0).count();
                 assert!((15..60).contains(&used), "{:?}: in {used} of 100", Point::ALL[index]);
             }

@@ -563,6 +563,11 @@ pub fn is_injected(fault: Fault) -> bool {
     PLANTED.get() == Some(fault)
 }
 
+#[cfg(any(test, feature = "planted-faults"))]
+pub(crate) fn is_any_planted() -> bool {
+    PLANTED.get().is_some() || extra::PLANTED.get().is_some()
+}
+
 /// Without the feature, no bug is enabled.
 #[cfg(not(any(test, feature = "planted-faults")))]
 #[inline(always)]

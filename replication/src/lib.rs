@@ -3,6 +3,7 @@
 //!
 //! # Layout
 //! - [`fault`]: deliberate bugs for tests. [`buggify`]: rare paths that the simulator takes.
+//! - [`mod@invariant`]: assertions that stay in release builds.
 //! - [`ids`]: the ids and positions used throughout.
 //! - [`version`]: cluster versions, for rolling upgrades.
 //! - [`link`]: the messages of groups between the cores of two nodes.
@@ -23,7 +24,9 @@ mod compat;
 pub mod fault;
 pub mod group;
 pub mod ids;
+pub mod invariant;
 pub mod link;
 pub mod log;
+mod open_list;
 pub mod release;
 pub mod version;

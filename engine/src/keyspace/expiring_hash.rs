@@ -92,7 +92,7 @@ impl Space<'_> {
 }
 
 impl Shard {
-    /// Converts a hash without deadlines from one of its two types to the other. No field is copied.
+    /// Converts a hash without deadlines between its two types. No field is copied.
     pub(super) fn change_hash_type(&mut self, db: u16, hash: u64, key: &[u8]) {
         self.before_change(db, hash, key);
         let Some(entry) = self.table(db).get_mut(hash, key) else { return };

@@ -1,62 +1,73 @@
 //! Further deliberate bugs. [`super::Fault`] is released, and cannot grow.
 
-/// Each variant describes the wrong behaviour.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ExtraFault {
-    /// With tiering, clients' buffers cause evictions.
-    BuffersEvict,
-    /// A core does not tell the others that it has no value left to offload.
-    ExhaustionUnreported,
-    /// A large load does not keep its values in memory until its command runs.
-    LoadsUnpinned,
-    /// A blocking command on a thread leaves no reply in its transaction.
-    BlocksInTransaction,
-    /// A replica leads although it has skipped edits of a damaged value.
-    StaleValueLed,
-    /// A follower changes a session while the leader owes replies to earlier commands.
-    SessionChangedEarly,
-    /// A follower applies a transaction's session commands although they have failed.
-    FailedChangeApplied,
-    /// A follower forgets a WATCH that it sends again to the next leader.
-    ResentWatchForgotten,
-    /// After a hand-over, the new leader runs commands before the subscribers have arrived.
-    SubscribersUnawaited,
-    /// A demoted primary replaces its data from the archive of a standby that is not promoted yet.
-    DemotedReloads,
-    /// A takeover ignores the parts of transactions that follow an idle shard's empty entry.
-    EmptyEntryEnds,
-    /// A leader drops the entries after a checkpoint as soon as the follower has that file.
-    PinEndsWithTransfer,
-    /// Finished replies wait for those of requests that have arrived later.
-    RepliesAwaitLaterRequests,
-    /// A round does not link a delegated operation's shard with its client's earlier writes.
-    DelegationUnordered,
-    /// A read passes a reserved shard's suspension although its key has expired meanwhile.
-    ExpiredReadPasses,
-    /// A read passes a reserved shard's suspension although its client's write waits there.
-    ReadPassesOwnWrite,
-    /// A node ignores the notices of long turns.
-    BusyNoticesIgnored,
-    /// The leader of shard 0 keeps that shard however long it lacks the others.
-    NeverGivesWay,
-    /// A node keeps leading other shards although it knows no leader of shard 0.
-    StrayShardsKept,
-    /// A follower sends commands to a silent leader, and waits for their replies without a limit.
-    SilentLeaderTrusted,
-    /// A leader tells a follower that a command has not run although its job may still commit.
-    RunningJobDenied,
-    /// A follower gives up on the previous leader's replies while its own client is slow to read.
-    SlowReaderAbandoned,
-    /// A command on all led shards stays in its trip after one of them has moved away.
-    MovedShardAwaited,
-    /// A node admits clients without counting the descriptors of their tunnels.
-    TunnelsUncounted,
+use crate::open_list::open_list;
+
+open_list! {
+    /// Each variant describes the wrong behaviour, and needs a test that detects it.
+    pub enum ExtraFault {
+        /// With tiering, clients' buffers cause evictions.
+        BuffersEvict,
+        /// A core does not tell the others that it has no value left to offload.
+        ExhaustionUnreported,
+        /// A large load does not keep its values in memory until its command runs.
+        LoadsUnpinned,
+        /// A blocking command on a thread leaves no reply in its transaction.
+        BlocksInTransaction,
+        /// A replica leads although it has skipped edits of a damaged value.
+        StaleValueLed,
+        /// A follower changes a session while the leader owes replies to earlier commands.
+        SessionChangedEarly,
+        /// A follower applies a transaction's session commands although they have failed.
+        FailedChangeApplied,
+        /// A follower forgets a WATCH that it sends again to the next leader.
+        ResentWatchForgotten,
+        /// After a hand-over, the new leader runs commands before the subscribers have arrived.
+        SubscribersUnawaited,
+        /// A demoted primary replaces its data from the archive of an unpromoted standby.
+        DemotedReloads,
+        /// A takeover ignores the parts of transactions that follow an idle shard's empty entry.
+        EmptyEntryEnds,
+        /// A leader drops the entries after a checkpoint as soon as the follower has that file.
+        PinEndsWithTransfer,
+        /// Finished replies wait for those of requests that have arrived later.
+        RepliesAwaitLaterRequests,
+        /// A round does not link a delegated operation's shard with its client's earlier writes.
+        DelegationUnordered,
+        /// A read passes a reserved shard's suspension although its key has expired meanwhile.
+        ExpiredReadPasses,
+        /// A read passes a reserved shard's suspension although its client's write waits there.
+        ReadPassesOwnWrite,
+        /// A node ignores the notices of long turns.
+        BusyNoticesIgnored,
+        /// The leader of shard 0 keeps that shard however long it lacks the others.
+        NeverGivesWay,
+        /// A node keeps leading other shards although it knows no leader of shard 0.
+        StrayShardsKept,
+        /// A follower sends commands to a silent leader, and awaits their replies without a limit.
+        SilentLeaderTrusted,
+        /// A leader tells a follower that a command has not run although its job may still commit.
+        RunningJobDenied,
+        /// A node admits clients without counting the descriptors of their tunnels.
+        TunnelsUncounted,
+        /// A follower answers from its copy although its client has read newer data at the leader.
+        ReadAheadForgotten,
+        /// A followed shard counts against `maxmemory` after a READONLY client has read it.
+        FollowedShardCounted,
+        /// EXEC wraps a redirect that its client has not seen in EXECABORT.
+        RedirectHidden,
+        /// A former leader never gets the scripts that were meant to reach it through a tunnel.
+        SkippedScriptsUnsent,
+        /// The archive drops undecided entries after each start that has logged nothing.
+        SilentStartDropsEntries,
+        /// A leader retains its log for an absent follower without a limit.
+        LogRetainedWithoutLimit,
+    }
 }
 
 #[cfg(any(test, feature = "planted-faults"))]
 thread_local! {
-    static PLANTED: std::cell::Cell<Option<ExtraFault>> = const { std::cell::Cell::new(None) };
+    pub(super) static PLANTED: std::cell::Cell<Option<ExtraFault>> =
+        const { std::cell::Cell::new(None) };
 }
 
 impl ExtraFault {

@@ -48,6 +48,11 @@ impl Group {
         let mut messages = std::mem::take(&mut self.outbox);
         drop_superseded(&mut messages);
         for message in &mut messages {
+            crate::invariant!(
+                !self.grants_unsynced_vote(message),
+                "the vote of term {} is sent before it is durable",
+                message.term
+            );
             self.stamp_heartbeat(message);
             self.stamp_readers(message);
             self.round_trip.stamp(message);
@@ -58,6 +63,13 @@ impl Group {
             messages.clear();
             self.raft.raft.msgs = messages;
         }
+    }
+
+    fn grants_unsynced_vote(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgRequestVoteResponse
+            && !message.reject
+            && message.term == self.vote.term.0
+            && self.unsynced_writes.contains(&self.last_vote_write)
     }
 
     fn enqueue(&mut self, mut messages: Vec<Message>) {

@@ -499,6 +499,7 @@ impl LogWriter {
         if let Some(failed) = &self.failed {
             return Err(failed.clone());
         }
+        let was_durable = self.durable;
         if is_injected(Fault::DurableOutOfOrder) {
             let ended = self.in_flight.iter().filter(|write| write.done);
             self.durable = ended.map(|write| write.last_lsn).max().unwrap_or(self.durable);
@@ -507,6 +508,13 @@ impl LogWriter {
             self.written = write.last_lsn;
             self.in_flight.pop_front();
         }
+        // Only the journal makes records durable that the log has not written.
+        crate::invariant!(
+            self.durable <= was_durable.max(self.written),
+            "the log is durable up to {:?}, but written only up to {:?}",
+            self.durable,
+            self.written
+        );
         self.advance_durable();
         Ok(self.durable)
     }

@@ -343,6 +343,11 @@ impl ReleaseTracker {
             if !is_complete {
                 break;
             }
+            crate::invariant!(
+                pending.awaited.is_empty(),
+                "the transaction of entry {:?} of {shard:?} is decided, but lacks a part",
+                pending.index
+            );
             state.undecided.pop_front();
             decided = true;
         }

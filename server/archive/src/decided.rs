@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::ids::Term;
 use replication::log::record::{RecordHeader, RecordKind};
 use replication::release::resolve::Content;
@@ -57,6 +57,9 @@ impl Entries {
         if kind == RecordKind::Base || self.incarnation > before + 1 && before < incomplete_through
         {
             self.on_hole();
+        }
+        if ExtraFault::SilentStartDropsEntries.is_injected() && self.incarnation > before + 1 {
+            self.undecided.clear();
         }
         if kind == RecordKind::Vote {
             self.has_entry_of_term &= self.term.replace(header.term) == Some(header.term);

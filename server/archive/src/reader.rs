@@ -139,6 +139,11 @@ impl Reader {
         Ok(self.cuts.front())
     }
 
+    /// The time of the cut that `next_cut` returned, until its entries are read.
+    pub(crate) fn next_cut_ms(&self) -> Option<i64> {
+        self.cuts.front().map(|cut| cut.point.time_ms)
+    }
+
     /// One object's entries up to the cut that `next_cut` returned. `None` once all are read: the
     /// cursor is then after that cut.
     pub fn next_entries(&mut self, store: &dyn ObjectStore) -> Result<Option<Vec<Entry>>, Error> {

@@ -410,8 +410,8 @@ pub const TUNNEL_COMMANDS_MAX: usize = 8192;
 /// Bytes of proxied commands per send to the leader; one send is in flight at a time.
 pub const TUNNEL_SEND_BYTES_MAX: usize = 1 << 20;
 
-/// How long a client's commands wait for a leader before each gets an error: an election takes by
-/// default 0.7 s at most, and a second one may be needed.
+/// How long a client's commands wait while the leader is unknown, unreachable or silent. Those that
+/// were not sent then get an error. The time allows for several elections with the default timeout.
 pub const TUNNEL_PRIMARY_NS_MAX: u64 = 3_000_000_000;
 
 /// How long proxied commands wait for the old leader's replies once a new leader is known.

@@ -162,6 +162,7 @@ impl Standby {
         follower.step_bytes = config.tiered_memory_bytes().map(tiered_object_bytes);
         let delayed_ms = config.archive.standby.delay_ms.map(|ms| context.now.unix_ms - ms as i64);
         let until_ms = role.until_ms.or(delayed_ms).filter(|_| role.until_cut.is_none());
+        follower.now_ms = until_ms.filter(|_| role.until_ms.is_none()).map(|_| context.now.unix_ms);
         let input = Input {
             until_ms: until_ms.unwrap_or(i64::MAX),
             role,

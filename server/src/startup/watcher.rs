@@ -1,5 +1,5 @@
-//! The thread that watches the cores of a cluster's node for long turns, and tells the peers of them
-//! (`docs/adr/0108`). It sleeps for as long as the server is standalone.
+//! The thread that watches the cores of a cluster's node for long turns, and tells the peers of
+//! them (`docs/adr/0108`). It sleeps for as long as the server is standalone.
 
 use std::collections::HashMap;
 use std::io;

@@ -2,17 +2,21 @@
 //! row with the violation that it must cause, and the seed that last did so. That seed is a hint: a
 //! change of timing makes it miss, and the search then goes on from there.
 
+mod any_fault;
+#[cfg(test)]
+mod searches;
+
 use std::fmt::Debug;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use engine::types::{TYPES, UNLOGGED_TYPE};
 use replication::fault::{ExtraFault, Fault};
 
+pub(crate) use self::any_fault::AnyFault;
 use crate::features::{Feature, Features};
 
 /// A seed that fails with a planted bug, and only then.
@@ -115,7 +119,9 @@ pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce() -> T) -> T {
     };
     match fault {
         // Either of these two safeguards keeps a standalone server's last transactions.
-        Fault::GrowsUndecided => ExtraFault::EmptyEntryEnds.plant_in(|| features.select(run).0),
+        Fault::GrowsUndecided => {
+            AnyFault::Extra(ExtraFault::EmptyEntryEnds).plant_in(|| features.select(run).0)
+        }
         _ => features.select(run).0,
     }
 }
@@ -158,17 +164,7 @@ pub(crate) fn failure_with<O>(
     fault: Fault,
     run: impl FnOnce() -> Result<O, String>,
 ) -> Option<String> {
-    plant(Some(fault));
-    let result = catch_unwind(AssertUnwindSafe(run));
-    plant(None);
-    let failure = match result {
-        Ok(result) => result.err()?,
-        Err(panic) => {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            format!("panic: {}", text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default())
-        }
-    };
-    Some(failure.lines().next().unwrap_or_default().to_owned())
+    AnyFault::Released(fault).failure_of(run)
 }
 
 /// Asserts that a scripted run fails as expected with `fault` planted.
@@ -182,22 +178,6 @@ pub(crate) fn assert_detects<O>(
     let failure = failure_with(fault, run).unwrap_or_else(|| panic!("{fault:?} is not found"));
     println!("{fault:?}: {failure:.200}");
     assert!(is_expected(&failure, expected), "{fault:?} causes {failure:?}, not {expected:?}");
-}
-
-/// The engine does not depend on `replication`, so its faults have a switch of their own.
-fn plant(fault: Option<Fault>) {
-    replication::fault::plant(fault);
-    let category = match fault {
-        Some(Fault::JsonEditUnlogged) => "json",
-        Some(Fault::BloomEditUnlogged) => "bloom",
-        Some(Fault::SuggestionEditUnlogged) => "search",
-        Some(Fault::SketchEditUnlogged) => "cms",
-        Some(Fault::SeriesEditUnlogged) => "timeseries",
-        _ => "",
-    };
-    engine::keyspace::event_stream::SKIPS_LOG.set(fault == Some(Fault::EventUnlogged));
-    engine::tier::KEEPS_REFERENCES.set(fault == Some(Fault::ReferenceKept));
-    UNLOGGED_TYPE.set(TYPES.iter().find(|kind| kind.category == category).map(|kind| kind.id));
 }
 
 #[cfg(test)]

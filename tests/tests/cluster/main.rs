@@ -18,6 +18,7 @@ mod failover;
 mod growth;
 mod handover;
 mod healing;
+mod lasting_faults;
 mod links;
 mod logins;
 mod members;

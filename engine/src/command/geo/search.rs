@@ -68,7 +68,7 @@ fn search(call: &mut Call<'_, '_>, form: Form) -> CommandResult {
             if zset.len() > call.bound.elements_max {
                 let len = ranks_in(zset, &area).map(|it| it.len()).sum();
                 match query.count.filter(|_| query.any) {
-                    // The search stops at that many matches, but may pass over any number of others.
+                    // The search stops at that many matches, but may pass any number of others.
                     Some(count) if len > call.bound.elements_max => {
                         let candidates = ranks_in(zset, &area).flat_map(|ranks| zset.range(ranks));
                         let is_inside =

@@ -18,6 +18,7 @@ use super::lane::{Batch, Lane, SOURCE_IS_STANDBY, UPGRADE};
 use super::load::Load;
 use super::progress::{NOT_JOINED, Progress, Stage};
 use super::role::{Standby, history};
+use super::sightings::Sightings;
 use super::source_role::{SourceRole, source_role};
 use super::split::{awaits_split, followed_count, next_split, skip_to_split};
 use crate::Result;
@@ -87,6 +88,9 @@ pub struct Follower {
     pub wanted_shards: Option<u16>,
     /// With little memory: the size at which a step ends. Twice as much is read ahead.
     pub step_bytes: Option<usize>,
+    /// The local time, if [`Input::until_ms`] follows from a delay.
+    pub now_ms: Option<i64>,
+    sightings: Sightings,
     /// The version that the next batches need, as long as the role is this one.
     awaited: Option<(u16, Standby)>,
     /// The shards and their stamps after the last step's batches.
@@ -114,6 +118,10 @@ impl Follower {
         });
         let mut output = Output::default();
         self.wanted_shards = None;
+        match self.now_ms {
+            Some(_) => self.sightings.advance(input.until_ms),
+            None => self.sightings = Sightings::default(),
+        }
         if !log_handover_token(&mut lanes, input) {
             output.error =
                 store.and_then(|it| self.advance(it, &mut lanes, input, &mut output)).err();
@@ -179,7 +187,11 @@ impl Follower {
                 self.reader = Some(reader);
                 return Err(error);
             }
-            None => self.reader = Some(reader),
+            None => {
+                let next_ms = reader.next_cut_ms();
+                self.reader = Some(reader);
+                self.record_future_cuts(store, input, next_ms)?;
+            }
         }
         let is_superseded =
             self.seal.is_some_and(|it| it.by != input.local_history || !input.role.is_promoting());
@@ -196,6 +208,22 @@ impl Follower {
             }
             _ => Ok(()),
         }
+    }
+
+    /// `next_ms` is the time of the cut that waits for its delay.
+    fn record_future_cuts(
+        &mut self,
+        store: &dyn ObjectStore,
+        input: &Input,
+        next_ms: Option<i64>,
+    ) -> Result<()> {
+        if let Some(now_ms) = self.now_ms.filter(|now_ms| next_ms > Some(*now_ms))
+            && self.sightings.wants_another(now_ms, input.until_ms)
+            && let Some(newest) = fetch_source(store, input)?.0.last_cut
+        {
+            self.sightings.record(now_ms, newest.point.number);
+        }
+        Ok(())
     }
 
     fn check_seal(&mut self, store: &dyn ObjectStore, lanes: &[Lane], input: &Input) -> Result<()> {
@@ -387,7 +415,8 @@ impl Follower {
     }
 
     fn allows(&self, cut: Point, input: &Input) -> bool {
-        cut.number <= self.last_cut(input) && cut.time_ms <= input.until_ms
+        cut.number <= self.last_cut(input)
+            && (cut.time_ms <= input.until_ms || self.sightings.is_due(cut.number))
     }
 
     /// Returns the reader's error, if any. After `Err` the reader is ahead of the batches.

@@ -12,6 +12,7 @@ mod load;
 pub mod progress;
 pub mod promotion;
 pub mod role;
+mod sightings;
 mod source_role;
 mod split;
 

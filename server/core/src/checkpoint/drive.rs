@@ -227,7 +227,12 @@ impl Checkpoints {
             return None;
         };
         let is_stored = matches!(outcome, Outcome::Catalogued { .. });
-        self.end_checkpoint(context, store, active.shard(), active.index(), outcome);
+        let (index, released) = (active.index(), store.release.point(ShardId(active.shard())));
+        replication::invariant!(
+            !is_stored || index <= released,
+            "a checkpoint has {index:?}, but only {released:?} is released"
+        );
+        self.end_checkpoint(context, store, active.shard(), index, outcome);
         let GroupMetadata { members, ended } = active.group.take().filter(|_| is_stored)?;
         let identity = active.writer.identity();
         let (index, term) = (identity.index.0, identity.term.0);

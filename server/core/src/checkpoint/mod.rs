@@ -180,6 +180,13 @@ impl Checkpoints {
         queue.front().copied()
     }
 
+    /// Whether a checkpoint of this core or of the shard's owner includes the entry at `index`.
+    pub(crate) fn is_saved(&self, shard: ShardId, index: Index) -> bool {
+        let own = self.files.get(usize::from(shard.0)).map(|files| files.newest());
+        let elsewhere = self.log_growth.covered_elsewhere.get(&shard).copied();
+        index <= self.first_index || Some(index) <= own.max(elsewhere)
+    }
+
     /// The index up to which recovery does not need the shard's log, even if the newest checkpoint
     /// is corrupt. When space is short, a verified newest checkpoint is trusted.
     pub(crate) fn covered_index(&self, shard: ShardId) -> Index {

@@ -271,10 +271,8 @@ impl Connection {
     pub(crate) fn pauses_upstream(&self) -> bool {
         // A former leader runs no more commands, and may be about to stop. So its last replies are
         // read at once.
-        let is_draining = || {
-            self.tunnel.as_ref().is_some_and(|tunnel| tunnel.stale_leader_since_ns.is_some())
-                && !replication::fault::ExtraFault::SlowReaderAbandoned.is_injected()
-        };
+        let is_draining =
+            || self.tunnel.as_ref().is_some_and(|tunnel| tunnel.stale_leader_since_ns.is_some());
         self.must_read() && !self.subscribed_upstream && !is_draining()
     }
 

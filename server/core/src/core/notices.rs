@@ -2,6 +2,8 @@
 //!
 //! A notice is the push `SMIGRATED id [[from to slots] …]`, as Redis Enterprise sends it.
 
+use std::collections::BTreeMap;
+
 use engine::reply::{Protocol, Reply};
 use engine::slot::first_slot_of;
 use replication::group::NodeId;
@@ -23,8 +25,10 @@ pub(super) fn notify_leader_moves(
     clients: &mut Clients,
     claims: &[(u16, LeaderClaim)],
 ) {
+    let mut latest_claims = BTreeMap::new();
     let move_of = |&(shard, claim): &(u16, LeaderClaim)| {
-        let previous = replication.spread.leadership(shard).claim?;
+        let previous =
+            latest_claims.insert(shard, claim).or(replication.spread.leadership(shard).claim)?;
         let is_move = previous.is_over && previous.node != claim.node && !claim.is_over;
         is_move.then_some((shard, previous.node, claim))
     };

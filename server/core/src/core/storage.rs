@@ -119,6 +119,11 @@ impl Core {
             transaction: transaction.as_deref(),
             payload: &[],
         };
+        replication::invariant!(
+            entry.decided <= store.release.point(id),
+            "{:?} of {id:?} is logged as decided before it is released",
+            entry.decided
+        );
         let effects = shard_data.effects.spliced();
         let lsn = match &mut store.log {
             Some(log) if effects.has_inserts() || context.is_long_entry(effects.len()) => {

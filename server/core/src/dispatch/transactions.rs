@@ -9,6 +9,7 @@ use engine::command::table::find_command;
 use engine::error::CommandError;
 use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX};
 use engine::reply::Reply;
+use replication::fault::ExtraFault;
 
 use super::caller::{Caller, Outcome, Recipient};
 use super::completion::HeldReply;
@@ -33,7 +34,12 @@ impl Core {
             self.unwatch_all(connection);
             return connection.reply(|reply| match &transaction.unseen_error {
                 // As in Redis Cluster, EXEC gets the redirect itself, so that clients follow it.
-                Some(error) if error.starts_with(b"MOVED ") => reply.error(error),
+                Some(error)
+                    if error.starts_with(b"MOVED ")
+                        && !ExtraFault::RedirectHidden.is_injected() =>
+                {
+                    reply.error(error)
+                }
                 Some(error) => reply.error([DISCARDED_BECAUSE.as_bytes(), error].concat()),
                 None => reply.error("EXECABORT Transaction discarded because of previous errors."),
             });

@@ -18,7 +18,7 @@ use engine::tier::Mode;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::store::Store;
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 
 /// Cores compare candidates once less than this part of the limit is free, and at this interval.
 const RANKING_FREE_DIVISOR: u64 = 8;
@@ -116,7 +116,7 @@ impl Memory {
         // A shard that is lent to another core keeps its last recorded size.
         // A followed one does not count, even after a READONLY client has read it.
         if context.owns_shard(index)
-            && !store.shards.is_hidden(index)
+            && (!store.shards.is_hidden(index) || ExtraFault::FollowedShardCounted.is_injected())
             && let Some(shard_data) = store.shards.get(index)
         {
             let movable_bytes = shard_data.movable_bytes(&context.settings);

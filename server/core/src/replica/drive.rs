@@ -187,6 +187,12 @@ impl Replication {
                 break;
             }
         }
+        let (applied, released) = (replica.applied, store.release.point(shard));
+        replica.check_committed(shard, released);
+        replication::invariant!(
+            applied <= released,
+            "{shard:?} has applied {applied:?}, but released only {released:?}"
+        );
         if let Some(round_trip_ns) = replica.group.take_round_trip_ns(context.lease_now_ns())
             && let Some(device) = context.host.log_device()
         {

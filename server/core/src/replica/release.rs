@@ -41,6 +41,10 @@ impl Replication {
         if store.log.is_none() {
             return self.release_durable(context, store, Lsn(u64::MAX));
         }
+        replication::invariant!(
+            context.config.durability != base::config::Durability::Sync,
+            "replies do not wait for the log, although durability is sync"
+        );
         let (shards, released) = (&mut store.shards, &mut store.released);
         store.gate.tell_all(&mut store.told, |shard, index| {
             let last = &mut released[usize::from(shard)];
@@ -93,6 +97,7 @@ impl Replication {
             }
             // A replica that is being driven is absent here, and updates the index itself.
             if let Some(replica) = self.replicas.get_mut(shard.0) {
+                replica.check_committed(shard, Index(index));
                 replica.applied = Index(index);
             }
             if !self.spread.are_replies_paused {

@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use engine::keyspace::Shard;
 use replication::group::{Entry, Group, SnapshotMeta};
-use replication::ids::{Index, Lsn, Term};
+use replication::ids::{Index, Lsn, ShardId, Term};
+use replication::invariant;
 
 use super::catchup::OutgoingTransfer;
 use super::catchup::pin::LogPin;
@@ -81,6 +82,31 @@ impl Replica {
     /// Whether the replica executes commands, so that memory may be ahead of the commit index.
     pub(crate) fn is_executing(&self) -> bool {
         matches!(self.state, ReplicaState::Serving { .. })
+    }
+
+    /// Call before clients or memory may reflect the entry at `index`.
+    #[inline]
+    pub(crate) fn check_committed(&self, shard: ShardId, index: Index) {
+        let committed = self.group.committed();
+        invariant!(index <= committed, "{index:?} of {shard:?} is not committed: {committed:?} is");
+    }
+
+    /// Changes the state, which must be a legal transition.
+    #[track_caller]
+    pub(crate) fn enter(&mut self, next: ReplicaState) {
+        use ReplicaState::{Aside, Away, Elected, Following, Rebuilding, Serving};
+        let is_legal = match (self.state, next) {
+            (_, Rebuilding { ordered: false, .. }) => true,
+            (Rebuilding { ordered: false, .. }, Rebuilding { ordered: true, .. }) => true,
+            (Rebuilding { ordered, .. }, Following) => ordered,
+            (Rebuilding { .. }, _) | (_, Rebuilding { .. }) => false,
+            (Following, Elected { .. }) | (Following | Elected { .. }, Serving { .. }) => true,
+            (Serving { .. }, Aside) => true,
+            (_, Elected { .. } | Serving { .. } | Aside) => false,
+            (_, Following | Away) => true,
+        };
+        invariant!(is_legal, "a replica changes from {:?} to {next:?}", self.state);
+        self.state = next;
     }
 
     /// Proposes an executed entry, which must get `index`. False means the node must stop serving.

@@ -18,6 +18,7 @@ use replication::fault::{Fault, is_injected};
 use replication::group::payload::{content, decided, to_record};
 use replication::group::{Entry, Envelope, Work};
 use replication::ids::{Index, ShardId};
+use replication::invariant;
 use replication::release::ReleaseTracker;
 use replication::release::resolve::Content;
 
@@ -88,6 +89,10 @@ impl Replication {
                 false => decided,
                 true => Index(entry.index.0 - 1),
             };
+            invariant!(
+                decided <= replica.group.committed(),
+                "{decided:?} of {shard:?} is logged as decided before it is committed"
+            );
             let Some(record) = to_record(entry, shard, decided) else {
                 return context.fail_replica(shard, "an entry of another node is malformed");
             };
@@ -114,6 +119,7 @@ impl Replication {
         committed: &mut Vec<Entry>,
     ) {
         let Some(last) = committed.last().map(|entry| entry.index) else { return };
+        replica.check_committed(shard, last);
         let is_executing = replica.is_executing();
         let mut decided_through = Index(0);
         if !is_executing {
@@ -153,6 +159,11 @@ impl Replicas {
         let released = store.release.point(shard).min(through).min(replica.limit.current);
         let position = usize::from(shard.0);
         let bytes_max = buggify::limit(Point::AppliesLittle, APPLIED_BYTES_PER_TURN_MAX, 1);
+        invariant!(
+            store.shards.get(position).is_none_or(|it| it.open_index() <= replica.applied.0 + 1),
+            "{shard:?} follows, but has changes beyond its applied {:?}",
+            replica.applied
+        );
         let mut is_waiting = false;
         while !is_waiting
             && (self.apply_budget.has_room(bytes_max, || context.host.monotonic_ns())
@@ -178,6 +189,13 @@ impl Replicas {
                 break;
             }
             let Some(entry) = replica.pending.pop_front() else { break };
+            invariant!(
+                entry.index.0 == replica.applied.0 + 1
+                    || matches!(content(&entry, shard), Some(Content::Void { .. })),
+                "{:?} of {shard:?} is applied after {:?}",
+                entry.index,
+                replica.applied
+            );
             self.apply_budget.spend(entry_bytes(&entry) + rewritten * REWRITTEN_ELEMENT_BYTES);
             replica.applied_ns = context.now.mono_ns;
             replica.pending_bytes -= entry_bytes(&entry);

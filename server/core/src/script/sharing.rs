@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use replication::fault::ExtraFault;
 use replication::group::NodeId;
 use replication::group::roster::take;
 use replication::link::start::StartId;
@@ -50,7 +51,9 @@ impl Peer {
     /// The leader gets proxied scripts through their tunnels. After a change of leader such a
     /// command may run elsewhere, so the old leader needs those scripts after all.
     fn rewind_to_skipped(&mut self) {
-        if let Some((first, last)) = self.skipped.take() {
+        if let Some((first, last)) = self.skipped.take()
+            && !ExtraFault::SkippedScriptsUnsent.is_injected()
+        {
             self.acked = self.acked.min(first - 1);
             self.in_flight = None;
             self.send_all_until = self.send_all_until.max(last);

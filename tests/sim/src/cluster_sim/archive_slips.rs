@@ -76,11 +76,12 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::{Fault, plant};
+    use replication::fault::{ExtraFault, Fault, plant};
     use server::mesh::members::MembershipChange;
 
     use super::super::bounds::MS;
     use super::super::plan::Plan;
+    use super::super::scripted::check_scene;
     use super::*;
     use crate::sim::node::QueuedInput;
 
@@ -266,7 +267,7 @@ mod tests {
 
     #[test]
     fn start_that_logs_nothing_leaves_no_gap() {
-        check(cut_power_during_start, 3, &[]);
+        check_scene(3, cut_power_during_start, ExtraFault::SilentStartDropsEntries, "a gap");
     }
 
     #[test]

@@ -65,6 +65,7 @@ pub struct Client {
     pub answers: u64,
     /// If set, replies are kept here for a test to read, and nothing else checks them.
     pub(super) transcript: Option<Vec<u8>>,
+    pub(super) uses_replica_port: bool,
 }
 
 impl Client {

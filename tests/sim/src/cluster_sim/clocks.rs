@@ -13,7 +13,17 @@ const BACK_NS_MAX: u64 = 3_000_000_000;
 /// Outlasts a leader lease, and a paused turn that holds an old clock reading.
 const LEASE_EXPIRY_NS: u64 = 5_000_000_000;
 
+/// A leap that makes a running script exceed the default `busy-reply-threshold`.
+const SCRIPT_LEAP_NS_MIN: i64 = 4_000_000_000;
+/// The time in which such a script ends and the refusals arrive.
+const BUSY_NS_MAX: u64 = 5_000_000_000;
+
 impl World {
+    /// The workload's scripts are short, except by a leader's clock that has just leapt.
+    pub(super) fn may_be_busy(&self) -> bool {
+        self.now_ns < self.busy_until_ns
+    }
+
     pub fn leap_wall_clock(&mut self, machine: usize) {
         let bits = self.rng.below(WALL_MS_BITS);
         let distance_ms = self.rng.below(1 << bits) as i64;
@@ -39,6 +49,14 @@ impl World {
             format!("the monotonic clock of node {} leaps by {by_ns} ns", machine + 1)
         });
         let jumped_ns = self.machines[machine].leap_clock(by_ns);
+        let host = &self.machines[machine];
+        let leads = |shard| {
+            let replica = self.inspect(machine, shard).and_then(|it| it.replica(shard));
+            replica.is_none_or(|it| it.role == replication::group::Role::Leader)
+        };
+        if jumped_ns >= SCRIPT_LEAP_NS_MIN && host.is_up() && (0..host.shards()).any(leads) {
+            self.busy_until_ns = self.now_ns + BUSY_NS_MAX;
+        }
         // A slow clock takes longer to regain its old value.
         let until_ns = self.now_ns + jumped_ns.min(0).unsigned_abs() * 2 + LEASE_EXPIRY_NS;
         self.history.distrust_leases(self.now_ns, until_ns);

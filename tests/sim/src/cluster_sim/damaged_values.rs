@@ -100,6 +100,7 @@ fn damaged_node_wins_the_first_shard(seed: u64) -> Result<(), String> {
     world.run_ok(writer, "SET b new")?;
     world.machines[first].is_lost = true;
     world.stop(first, false, 1);
+    world.mend()?;
     world.check_lasting_fault(&[], None, 0)?;
     let reader = world.open_client(damaged);
     match world.run_command(reader, "GET a")? {

@@ -103,25 +103,3 @@ fn fixed_bytes(shard: &Shard, tiering: &Tiering) -> u64 {
     let movable_bytes: usize = resident.map(|(_, entry)| tiering.footprint(entry).1).sum();
     shard.memory_bytes().saturating_sub(movable_bytes + shard.garbage_bytes()) as u64
 }
-
-#[cfg(test)]
-mod tests {
-    use replication::fault::ExtraFault;
-
-    use super::super::plan::{Plan, Trouble};
-    use super::super::planted::plan;
-    use super::super::world::run;
-    use crate::features::{Feature, Features};
-
-    #[test]
-    #[ignore = "a long search"]
-    fn eviction_by_clients_buffers_is_found() {
-        let features = Features::DEFAULT.with(Feature::Tiering).with(Feature::Eviction);
-        let finds = |seed| {
-            let plan = Plan { only: Some(Trouble::Failover), clients: 12, ..plan(seed) };
-            let result = ExtraFault::BuffersEvict.plant_in(|| features.select(|| run(plan)).0);
-            result.is_err_and(|violation| violation.contains("evicts without cause"))
-        };
-        assert!((0..20).any(finds));
-    }
-}

@@ -70,7 +70,7 @@ impl World {
         let prober = |machine| Prober { machine, client: None, asked_ns: None };
         let mut members = self.members();
         if members.is_empty() {
-            members.extend(0..self.plan.nodes);
+            members.extend(0..self.plan.nodes as usize);
         }
         let mut probers: Vec<Prober> = members.into_iter().map(prober).collect();
         // With spread leaders, each shard has a majority of its own.

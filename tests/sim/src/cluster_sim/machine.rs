@@ -71,6 +71,8 @@ pub struct Machine {
     /// During that pause the core uses its processor, as in a long command.
     pub(super) is_next_pause_busy: bool,
     /// By core: a long turn in progress.
+    /// The machines that this one has dialled.
+    pub(super) dialled: std::collections::BTreeSet<usize>,
     pub(super) long_turns: BTreeMap<u16, super::long_turns::LongTurn>,
     /// By core: whether it is paused within a turn.
     pub in_turn: Vec<bool>,
@@ -152,6 +154,7 @@ impl Machine {
             paused_until_ns: 0,
             stops_in_turn_ns: 0,
             is_next_pause_busy: false,
+            dialled: Default::default(),
             long_turns: BTreeMap::new(),
             in_turn: Vec::new(),
             compared: vec![(0, 0); shards],

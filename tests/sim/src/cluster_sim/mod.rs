@@ -94,6 +94,8 @@ mod joins;
 #[cfg(test)]
 mod pauses;
 #[cfg(test)]
+mod regressions;
+#[cfg(test)]
 mod stops;
 #[cfg(test)]
 mod takeovers;

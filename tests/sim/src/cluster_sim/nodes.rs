@@ -239,6 +239,7 @@ impl World {
                 }
             }
             Effect::Connect { attempt, address } => {
+                self.machines[machine].dialled.insert(super::machine::Machine::at(address));
                 let delay_ns = took_ns + self.delay_ns();
                 self.after(delay_ns, Event::Dial { machine, core, start, attempt, address });
             }

@@ -284,17 +284,12 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
     }
     let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
     let only_published = |parts: &[Reply]| matches!(parts, [Reply::Error(_), Reply::Integer(_)]);
-    // Inside MULTI, each script is refused for lack of memory on its own, and reads still run.
-    let only_read = |parts: &[Reply]| {
-        matches!(parts, [Reply::Error(text), ..] if text.starts_with("OOM "))
-            && parts.iter().all(|part| matches!(part, Reply::Error(_) | Reply::Many(_)))
-    };
     let first_error = replies.iter().find_map(|reply| match reply {
         Reply::Error(text) => Some(text.as_str()),
         Reply::Many(parts)
             if !parts.is_empty() && parts.iter().all(is_error)
                 || only_published(parts)
-                || only_read(parts) =>
+                || has_refused_script(reply) =>
         {
             match &parts[0] {
                 Reply::Error(text) => Some(text.as_str()),
@@ -338,6 +333,14 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
     .any(|word| first.starts_with(word))
         || first.starts_with("OOM ") && Feature::Eviction.is_selected();
     if is_expected { Ok(Some(first)) } else { Err(format!("an error nobody expects: {first}")) }
+}
+
+/// Inside MULTI, each script is refused for lack of memory on its own, and reads still run.
+pub(super) fn has_refused_script(reply: &Reply) -> bool {
+    let Reply::Many(parts) = reply else { return false };
+    matches!(&parts[..], [Reply::Error(text), ..] if text.starts_with("OOM "))
+        && parts.iter().any(|part| matches!(part, Reply::Many(_)))
+        && parts.iter().all(|part| matches!(part, Reply::Error(_) | Reply::Many(_)))
 }
 
 /// Refuses a multi-shard read. Valid only after READONLY.

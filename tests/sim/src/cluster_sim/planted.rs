@@ -179,7 +179,7 @@ pub fn plan(seed: u64) -> Plan {
 }
 
 /// A plan that exposes `fault` quickly.
-fn plan_to_find(fault: Fault, seed: u64) -> Plan {
+pub(crate) fn plan_to_find(fault: Fault, seed: u64) -> Plan {
     let base = plan(seed);
     let longer = Plan { nodes: 3, operations: 400, ..base };
     let small = Plan { shards: 1, cores: 1, ..longer };

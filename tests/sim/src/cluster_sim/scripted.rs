@@ -113,3 +113,17 @@ impl World {
 pub fn on_seeds(count: u64, scenario: fn(u64) -> Result<(), String>) -> Result<(), String> {
     (0..count).try_for_each(|seed| scenario(seed).map_err(|error| format!("seed {seed}: {error}")))
 }
+
+/// A scenario must pass on the first `count` seeds, and fail as expected with the fault planted.
+#[cfg(test)]
+#[track_caller]
+pub fn check_scene(
+    count: u64,
+    scenario: fn(u64) -> Result<(), String>,
+    fault: replication::fault::ExtraFault,
+    expected: &str,
+) {
+    on_seeds(count, scenario).unwrap();
+    let result = fault.plant_in(|| on_seeds(count, scenario));
+    assert!(result.as_ref().is_err_and(|it| it.contains(expected)), "{fault:?}: {result:?}");
+}

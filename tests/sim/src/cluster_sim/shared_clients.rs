@@ -96,7 +96,7 @@ impl World {
             (IN_DOUBT, !self.has_only_hand_overs()),
             ("OOM ", Feature::Eviction.is_selected()),
             ("MISCONF ", self.may_have_lacked_space()),
-            ("BUSY ", self.outcome.leaps > 0),
+            ("BUSY ", self.may_be_busy()),
             ("MOVED ", self.plan.redirects),
             (STANDBY_LOADING, self.is_standby()),
             ("CROSSSLOT ", false),
@@ -180,7 +180,7 @@ impl World {
         })
     }
 
-    fn may_have_lacked_space(&self) -> bool {
+    pub(super) fn may_have_lacked_space(&self) -> bool {
         self.outcome.disks_full > 0 || Feature::SmallDisk.is_selected()
     }
 

@@ -457,6 +457,34 @@ mod tests {
         assert_eq!(pair.standby.last_value, 0);
     }
 
+    #[test]
+    fn cut_from_the_future_waits_only_for_the_delay() {
+        const DELAY_MS: u64 = 2_000;
+        let pass_ms = |pair: &mut Pair, ms: u64| {
+            (0..ms * 1_000_000 / TICK_NS).try_for_each(|_| pair.tick()).unwrap();
+        };
+        let applied_cut = |pair: &Pair| {
+            status(&pair.standby).and_then(|it| it.1.shards.iter().map(|it| it.1.cursor.cut).min())
+        };
+        let mut pair = pair_without_faults(u64::MAX).unwrap();
+        for machine in 0..3 {
+            pair.standby.machines[machine].config.archive.standby.delay_ms = Some(DELAY_MS);
+            pair.standby.stop(machine, false, 1);
+        }
+        pass_ms(&mut pair, 3 * DELAY_MS);
+        let mut newest_cut = None;
+        for ahead_ms in [86_400_000, 0] {
+            pair.primary.machines.iter_mut().for_each(|it| it.set_wall_clock(ahead_ms));
+            pass_ms(&mut pair, 500);
+            let catalogue = Catalogue::fetch(&pair.primary.hosts.store().inner).unwrap();
+            newest_cut = catalogue.and_then(|it| it.last_cut).map(|it| it.point.number);
+        }
+        pass_ms(&mut pair, DELAY_MS / 4);
+        assert!(applied_cut(&pair) < newest_cut, "the delay is skipped");
+        pass_ms(&mut pair, 2 * DELAY_MS);
+        assert!(applied_cut(&pair) >= newest_cut, "{:?} of {newest_cut:?}", applied_cut(&pair));
+    }
+
     /// Drives a switch up to the demotion, and returns that order.
     fn prepare_switch(pair: &mut Pair) -> Result<Role, String> {
         let demotion = OnceCell::new();

@@ -8,7 +8,9 @@ use server::placement::home_of;
 
 use super::client::PendingOperation;
 use super::history::{Completion, Observed, Record};
-use super::operation::{LISTS, Operation, STANDBY_LOADING, UNALIGNED, WATCHED, refusal};
+use super::operation::{
+    LISTS, Operation, STANDBY_LOADING, UNALIGNED, WATCHED, has_refused_script, refusal,
+};
 use super::wires::{End, Parcel};
 use super::world::{Event, World};
 use crate::sim::client::Reply;
@@ -228,6 +230,9 @@ impl World {
             Operation::SetPair { key: 0, .. } if self.plan.spreads => bytes,
             _ => crate::sim::scripts::with_scripts(self.plan.seed, &mut self.rng, bytes),
         };
+        if bytes.windows(6).any(|part| part == b"\r\nEVAL") {
+            self.records_with_scripts.insert(record);
+        }
         if self.plan.hesitates && self.clients[client].asked.len() > 1 {
             let (first, rest) = bytes.split_at(bytes.len() / 2);
             self.send_bytes(wire, 0, first.to_vec(), 0);
@@ -258,9 +263,9 @@ impl World {
         let (config, state) = (&self.machines[machine].config, &self.clients[client]);
         let is_plain =
             !state.scripted && !state.listens && state.actor.is_none() && state.cache.is_none();
-        let replica_port = config
-            .replica_port_of(config.port)
-            .filter(|_| is_plain && self.last_connection.is_multiple_of(3));
+        let replica_port = config.replica_port_of(config.port).filter(|_| {
+            state.uses_replica_port || is_plain && self.last_connection.is_multiple_of(3)
+        });
         let ports = config
             .core_ports()
             .filter(|_| is_plain && replica_port.is_none() && !client.is_multiple_of(3));
@@ -471,8 +476,10 @@ impl World {
             if is_for_readers && !self.clients[client].reader {
                 return Err(format!("{operation:?} without READONLY was answered {text}"));
             }
-            // The workload's scripts are short, except by a clock that leaps.
-            if text.starts_with("BUSY ") && !self.machines.iter().any(|it| it.has_leapt) {
+            let is_unexplained = text.starts_with("BUSY ") && !self.may_be_busy()
+                || pending.replies.iter().any(has_refused_script)
+                    && !self.records_with_scripts.contains(&number);
+            if is_unexplained {
                 return Err(format!("an error nobody expects: {text}"));
             }
             self.history.end(number, Completion::Refused);

@@ -1,5 +1,5 @@
 use engine::rng::Rng;
-use replication::buggify::{self, Point};
+use replication::buggify::{self, ExtraPoint, Point};
 use replication::fault::Fault;
 
 use super::faults::FaultMix;
@@ -164,8 +164,9 @@ fn a_planned_end_leaves_no_write_in_doubt() {
 fn every_rare_way_is_taken() {
     let mut never = Point::ALL.to_vec();
     never.retain(|point| *point != Point::PieceLost);
+    let mut extra_never = ExtraPoint::ALL.to_vec();
     for seed in 0..600 {
-        if never.is_empty() {
+        if never.is_empty() && extra_never.is_empty() {
             return;
         }
         let plan = Plan { buggify: true, tells: seed % 3 == 2, ..plan(seed) };
@@ -174,8 +175,9 @@ fn every_rare_way_is_taken() {
         let world = world.unwrap_or_else(|violation| panic!("{plan:?}: {violation}"));
         let taken = |point: &Point| world.rare_ways.iter().any(|(p, n)| p == point && *n > 0);
         never.retain(|point| !taken(point));
+        extra_never.retain(|point| point.count_of_last_run() == 0);
     }
-    panic!("never taken: {never:?}");
+    panic!("never taken: {never:?}, {extra_never:?}");
 }
 
 /// Rare: a new leader finds transactions that its predecessor committed only in part.

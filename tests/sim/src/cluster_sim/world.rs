@@ -187,6 +187,10 @@ pub struct World {
     /// Added to the latency of every message between two nodes.
     pub(super) peer_distance_ns: u64,
     pub(super) evictions: super::evictions::Evictions,
+    /// The records of the history whose requests were sent as scripts.
+    pub(super) records_with_scripts: std::collections::BTreeSet<usize>,
+    /// See [`World::may_be_busy`].
+    pub(super) busy_until_ns: u64,
     /// The leader by shard and term.
     pub leaders: BTreeMap<(u16, u64), usize>,
     /// The error of a node that failed without a disk fault.
@@ -269,6 +273,8 @@ impl World {
             inherited_events_len_max: usize::MAX,
             peer_distance_ns: 0,
             evictions: Default::default(),
+            records_with_scripts: Default::default(),
+            busy_until_ns: 0,
             leaders: BTreeMap::new(),
             unexplained: None,
             outcome: Outcome::default(),

@@ -3,12 +3,13 @@
 
 use std::collections::VecDeque;
 
-use engine::keyspace::event_stream::{EventFault, PLANTED, key_of};
+use engine::keyspace::event_stream::{EventFault, key_of};
 use engine::rng::Rng;
 
 use super::manual_node::{ManualDriver, config, key};
 use super::routes::run;
 use crate::features::{Feature, Features};
+use crate::planted::AnyFault;
 use crate::swarm::Swarm;
 
 const STEPS: usize = 120;
@@ -132,15 +133,18 @@ fn every_event_is_delivered_or_counted() {
 #[ignore = "a long search"]
 fn both_simulators_find_early_trimming() {
     let streams = Features::from_iter([Feature::EventStreams]);
-    PLANTED.set(Some(EventFault::TrimsEarly));
+    let failure_of =
+        |swarm: Swarm| AnyFault::Event(EventFault::TrimsEarly).failure_of(|| swarm.run());
     for is_cluster in [false, true] {
         let swarms = (0..100)
             .filter(|seed| super::events::len_max(*seed) == 5)
             .map(|seed| Swarm::new(seed, streams, Features::ALL.without(streams)));
         let mut swarms = swarms.filter(|it| it.is_cluster() == is_cluster);
-        assert!(swarms.any(|it| it.run().is_err_and(|why| why.contains("trimmed without cause"))));
+        assert!(
+            swarms
+                .any(|it| failure_of(it).is_some_and(|why| why.contains("trimmed without cause")))
+        );
     }
-    PLANTED.set(None);
 }
 
 #[test]
@@ -150,9 +154,7 @@ fn planted_faults_are_found() {
         (EventFault::LossUncounted, "the counter"),
         (EventFault::StreamUnguarded, "not refused"),
     ] {
-        PLANTED.set(Some(fault));
-        let result = simulate(0);
-        PLANTED.set(None);
+        let result = AnyFault::Event(fault).plant_in(|| simulate(0));
         assert!(result.as_ref().is_err_and(|it| it.contains(expected)), "{fault:?}: {result:?}");
     }
 }

@@ -6,9 +6,6 @@
 //! at a disconnect may run at any later time. So the client then goes on with new keys, and audits
 //! the old ones: they must have all acknowledged writes, and a prefix of the others.
 
-#[cfg(test)]
-mod tests;
-
 use std::collections::{BTreeSet, VecDeque};
 
 use engine::rng::Rng;

@@ -15,7 +15,8 @@ use crate::features::Feature::{
     Standby,
 };
 use crate::features::Features;
-use crate::{cluster_sim, sim};
+use crate::scenario::{Scenario, Simulation};
+use crate::sim;
 
 /// The simulator of one node lacks these.
 const OF_CLUSTERS: Features =
@@ -23,16 +24,7 @@ const OF_CLUSTERS: Features =
 
 /// The run of one seed.
 #[derive(Clone, Copy, Debug)]
-pub struct Swarm {
-    features: Features,
-    simulation: Simulation,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Simulation {
-    Node(sim::world::Plan),
-    Cluster(Plan),
-}
+pub struct Swarm(pub(crate) Scenario);
 
 impl Swarm {
     /// The seed decides on all features except the `required` and the `excluded` ones.
@@ -53,35 +45,29 @@ impl Swarm {
             let features = features.without(OF_CLUSTERS);
             let encrypts = features.has(Encryption);
             let plan = sim::world::Plan { encrypts, ..sim::world::Plan::of_seed(seed) };
-            return Swarm { features, simulation: Simulation::Node(plan) };
+            return Swarm(Scenario { features, simulation: Simulation::Node(plan) });
         }
         let features = match features.has(Standby) {
             true if excluded.has(Archive) => features.without(Features::of(&[Standby])),
             true => features.with(Archive),
             false => features,
         };
-        Swarm { features, simulation: Simulation::Cluster(cluster_plan(seed, features, rng)) }
+        let simulation = Simulation::Cluster(cluster_plan(seed, features, rng));
+        Swarm(Scenario { features, simulation })
     }
 
     pub fn features(&self) -> Features {
-        self.features
+        self.0.features
     }
 
     #[cfg(test)]
     pub(crate) fn is_cluster(&self) -> bool {
-        matches!(self.simulation, Simulation::Cluster(_))
+        matches!(self.0.simulation, Simulation::Cluster(_))
     }
 
     /// Returns the features that were active. An error says what was violated.
     pub fn run(self) -> Result<Features, String> {
-        let (result, active) = self.features.select(|| match self.simulation {
-            Simulation::Node(plan) => sim::world::run(plan).map(drop),
-            Simulation::Cluster(plan) if self.features.has(Standby) => {
-                cluster_sim::standby::run(plan).map(drop)
-            }
-            Simulation::Cluster(plan) => cluster_sim::world::run(plan).map(drop),
-        });
-        result.map(|()| active)
+        self.0.run()
     }
 }
 

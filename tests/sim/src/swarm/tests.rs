@@ -39,7 +39,7 @@ fn a_feature_is_active_only_where_it_is_selected() {
     let mut coverage = Coverage::default();
     for seed in 0..300 {
         let swarm = Swarm::new(seed, NONE, NONE);
-        if matches!(swarm.simulation, Simulation::Node(_)) {
+        if matches!(swarm.0.simulation, Simulation::Node(_)) {
             let active = swarm.run().unwrap_or_else(|violation| panic!("{swarm:?}: {violation}"));
             assert_eq!(active.without(swarm.features()), NONE, "{swarm:?}");
             coverage.add(active);

@@ -28,6 +28,21 @@ fn commands_go_by_slot_and_follow_a_lead_that_moves() {
     check_failed_exec(nodes, 1, 3, 2);
     check_failed_exec(nodes, 0, 1, 2);
     check_notice(nodes);
+    check_keyspace_command_ends(nodes);
+}
+
+/// DBSIZE waits for a script in one shard, while another shard of its node moves away.
+fn check_keyspace_command_ends(nodes: &Nodes) {
+    [2, 3].into_iter().for_each(|shard| lead(nodes, shard, 3));
+    assert_eq!(nodes.ask(3, "CONFIG SET busy-reply-threshold 600000"), "OK");
+    let [mut looper, mut counter, mut operator] = [(); 3].map(|()| nodes.client(3));
+    let script = "redis.call('GET',KEYS[1]) while true do end";
+    looper.send(&["EVAL", script, "1", &key_of(3, "key")]).unwrap();
+    await_that("the script", || run(&mut operator, "CLIENT LIST").contains("cmd=eval"));
+    counter.send(&["DBSIZE"]).unwrap();
+    nodes.move_lead(2, 2);
+    assert_eq!(run(&mut operator, "SCRIPT KILL"), "OK");
+    assert!(counter.read().unwrap().flat().parse::<u64>().is_ok());
 }
 
 fn run(client: &mut Client, command: &str) -> String {
@@ -202,24 +217,16 @@ fn check_failed_exec(nodes: &Nodes, shard: usize, from: usize, to: usize) {
     lead(nodes, 3, LEADERS[3]);
 }
 
-/// A move looks like a failover, and causes no notice, if the new leader's report arrives before
-/// the old leader's last one.
 fn check_notice(nodes: &Nodes) {
     let listener = &mut nodes.client(2);
     run(listener, "HELLO 3");
     assert_eq!(run(listener, "CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none"), "OK");
-    let expected = format!(" {} {} 4096-8191", nodes.address(2), nodes.address(3));
-    for _ in 0..5 {
-        lead(nodes, 1, 3);
-        lead(nodes, 1, 2);
-        let mut reply = run(listener, "PING");
-        while reply != "PONG" {
-            assert!(reply.starts_with("SMIGRATED "), "{reply}");
-            if reply.ends_with(&expected) {
-                return;
-            }
-            reply = listener.read().unwrap().flat();
-        }
+    // The reports of the old and the new leader arrive in either order.
+    for (from, to) in [(2, 3), (3, 2)].into_iter().cycle().take(9) {
+        lead(nodes, 1, to);
+        let notice = listener.read().unwrap().flat();
+        let [from, to] = [from, to].map(|it| nodes.address(it));
+        assert!(notice.starts_with("SMIGRATED "), "{notice}");
+        assert!(notice.ends_with(&format!(" {from} {to} 4096-8191")), "{notice}");
     }
-    panic!("five moves caused no notice");
 }

@@ -163,7 +163,8 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "catch-up-log-bytes",
         "BYTES",
-        "Extra log retained per core for lagging followers; 0: none",
+        "Extra log retained per core for lagging followers; 0: none. The log after a checkpoint \
+         that a follower receives is retained beyond this, until the disk runs short",
         |c| c.catch_up_log_bytes.to_string(),
         Text(|c, v| put(&mut c.catch_up_log_bytes, memory(v, 0, 1 << 50))),
     )

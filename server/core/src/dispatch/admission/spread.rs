@@ -16,7 +16,7 @@ use engine::command::table::find_command;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::system::SYSTEM_SHARD;
 use engine::types::series::dry_run_deletion;
-use replication::fault::{ExtraFault, Fault, is_injected};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 
 use crate::clients::waiting_room::QueuedWork;
@@ -343,9 +343,8 @@ pub(crate) fn admit_in_trip(core: &mut Core, connection: &mut Connection) -> boo
     let is_served = match find_command(args) {
         Ok(spec) if is_node_wide(spec) => {
             // A shard that has moved away since the command was queued is not in this trip.
-            let has_queued_shards =
-                core.store.holds_all(needed) || ExtraFault::MovedShardAwaited.is_injected();
-            has_queued_shards && serves_all(core, &core.store.shards_needed(spec, args), false)
+            core.store.holds_all(needed)
+                && serves_all(core, &core.store.shards_needed(spec, args), false)
         }
         spec => serves_all(core, needed, spec.is_ok_and(|it| is_replica_read(connection, it))),
     };

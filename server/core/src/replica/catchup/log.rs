@@ -56,6 +56,8 @@ impl Replication {
             let needed = replica.group.needed_by_members();
             replica.needed_after_transfers().map_or(needed, |index| index.min(needed))
         };
+        let is_unlimited = replication::fault::ExtraFault::LogRetainedWithoutLimit.is_injected();
+        let bytes_max = if is_unlimited { u64::MAX } else { bytes_max };
         let retention = FollowerRetention { needed_behind: &needed_after, bytes_max };
         let archive = &context.config.archive;
         let checkpointed = |shard| checkpoints.covered_index(shard);
@@ -64,7 +66,14 @@ impl Replication {
             && log.lack() != Some(Shortage::Space)
             && log.covered_bytes(&checkpointed) - log.covered_bytes(&archived)
                 <= checkpoints.space.cap_unarchived(archive.log_bytes);
-        let covered = |shard| if awaits_archive { archived(shard) } else { checkpointed(shard) };
+        let covered = |shard| {
+            let index = if awaits_archive { archived(shard) } else { checkpointed(shard) };
+            replication::invariant!(
+                checkpoints.is_saved(shard, index),
+                "the log of {shard:?} is removed up to {index:?}, which no checkpoint has"
+            );
+            index
+        };
         if log.release_segments(&covered, &retention) {
             self.for_each_replica(|_, shard, replica| {
                 mark_entries_unavailable(context, store, shard, replica)

@@ -45,7 +45,7 @@ impl Replication {
             has_aborted_entries: false,
             deadline_ns,
         }));
-        replica.state = ReplicaState::Aside;
+        replica.enter(ReplicaState::Aside);
         true
     }
 }
@@ -70,7 +70,7 @@ pub(crate) fn try_restore_aside(
     if !may_commit || !is_decided && must_give_up {
         store.discard_shard(context, aside.shard);
         let after = store.log.as_ref().map_or(Lsn(0), |log| log.appended());
-        replica.state = ReplicaState::Rebuilding { after, ordered: false };
+        replica.enter(ReplicaState::Rebuilding { after, ordered: false });
         return false;
     }
     if !is_decided {
@@ -80,7 +80,7 @@ pub(crate) fn try_restore_aside(
     let Aside { mut shard, last_index: last, .. } = *aside;
     replica.drop_pending_through(last);
     replica.applied = last;
-    replica.state = ReplicaState::Following;
+    replica.enter(ReplicaState::Following);
     shard.resume_after(last.0);
     store.released[usize::from(id.0)] = last.0;
     store.load_shard(shard);

@@ -1,9 +1,10 @@
 //! Notices that the leader of shard 0 has fallen silent, well before its election timeout ends. A
 //! machine may vanish without closing its connections, and a write that is sent to it afterwards
-//! would have an unknown outcome. Only the coordinator core hears that leader regularly, so it tells
-//! the other cores.
+//! would have an unknown outcome. Only the coordinator core hears that leader regularly, so it
+//! tells the other cores.
 
 use base::limits::GROUP_HEARTBEAT_TICKS;
+use replication::buggify::ExtraPoint;
 use replication::fault::ExtraFault;
 use replication::group::NodeId;
 
@@ -37,7 +38,9 @@ impl Replication {
         contact.last_heard_ns = last_heard_ns.min(now_ns);
         let is_silent = now_ns > last_heard_ns + SILENT_TICKS_MIN * context.config.group_tick_ns();
         let silent = match leader {
-            Some(node) if is_silent => Some(SilentLeader { node, last_heard_ns }),
+            Some(node) if is_silent || ExtraPoint::LeaderDoubted.fires() => {
+                Some(SilentLeader { node, last_heard_ns })
+            }
             // A former leader stays silent until it is heard again.
             _ => contact.announced.filter(|it| {
                 Some(it.node) != leader && heard_ns(it.node).is_none_or(|ns| ns <= it.last_heard_ns)

@@ -1,10 +1,11 @@
-//! Makes the shards of a single leader come together on a node that can serve them (`docs/adr/0013`).
+//! Brings the shards of a single leader together on a node that can serve them (`docs/adr/0013`).
 //!
-//! [`super::single_leader`] moves each shard to the leader of shard 0. That fails if a shard's leader
-//! cannot reach that node, or if that node has a damaged value. So each of the two gives way after a
-//! while. Times are counted in ticks, so a paused process does not count them.
+//! [`super::single_leader`] moves each shard to the leader of shard 0. That fails if a shard's
+//! leader cannot reach that node, or if that node has a damaged value. So each of the two gives way
+//! after a while. Times are counted in ticks, so a paused process does not count them.
 
 use base::limits::GROUP_ELECTION_TICKS;
+use replication::buggify::ExtraPoint;
 use replication::fault::ExtraFault;
 use replication::group::{NodeId, Role};
 
@@ -39,6 +40,9 @@ impl Replication {
         let count = |ticks: u64, lasts: bool| if lasts { ticks + 1 } else { 0 };
         settling.elected_ticks = count(settling.elected_ticks, is_unserved && view.is_own);
         settling.leaderless_ticks = count(settling.leaderless_ticks, is_leaderless);
+        if settling.elected_ticks > 0 && ExtraPoint::GivesWayEarly.fires() {
+            settling.elected_ticks += takeover_ticks_max(context);
+        }
         settling.is_overdue =
             settling.elected_ticks > 0 && settling.elected_ticks >= takeover_ticks_max(context);
         if settling.leaderless_ticks > LEADERLESS_TICKS_MAX {

@@ -22,6 +22,7 @@ use engine::keyspace::Shard;
 use replication::fault::{Fault, is_injected};
 use replication::group::{Role, SnapshotMeta};
 use replication::ids::{Index, Lsn, ShardId, Term};
+use replication::invariant;
 
 use super::aside::try_restore_aside;
 use crate::checkpoint::Checkpoints;
@@ -43,8 +44,9 @@ impl Replication {
         shard: ShardId,
         replica: &mut Replica,
     ) {
-        let term = replica.group.term();
-        replica.state = ReplicaState::Serving { term };
+        let (term, applied, last) = (replica.group.term(), replica.applied, replica.group.last());
+        invariant!(applied == last, "{shard:?} begins to serve at {applied:?}, before {last:?}");
+        replica.enter(ReplicaState::Serving { term });
         self.replicas.set_executing(shard.0, true);
         replica.append_failed = false;
         if self.leadership.mode() != Mode::PerShard {
@@ -82,7 +84,7 @@ impl Replication {
             true => {
                 self.keep_or_reload_shard(context, store, checkpoints, shard, replica, served_term)
             }
-            false => replica.state = ReplicaState::Away,
+            false => replica.enter(ReplicaState::Away),
         }
     }
 
@@ -110,7 +112,7 @@ impl Replication {
             "lost shard leadership"
         );
         if !is_dirty || is_injected(Fault::EffectsKept) {
-            replica.state = ReplicaState::Following;
+            replica.enter(ReplicaState::Following);
             return;
         }
         if served_term.is_some_and(|served_term| {
@@ -120,7 +122,7 @@ impl Replication {
         }
         self.replicas.discard_shard(context, store, checkpoints, shard, applied);
         let after = store.log.as_ref().map_or(Lsn(0), |log| log.appended());
-        replica.state = ReplicaState::Rebuilding { after, ordered: false };
+        replica.enter(ReplicaState::Rebuilding { after, ordered: false });
     }
 
     /// Takes back lent shards for which [`Replicas::is_from_current_epoch`] is false.
@@ -167,7 +169,7 @@ impl Replication {
             store.discard_shard(context, aside.into_shard());
         }
         self.replicas.discard_shard(context, store, checkpoints, shard, index);
-        replica.state = ReplicaState::Rebuilding { after, ordered: false };
+        replica.enter(ReplicaState::Rebuilding { after, ordered: false });
         tracing::info!(
             core = context.id,
             shard = shard.0,
@@ -238,7 +240,7 @@ impl Replicas {
             Ok(rebuilt) => rebuilt,
             Err(message) => return context.fail_replica(ShardId(shard), &message),
         };
-        replica.state = ReplicaState::Following;
+        replica.enter(ReplicaState::Following);
         // `ended` (the index from which the log has no valid transaction parts) is as of `through`.
         // Update it with the entries that were committed during the reload.
         store.release.resume_ended(ShardId(shard), ended);
@@ -261,11 +263,11 @@ pub(crate) fn advance_replica_state(
     let is_leader = role == Role::Leader;
     match replica.state {
         ReplicaState::Following if is_leader => {
-            replica.state = ReplicaState::Elected { term };
+            replica.enter(ReplicaState::Elected { term });
             true
         }
         ReplicaState::Elected { term: elected_term } if !is_leader || term != elected_term => {
-            replica.state = ReplicaState::Following;
+            replica.enter(ReplicaState::Following);
             true
         }
         // The old leader can win again once this node has passed its own entries on.
@@ -290,7 +292,7 @@ pub(crate) fn advance_replica_state(
             if (!store.custody.is_lent(shard.0) || is_injected(Fault::OutIgnored))
                 && store.poll_written(after) =>
         {
-            replica.state = ReplicaState::Rebuilding { after, ordered: true };
+            replica.enter(ReplicaState::Rebuilding { after, ordered: true });
             let through = replica.applied;
             let request = Box::new(rebuild_request(context, store, shard, through));
             context.outputs.push(Output::Log(StorageOperation::Rebuild(request)));

@@ -62,6 +62,8 @@ pub struct Spread {
     // On the coordinator.
     /// The newest report of each shard.
     latest_reports: Vec<Option<ShardReport>>,
+    /// By shard: a claim that the next leader's report replaced before its own end was reported.
+    overtaken_claims: BTreeMap<u16, LeaderClaim>,
     statuses: BTreeMap<NodeId, NodeStatus>,
     moves: BTreeMap<u16, Move>,
     next_balance_ns: u64,
@@ -125,6 +127,7 @@ impl Spread {
             leaderships: vec![ShardLeadership::default(); shard_count],
             local_shards: (0..shard_count).map(|_| LocalShardState::default()).collect(),
             latest_reports: vec![None; shard_count],
+            overtaken_claims: BTreeMap::new(),
             ..Spread::default()
         }
     }

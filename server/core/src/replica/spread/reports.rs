@@ -231,10 +231,22 @@ impl Spread {
         for report in reports {
             let index = usize::from(report.shard);
             let Some(stored) = self.latest_reports.get_mut(index) else { continue };
-            if stored.as_ref().is_some_and(|stored| stored.order() > report.order()) {
+            if let Some(newer) = stored.as_ref().filter(|stored| stored.order() > report.order()) {
+                // The change was a move after all. The cores get both claims in their true order.
+                let overtaken = self.overtaken_claims.get(&report.shard);
+                if report.claim.is_over && overtaken.is_some_and(|it| it.term == report.claim.term)
+                {
+                    self.overtaken_claims.remove(&report.shard);
+                    claims.extend([report.claim, newer.claim].map(|claim| (report.shard, claim)));
+                }
                 continue;
             }
-            if stored.as_ref().is_none_or(|stored| stored.claim != report.claim) {
+            let previous = stored.as_ref().map(|stored| stored.claim);
+            if previous != Some(report.claim) {
+                match previous.filter(|it| !it.is_over && it.node != report.claim.node) {
+                    Some(overtaken) => self.overtaken_claims.insert(report.shard, overtaken),
+                    None => self.overtaken_claims.remove(&report.shard),
+                };
                 claims.push((report.shard, report.claim));
             }
             if !report.has(NodeId(context.node.node)) && !report.claim.is_over && index != 0 {

@@ -17,7 +17,7 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::INDEX;
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 
 use crate::connection::Connection;
 use crate::connection::order::Seen;
@@ -63,7 +63,10 @@ pub(crate) fn admit(
         return core.waiting.enter(connection, Waiting::for_release(args));
     }
     // Even an unordered read must not take one key back.
-    if connection.replies.order.has_read_ahead && core.read_points.fallback == Fallback::Unordered {
+    if connection.replies.order.has_read_ahead
+        && core.read_points.fallback == Fallback::Unordered
+        && !ExtraFault::ReadAheadForgotten.is_injected()
+    {
         core.context.measures.calls.reject(spec);
         core.reject_command(connection, args, BEHIND_CLIENT.as_bytes().into());
         return connection.closing = true;

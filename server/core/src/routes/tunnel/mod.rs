@@ -7,7 +7,8 @@
 //! kept here and sent with the next command. Commands are kept until they are answered.
 //!
 //! - [`follower`]: proxying commands. [`session`]: transferring session state.
-//! - [`upstream`]: the connection to the leader. [`silence`]: hung followers.
+//! - [`upstream`]: the connection to the leader. `replies`: reading from it.
+//! - [`silence`]: hung followers.
 //! - [`redirect`]: cluster clients are redirected instead.
 //! - `handshakes`: limits concurrent handshakes.
 //!
@@ -16,6 +17,7 @@
 pub mod follower;
 mod handshakes;
 pub mod redirect;
+mod replies;
 pub mod session;
 pub mod silence;
 pub mod state;

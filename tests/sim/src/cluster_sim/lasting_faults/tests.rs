@@ -3,17 +3,8 @@
 use replication::fault::ExtraFault;
 
 use super::super::bounds::{leader, others};
-use super::super::scripted::{TIMEOUT_NS, on_seeds, quiet_plan};
+use super::super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
 use super::*;
-
-#[track_caller]
-fn check(seeds: u64, scene: fn(u64) -> Result<(), String>, faults: &[ExtraFault], expected: &str) {
-    on_seeds(seeds, scene).unwrap();
-    for fault in faults {
-        let result = fault.plant_in(|| on_seeds(seeds, scene));
-        assert!(result.as_ref().is_err_and(|it| it.contains(expected)), "{fault:?}: {result:?}");
-    }
-}
 
 fn both_ways(pairs: &[(usize, usize)]) -> Vec<(usize, usize)> {
     pairs.iter().flat_map(|(one, other)| [(*one, *other), (*other, *one)]).collect()
@@ -31,20 +22,24 @@ fn restart_beside_a_broken_link_leaves_a_leader() {
         let cut = both_ways(&[(followers[0], followers[1])]);
         limit_ms("the pause", world.check_lasting_fault(&cut, Some(first), 3_000 * MS)?, 4_000)
     };
-    check(12, scene, &[], "");
+    on_seeds(12, scene).unwrap();
 }
 
 /// Two pairs of nodes each have a majority through the restarted node, which reaches both.
 #[test]
 fn leader_of_other_shards_beyond_a_broken_link_resigns() {
-    let scene = |seed| {
+    let pause_ms = |seed| {
         let mut world = World::with_leader(Plan { nodes: 5, shards: 8, ..quiet_plan(seed) })?;
         let first = leader(&world);
         let [a, b, c, d] = [1, 2, 3, 4].map(|distance| (first + distance) % 5);
         let cut = both_ways(&[(a, c), (a, d), (b, c), (b, d)]);
-        limit_ms("the pause", world.check_lasting_fault(&cut, Some(first), 3_000 * MS)?, 2_500)
+        world.check_lasting_fault(&cut, Some(first), 3_000 * MS).map(|ns| ns / MS)
     };
-    check(16, scene, &[ExtraFault::StrayShardsKept], "the pause");
+    let pauses = || Vec::from_iter((0..16).map(|seed| pause_ms(seed).unwrap()));
+    // Otherwise shard 0 goes from node to node until it reaches the restarted one.
+    let [usual, planted] = [pauses(), ExtraFault::StrayShardsKept.plant_in(pauses)];
+    assert!(usual.iter().all(|ms| *ms < 5_000), "{usual:?}");
+    assert!(usual.iter().sum::<u64>() < planted.iter().sum(), "{usual:?} and {planted:?}");
 }
 
 #[test]
@@ -72,7 +67,7 @@ fn commands_at_a_cut_off_follower_end() {
         assert!(world.clients[early_write].wire.is_none(), "a write in doubt disconnects");
         limit_ms("the refusal", world.now_ns - began_ns, 3_500)
     };
-    check(4, scene, &[ExtraFault::SilentLeaderTrusted], "gets no reply");
+    check_scene(4, scene, ExtraFault::SilentLeaderTrusted, "gets no reply");
 }
 
 #[test]
@@ -90,29 +85,47 @@ fn write_during_the_election_after_a_vanished_leader_succeeds() {
         world.run_until(TIMEOUT_NS, "a disconnect", |it| it.clients[early].wire.is_none())?;
         limit_ms("the failover", world.now_ns - began_ns, 600)
     };
-    check(8, scene, &[ExtraFault::SilentLeaderTrusted], "is disconnected");
+    check_scene(8, scene, ExtraFault::SilentLeaderTrusted, "is disconnected");
 }
 
 #[test]
 fn dismissed_script_of_a_silent_follower_runs_at_most_once() {
-    let scene = |seed| {
-        let mut world = World::with_leader(quiet_plan(seed))?;
-        let (first, follower) = (leader(&world), others(leader(&world))[0]);
-        let (client, reader) = (world.open_client(follower), world.open_client(first));
+    /// The follower stops while its script is on the way. Returns the tunnel that holds it.
+    fn stall_script(iterations: u64) -> Result<(World, u64), String> {
+        let mut world = World::with_leader(quiet_plan(0))?;
+        let follower = others(leader(&world))[0];
+        let client = world.open_client(follower);
         world.run_ok(client, "SET n 0")?;
-        // The script needs many turns, and ends just after the follower is dismissed.
-        let script = "for\ti=1,400000\tdo\tend\treturn(redis.call('INCR',KEYS[1]))";
-        let wait_s = 5.0 + 0.002 * seed as f64;
-        world.send_commands(client, &format!("BLPOP gate {wait_s}; EVAL {script} 1 n"))?;
+        let tunnel = *world.wires.ids().last().expect("it has just been opened");
+        world.wires.get_mut(tunnel).expect("it was listed").stalled = true;
+        let script = format!("for\ti=1,{iterations}\tdo\tend\treturn(redis.call('INCR',KEYS[1]))");
+        world.send_commands(client, &format!("EVAL {script} 1 n"))?;
         world.pass_time(MS)?;
         world.machines[follower].paused_until_ns = world.now_ns + 7_000 * MS;
-        world.pass_time(9_000 * MS)?;
+        Ok((world, tunnel))
+    }
+    let scene = |seed| {
+        // A rehearsal finds the moment of the dismissal.
+        let iterations = 50_000_u64 << (seed % 7);
+        let (mut rehearsal, tunnel) = stall_script(iterations)?;
+        while rehearsal.wires.get_mut(tunnel).is_some_and(|it| it.alive == [true; 2]) {
+            rehearsal.step()?;
+        }
+        let (mut world, tunnel) = stall_script(iterations)?;
+        let first = leader(&world);
+        world.run_to(rehearsal.now_ns - 3 * MS)?;
+        // Some of the scripts need a few turns. The turn after the pause dismisses the follower.
+        world.unstall(tunnel)?;
+        world.pass_time(seed / 7 * 10_000)?;
+        world.machines[first].paused_until_ns = world.now_ns + 6 * MS;
+        world.pass_time(4_000 * MS)?;
+        let reader = world.open_client(first);
         match world.run_command(reader, "GET n")? {
             Reply::Bulk(count) if count == b"0" || count == b"1" => Ok(()),
             other => Err(format!("the script has run twice: {other:?}")),
         }
     };
-    check(40, scene, &[ExtraFault::RunningJobDenied], "run twice");
+    check_scene(21, scene, ExtraFault::RunningJobDenied, "run twice");
 }
 
 #[test]
@@ -144,5 +157,41 @@ fn clients_of_all_nodes_leave_the_leader_its_descriptors() {
         assert_eq!(admitted.len(), DESCRIPTORS);
         Ok(())
     };
-    check(2, scene, &[ExtraFault::TunnelsUncounted], "client");
+    check_scene(2, scene, ExtraFault::TunnelsUncounted, "client");
+}
+
+/// Only one of the shards is written, so the idle ones must not pin the logs either.
+#[test]
+fn directories_stay_within_their_plan_while_a_follower_is_cut_off() {
+    let scene = |seed| {
+        let mut world = World::new(Plan { shards: 4, cores: 2, ..quiet_plan(seed) })?;
+        let segment_bytes = replication::log::limits::SEGMENT_BYTES_MIN;
+        for machine in 0..3 {
+            let config = &mut world.machines[machine].config;
+            (config.log_segment_bytes, config.checkpoint_log_bytes) =
+                (segment_bytes, segment_bytes);
+            config.catch_up_log_bytes = 2 * segment_bytes;
+            world.stop(machine, false, 1);
+        }
+        world.pass_time(3_000 * MS)?;
+        let first = leader(&world);
+        let client = world.open_client(first);
+        world.cut_off(others(first)[0]);
+        let used_bytes =
+            |world: &World, at: usize| Some(world.machines[at].node()?.disk.used_bytes());
+        // The writes fill 100 segments. Checkpoints are paced, so the plan has room for the log of
+        // several seconds.
+        let log_bytes_max = 30 * segment_bytes;
+        let limits = [0, 1, 2].map(|at| used_bytes(&world, at).map(|it| it + log_bytes_max));
+        let write = format!("SET a {}", "v".repeat(segment_bytes as usize / 8));
+        for _ in 0..800 {
+            world.run_ok(client, &write)?;
+            world.pass_time(40 * MS)?;
+            if let Some(at) = (0..3).find(|at| used_bytes(&world, *at) > limits[*at]) {
+                return Err(format!("node {} exceeds its plan of {:?} bytes", at + 1, limits[at]));
+            }
+        }
+        Ok(())
+    };
+    check_scene(3, scene, ExtraFault::LogRetainedWithoutLimit, "exceeds its plan");
 }

@@ -33,23 +33,6 @@ const PIPELINES_MAX: u64 = 8;
 const THINK_NS_MAX: u64 = 100_000_000;
 /// Each connection adds two users to the cluster.
 const CONNECTIONS_MAX: u64 = 25;
-/// These errors say that a node could not run a command. EXECABORT may name one as its cause.
-const REFUSALS: [&str; 11] = [
-    "CLUSTERDOWN ",
-    "LOADING ",
-    "MASTERDOWN ",
-    "-MOVED ",
-    "-TRYAGAIN ",
-    "-UNBLOCKED ",
-    "MISCONF ",
-    "OOM ",
-    "READONLY ",
-    "lost the lead",
-    // Other clients of the same address send wrong passwords, which the lone server never sees.
-    "Too many logins",
-];
-/// A cluster that is still a lone server, or has spread leaders, lacks some commands.
-const LIMITATIONS: [&str; 2] = ["cluster support disabled", "leaders are spread"];
 
 #[derive(Default)]
 pub(super) struct Sessions {
@@ -72,7 +55,7 @@ pub(super) struct Session {
     may_listen: bool,
     has_listened: bool,
     has_sent_readonly: bool,
-    /// [`World::has_stale_users`] was true at some reply.
+    /// [`World::has_stale_users`] was true since the current pipeline was sent.
     saw_stale_users: bool,
     /// Whether the reference has watched keys, after all commands that were sent.
     is_watching: bool,
@@ -229,6 +212,8 @@ impl World {
             }
         };
         self.history.note(self.now_ns, || format!("client {client} sends {pipeline}"));
+        let has_stale_users = self.has_stale_users(self.clients[client].machine);
+        self.session_of(client).into_iter().for_each(|it| it.saw_stale_users = has_stale_users);
         let Client { wire: Some(wire), role: Some(Role::Session { current, .. }), .. } =
             &mut self.clients[client]
         else {
@@ -280,11 +265,34 @@ impl World {
         true
     }
 
+    /// The errors which say that a node could not run a command, each with whether this run can
+    /// have its cause. EXECABORT may name one of them.
+    fn possible_refusals(&self) -> [(&'static str, bool); 13] {
+        let may_lack_leader = !self.has_only_hand_overs();
+        [
+            ("CLUSTERDOWN ", may_lack_leader),
+            ("LOADING ", may_lack_leader),
+            ("MASTERDOWN ", may_lack_leader),
+            ("-UNBLOCKED ", may_lack_leader),
+            ("READONLY ", may_lack_leader),
+            ("lost the lead", may_lack_leader),
+            ("-MOVED ", self.plan.redirects),
+            ("-TRYAGAIN ", self.plan.spreads || self.plan.splits),
+            ("MISCONF ", self.may_have_lacked_space()),
+            ("OOM ", Feature::Eviction.is_selected()),
+            ("cluster support disabled", self.plan.grows),
+            ("leaders are spread", self.plan.spreads),
+            // Other clients of this address send wrong passwords, which the lone server never sees.
+            ("Too many logins", true),
+        ]
+    }
+
     fn on_session_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
         let leader_changes = self.leader_changes(self.clients[client].machine);
         let has_all_faults = self.plan.only.is_none();
         let are_leases_in_doubt = self.now_ns < self.history.leases_hold_ns();
         let has_stale_users = self.has_stale_users(self.clients[client].machine);
+        let refusals = self.possible_refusals();
         let Some(session) = self.session_of(client) else { return Ok(()) };
         session.saw_stale_users |= has_stale_users;
         session.received.extend_from_slice(bytes);
@@ -295,12 +303,19 @@ impl World {
                 continue;
             }
             let is_denial = |it: &Frame| it.contains("WRONGPASS ") || it.contains("NOPERM ");
-            let is_explained = REFUSALS.iter().chain(&LIMITATIONS).any(|it| frame.contains(it))
+            // The leader checks a write with its own users.
+            let has_written = script::is_write(&expected.line)
+                && !matches!(&frame.reply, Reply::Error(_))
+                && !frame.contains("QUEUED");
+            let is_stale = is_denial(&frame) || is_denial(&expected.frame) && !has_written;
+            let is_explained = refusals
+                .iter()
+                .any(|(text, has_cause)| *has_cause && frame.contains(text))
                 || expected.line == "EXEC" && expected.was_watching && frame.reply == Reply::Null
                 || has_all_faults
                     && session.has_sent_readonly
                     && session.leader_changes != leader_changes
-                || session.saw_stale_users && (is_denial(&frame) || is_denial(&expected.frame))
+                || session.saw_stale_users && is_stale
                 || are_leases_in_doubt;
             if !is_explained {
                 let [got, right] = [&frame, &expected.frame].map(|it| it.bytes.escape_ascii());

@@ -133,3 +133,7 @@ pub(super) fn with_prefix(line: &str, prefix: &str) -> String {
 pub(super) fn encode_line(line: &str) -> Vec<u8> {
     encode(&Vec::from_iter(line.split(' ')))
 }
+
+pub(super) fn is_write(line: &str) -> bool {
+    WRITES.contains(&line)
+}

@@ -1,4 +1,4 @@
-//! Searches with these clients, finds planted faults, and scripts cases that they cannot reach.
+//! Searches with these clients, and scripts cases that they cannot reach.
 
 use replication::fault::ExtraFault;
 use server::mesh::members::MembershipChange;
@@ -9,7 +9,6 @@ use crate::cluster_sim::planted::plan;
 use crate::cluster_sim::scripted::{TIMEOUT_NS, on_seeds, quiet_plan};
 use crate::cluster_sim::world::{World, run};
 use crate::features::{Feature, Features};
-use crate::planted::is_expected;
 use crate::sim::client::Reply;
 use crate::sim::node::QueuedInput;
 
@@ -37,23 +36,6 @@ fn sessions_equal_a_lone_server_in_many_seeds() {
     let runs = (0..30).flat_map(|seed| troubles.map(|only| run_seed(seed, only)));
     let violations = Vec::from_iter(runs.filter_map(Result::err));
     assert!(violations.is_empty(), "{}", violations.join("\n"));
-}
-
-#[test]
-#[ignore = "a long search"]
-fn planted_session_faults_are_found() {
-    for (fault, violation) in [
-        (ExtraFault::SessionChangedEarly, "lone server"),
-        (ExtraFault::FailedChangeApplied, "lone server"),
-        (ExtraFault::SubscribersUnawaited, "subscriber"),
-    ] {
-        let finds = |seed: &u64| {
-            let result = fault.plant_in(|| run_seed(*seed, Trouble::Failover));
-            result.is_err_and(|error| is_expected(&error, violation))
-        };
-        let seed = (0..400).find(finds).unwrap_or_else(|| panic!("no seed finds {fault:?}"));
-        println!("seed {seed} finds {fault:?}");
-    }
 }
 
 fn cluster(seed: u64) -> Result<World, String> {

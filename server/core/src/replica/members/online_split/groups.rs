@@ -136,7 +136,7 @@ impl Replication {
     ) {
         replica.group.inherit_leadership(leased_until_ns);
         if self.is_spread() || self.leadership.is_single_leader() {
-            replica.state = ReplicaState::Serving { term: replica.group.term() };
+            replica.enter(ReplicaState::Serving { term: replica.group.term() });
             self.replicas.set_executing(shard.0, true);
             replica.append_failed = !propose_marker(store, shard, replica);
         }

@@ -1,0 +1,183 @@
+//! Reads what the leader sends through a tunnel: its hello, replies, pushes and its own messages.
+
+use base::machine::io::Output;
+use replication::link::hello::HELLO_BYTES;
+
+use super::session::write_client;
+use super::state::Tunnels;
+use crate::clients::waiting_room::WaitingRoom;
+use crate::connection::Connection;
+use crate::connection::tunnel::scanner::ScanResult;
+use crate::connection::tunnel::words::{
+    ARRIVED_LETTER, CLOSE_LETTER, GO_ON_LETTER, MOVED_LETTER, PUSH_LETTER, RESOLVED_LETTER,
+    SUBSCRIBED_LETTER, TARGETED_LETTER, UNSUBSCRIBED_LETTER,
+};
+use crate::connection::tunnel::{Tunnel, Upstream};
+use crate::context::Context;
+use crate::replica::Replication;
+
+/// An incomplete reply is passed on once it exceeds this size. Its command cannot be repeated then.
+const HELD_REPLY_BYTES_MAX: usize = 64 << 10;
+
+impl Tunnels {
+    pub(crate) fn read_upstream(
+        &mut self,
+        context: &mut Context,
+        replication: &Replication,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        bytes: &[u8],
+    ) {
+        let handshake;
+        let mut bytes = bytes;
+        // A former leader is awaited for as long as its replies keep arriving.
+        if let Some(since_ns) =
+            connection.tunnel.as_mut().and_then(|it| it.stale_leader_since_ns.as_mut())
+        {
+            *since_ns = context.now.mono_ns;
+        }
+        if let Some(tunnel) = &mut connection.tunnel
+            && let Upstream::Handshaking { conn, node, .. } = tunnel.upstream
+        {
+            match tunnel.read_handshake(bytes) {
+                // A restarted leader has no scripts until its link to this node is up.
+                Ok(Some(hello))
+                    if replication.links.check_client_start(&hello).is_err()
+                        || context.system.currency.has_unsent_scripts =>
+                {
+                    return self.disconnect_upstream(context, waiting, connection, true);
+                }
+                Ok(Some(_)) => {}
+                Ok(None) => return,
+                Err(error) => {
+                    tracing::warn!(
+                        node = node.0,
+                        "the leader rejected a forwarded client: {error}"
+                    );
+                    return self.disconnect_upstream(context, waiting, connection, true);
+                }
+            }
+            tunnel.upstream = Upstream::Open { conn, node };
+            context.outputs.push(Output::AllowBackpressure { conn });
+            handshake = std::mem::take(&mut tunnel.handshake_input);
+            bytes = &handshake[HELLO_BYTES..];
+            let mut preface = std::mem::take(&mut tunnel.preface);
+            write_client(&mut preface, connection, context.now);
+            let Some(tunnel) = &mut connection.tunnel else { return };
+            preface.extend_from_slice(tunnel.queue.session());
+            preface.extend_from_slice(&tunnel.resubscription);
+            tunnel.preface = preface;
+        }
+        while !bytes.is_empty() && self.read_next_item(context, waiting, connection, &mut bytes) {}
+    }
+
+    /// Processes one unit of the leader's output. Returns false to stop reading.
+    fn read_next_item(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        bytes: &mut &[u8],
+    ) -> bool {
+        let Some(tunnel) = &mut connection.tunnel else { return false };
+        let (used, item) = tunnel.scanner.scan(bytes);
+        let (chunk, rest) = bytes.split_at(used);
+        *bytes = rest;
+        let (out, _) = connection.replies.begin();
+        match item {
+            ScanResult::Part
+                if tunnel.partial_value.len() + chunk.len() <= HELD_REPLY_BYTES_MAX =>
+            {
+                tunnel.partial_value.extend_from_slice(chunk)
+            }
+            ScanResult::Part | ScanResult::Reply { .. } if !pass_on_reply(tunnel, chunk, out) => {
+                self.close_after_replies(context, waiting, connection);
+                return false;
+            }
+            ScanResult::Part => {}
+            ScanResult::Reply { array } => {
+                let has_read_ahead = connection.reads_replica && tunnel.queue.shows_data();
+                tunnel.reset_backoff();
+                tunnel.session_changes.extend(tunnel.queue.on_reply_end(array, out));
+                connection.replies.order.has_read_ahead |= has_read_ahead;
+            }
+            ScanResult::Push if !tunnel.scanner.is_between() => {
+                tunnel.partial_value.extend_from_slice(chunk)
+            }
+            ScanResult::Push if tunnel.inner_letter.is_some() => tunnel.finish_inner_value(chunk),
+            ScanResult::Push => {
+                out.append(&mut std::mem::take(&mut tunnel.partial_value));
+                out.extend_from_slice(chunk);
+                if !connection.subscribed_upstream {
+                    // This may be one of several confirmations, which a retry must not duplicate.
+                    tunnel.queue.note_begun();
+                }
+            }
+            ScanResult::Inner(None) => {}
+            ScanResult::Inner(letter) => {
+                return self.on_inner_message(context, waiting, connection, letter);
+            }
+            ScanResult::Broken => return self.on_inner_message(context, waiting, connection, None),
+        }
+        true
+    }
+
+    /// Handles a message of the leader; `None` for invalid output. Returns false to stop reading.
+    fn on_inner_message(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        letter: Option<u8>,
+    ) -> bool {
+        let Some(tunnel) = &mut connection.tunnel else { return false };
+        match letter {
+            Some(PUSH_LETTER) => {}
+            Some(RESOLVED_LETTER | MOVED_LETTER) => tunnel.inner_letter = letter,
+            Some(TARGETED_LETTER) => tunnel.observer.is_target = true,
+            Some(SUBSCRIBED_LETTER | UNSUBSCRIBED_LETTER) if tunnel.queue.is_asked() => {
+                tunnel.reset_backoff();
+                tunnel.queue.on_reply_end(false, connection.replies.begin().0);
+                connection.subscribed_upstream = letter == Some(SUBSCRIBED_LETTER);
+            }
+            Some(ARRIVED_LETTER) => tunnel.resubscription = Vec::new(),
+            Some(GO_ON_LETTER) => {
+                tunnel.resubscription.append(&mut tunnel.incoming_subscriptions);
+                self.disconnect_upstream(context, waiting, connection, true);
+                return false;
+            }
+            Some(CLOSE_LETTER) if tunnel.is_drained() => {
+                self.disconnect_upstream(context, waiting, connection, true);
+                return false;
+            }
+            Some(CLOSE_LETTER) => {
+                self.close_after_replies(context, waiting, connection);
+                return false;
+            }
+            _ => {
+                tracing::error!("cannot parse replies from the leader; closing the connection");
+                self.disconnect_upstream(context, waiting, connection, false);
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// Passes on a piece of a reply, after the earlier ones that were held. False if no command awaits
+/// it: it is then the leader's reason for refusing the connection.
+#[inline]
+fn pass_on_reply(tunnel: &mut Tunnel, piece: &[u8], out: &mut Vec<u8>) -> bool {
+    let mut whole;
+    let mut bytes = piece;
+    if !tunnel.partial_value.is_empty() {
+        whole = std::mem::take(&mut tunnel.partial_value);
+        whole.extend_from_slice(piece);
+        bytes = &whole;
+    }
+    let is_awaited = tunnel.queue.on_piece(bytes, out);
+    if !is_awaited {
+        out.extend_from_slice(bytes);
+    }
+    is_awaited
+}

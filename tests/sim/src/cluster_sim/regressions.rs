@@ -1,0 +1,194 @@
+//! Scenes of bugs that random seeds have found. A change of timing leads a seed elsewhere, so each
+//! scene is scripted. Where one safeguard prevents the bug, the scene must fail without it.
+
+use engine::slot::{shard_of_slot, slot_of};
+use replication::fault::ExtraFault;
+use replication::group::NodeId;
+use server::mesh::members::MembershipChange;
+use server::replica::shard::ReplicaState;
+
+use super::bounds::{MS, leader, others};
+use super::plan::Plan;
+use super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
+use super::world::World;
+use crate::sim::client::Reply;
+
+fn hand_over(world: &mut World, to: usize) -> Result<(), String> {
+    let (operator, address) = (world.open_client(leader(world)), world.machines[to].address());
+    world.run_ok(operator, &format!("FAILOVER TO {} {}", address.ip(), address.port()))?;
+    world.run_until(TIMEOUT_NS, "the hand-over", |world| leader(world) == to)?;
+    world.pass_time(200 * MS)
+}
+
+fn key_in(shard: u16, shards: u16) -> String {
+    let is_inside =
+        |key: &String| shard_of_slot(slot_of(key.as_bytes()), shards.into()) == usize::from(shard);
+    (0..).map(|number| format!("{{{number}}}")).find(is_inside).expect("each shard has keys")
+}
+
+fn serving_machine(world: &World, shard: u16) -> Option<usize> {
+    (0..world.machines.len()).find(|machine| {
+        let replica = world.inspect(*machine, shard).and_then(|it| it.replica(shard));
+        replica.is_some_and(|it| matches!(it.standing, ReplicaState::Serving { .. }))
+    })
+}
+
+fn spread(world: &mut World) -> Result<(), String> {
+    world.order(MembershipChange::Spread(3));
+    world.run_until(TIMEOUT_NS, "spread leaders", |world| {
+        let leaders = [0, 1].map(|shard| serving_machine(world, shard));
+        world.is_placed() && leaders[0] != leaders[1]
+    })?;
+    world.pass_time(1_000 * MS)
+}
+
+/// The other nodes may have lost the learner's address, so it must dial them.
+#[test]
+fn learner_asks_around_after_it_has_lost_its_leader() {
+    let scene = |seed| {
+        let mut world = World::with_leader(quiet_plan(seed))?;
+        world.add_machine();
+        world.run_until(TIMEOUT_NS, "a learner", |world| {
+            let members = world.inspect(3, 0).and_then(|it| it.members(0));
+            members.is_some_and(|it| it.learners.contains(&NodeId(4)))
+        })?;
+        (0..3).for_each(|machine| world.stop(machine, false, 10 * TIMEOUT_NS));
+        world.pass_time(TIMEOUT_NS / 2)?;
+        world.machines[3].dialled.clear();
+        world.run_until(TIMEOUT_NS, "dials", |world| world.machines[3].dialled.len() == 3)
+    };
+    on_seeds(2, scene).unwrap();
+}
+
+#[test]
+fn paused_command_stays_behind_forwarded_ones_at_a_new_leader() {
+    let scene = |seed| {
+        let mut world = World::with_leader(quiet_plan(seed))?;
+        let first = leader(&world);
+        let [client, operator] = [(); 2].map(|()| world.open_client(first));
+        world.send_commands(client, "BLPOP gate 3")?;
+        world.pass_time(10 * MS)?;
+        world.run_ok(operator, "CLIENT PAUSE 2000 WRITE")?;
+        hand_over(&mut world, others(first)[0])?;
+        world.send_commands(client, "INCR a")?;
+        hand_over(&mut world, first)?;
+        match [world.next_reply(client)?, world.next_reply(client)?] {
+            [Reply::Null, Reply::Integer(1)] => Ok(()),
+            other => Err(format!("the replies are out of order: {other:?}")),
+        }
+    };
+    on_seeds(2, scene).unwrap();
+}
+
+#[test]
+fn reader_that_was_ahead_of_its_follower_gets_no_older_value() {
+    let scene = |seed| {
+        let mut world = World::with_leader(Plan { shards: 2, ..quiet_plan(seed) })?;
+        let (first, follower) = (leader(&world), others(leader(&world))[0]);
+        let (writer, reader) = (world.open_client(first), world.open_client(follower));
+        let keys = [0, 1].map(|shard| key_in(shard, 2));
+        let write = |value| format!("MSET {} {value} {} {value}", keys[0], keys[1]);
+        let read = format!("MGET {} {}", keys[0], keys[1]);
+        world.run_ok(writer, &write(1))?;
+        world.run_ok(reader, "READONLY")?;
+        world.pass_time(100 * MS)?;
+        world.machines[follower].disk_stands_until_ns = world.now_ns + TIMEOUT_NS;
+        world.run_ok(writer, &write(2))?;
+        world.run_command(reader, &format!("EXISTS {}", keys[0]))?;
+        world.run_ok(reader, "SET other 1")?;
+        let newer = world.run_command(reader, &read)?;
+        world.cut_off(follower);
+        world.pass_time(3_000 * MS)?;
+        match world.run_command(reader, &read)? {
+            Reply::Error(text) if text.contains("may be behind") => Ok(()),
+            reply => Err(format!("the reader gets {reply:?} after {newer:?}")),
+        }
+    };
+    check_scene(2, scene, ExtraFault::ReadAheadForgotten, "the reader gets");
+}
+
+#[test]
+fn read_of_a_followed_shard_causes_no_eviction() {
+    let scene = |seed| {
+        let mut world = World::new(Plan { shards: 2, redirects: true, ..quiet_plan(seed) })?;
+        for machine in 0..3 {
+            world.machines[machine].config.discovery.replica_port_offset = 9_000;
+            world.stop(machine, false, 1);
+        }
+        world.pass_time(3_000 * MS)?;
+        let [led, followed] = [0, 1].map(|shard| key_in(shard, 2));
+        let (writer, value) = (world.open_client(leader(&world)), "v".repeat(1_000));
+        (0..500).try_for_each(|it| world.run_ok(writer, &format!("SET {followed}{it} {value}")))?;
+        world.run_ok(writer, &format!("SET {led}old 1"))?;
+        spread(&mut world)?;
+        let machine = serving_machine(&world, 0).ok_or("no leader")?;
+        let [reader, client] = [(); 2].map(|()| world.open_client(machine));
+        world.drop_client(reader);
+        world.clients[reader].uses_replica_port = true;
+        world.connect_client(reader);
+        world.run_ok(reader, "READONLY")?;
+        world.run_ok(client, "CONFIG SET maxmemory-policy volatile-random maxmemory 1gb")?;
+        world.run_ok(client, &format!("SET {led}old 1 EX 1000"))?;
+        world.pass_time(500 * MS)?;
+        let used_bytes = world.inspect(machine, 0).ok_or("no node")?.memory_use().used_bytes;
+        // The node's share is half of the limit, and has no room for the followed shard.
+        world.run_ok(client, &format!("CONFIG SET maxmemory {}", 2 * (used_bytes + 250_000)))?;
+        world.pass_time(500 * MS)?;
+        // Both clients' commands run in one turn.
+        world.send_commands(reader, &format!("GET {followed}0"))?;
+        world.send_commands(client, &format!("SET {led}new 1; GET {led}old"))?;
+        match [reader, client, client].map(|it| world.next_reply(it)) {
+            [Ok(Reply::Bulk(_)), Ok(Reply::Simple(_)), Ok(Reply::Bulk(_))] => Ok(()),
+            [.., write, read] => Err(format!("memory seems full: {write:?}, {read:?}")),
+        }
+    };
+    check_scene(1, scene, ExtraFault::FollowedShardCounted, "memory seems full");
+}
+
+/// A WATCH that is sent before the first election goes through a tunnel, and so does its
+/// transaction. The followers answer QUEUED themselves, before the leaders are spread.
+#[test]
+fn exec_passes_on_a_redirect_that_its_client_has_not_seen() {
+    let scene = |seed| {
+        let mut world = World::new(Plan { shards: 2, redirects: true, ..quiet_plan(seed) })?;
+        world.pass_time(10 * MS)?;
+        let mut clients = Vec::new();
+        for (machine, shard) in (0..3).flat_map(|it| [(it, 0), (it, 1)]) {
+            let (client, key) = (world.open_client(machine), key_in(shard, 2));
+            let commands = format!("WATCH {key}; WAIT 3 5000; MULTI; SET {key} 1; EXEC");
+            world.send_commands(client, &commands)?;
+            clients.push(client);
+        }
+        world.pass_time(2_000 * MS)?;
+        spread(&mut world)?;
+        for client in clients {
+            if let [.., Ok(Reply::Error(text))] = [(); 5].map(|()| world.next_reply(client))
+                && text.contains(": MOVED ")
+            {
+                return Err(text);
+            }
+        }
+        Ok(())
+    };
+    check_scene(2, scene, ExtraFault::RedirectHidden, "EXECABORT");
+}
+
+#[test]
+fn former_leader_gets_the_script_that_never_ran_there() {
+    const SHA_OF_SCRIPT: &str = "f26f76ff87324027520b0db04f4c60e34876556f";
+    let scene = |seed| {
+        let mut world = World::with_leader(quiet_plan(seed))?;
+        let (first, follower) = (leader(&world), others(leader(&world))[0]);
+        let client = world.open_client(follower);
+        world.send_commands(client, "BLPOP gate 1; EVAL return(redis.call('INCR','a')) 0")?;
+        world.pass_time(200 * MS)?;
+        hand_over(&mut world, follower)?;
+        (0..2).try_for_each(|_| world.next_reply(client).map(drop))?;
+        hand_over(&mut world, first)?;
+        match world.run_command(client, &format!("EVALSHA {SHA_OF_SCRIPT} 0"))? {
+            Reply::Integer(2) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    };
+    check_scene(2, scene, ExtraFault::SkippedScriptsUnsent, "NOSCRIPT");
+}
