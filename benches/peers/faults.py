@@ -30,7 +30,7 @@ class Cluster:
         folder = stack.enter_context(tempfile.TemporaryDirectory(dir=options.dir))
         members = ",".join(f"{node + 1}={host(node)}:16379" for node in NODES)
         flags = f"--nodes {members} --cluster-token {os.urandom(16).hex()} --protected-mode no"
-        flags += f" --cores {cores} --shards 8"
+        flags += f" --cores {cores} --shards 8 --enable-debug-command yes"
         self.lines: list[list[object]] = [
             [options.server, *flags.split(), "--node", node + 1, "--dir", f"{folder}/{node}"]
             for node in NODES
@@ -66,6 +66,10 @@ class Cluster:
                 if len(leaders) == 1:
                     return leaders[0]
         raise SystemExit(f"no node leads after {TIMEOUT_S} s")
+
+    def terms(self, node: int) -> list[int]:
+        text = self.write(node).run("INFO", "everything").decode()
+        return list(map(int, re.findall(r"quoring_shard\d+:.*term=(\d+)", text)))
 
     def isolate(self, node: int) -> None:
         self.network.cuts = {pair for it in NODES for pair in ((node, it), (it, node))}
@@ -150,27 +154,18 @@ def vanishing(stack: ExitStack, options: argparse.Namespace) -> str:
 
 
 def long_turns(stack: ExitStack, options: argparse.Namespace) -> str:
-    """One call in a script keeps a core busy for about two seconds."""
-    script = "local t={} for i=1,ARGV[1] do t[i]=ARGV[2]..(i*7919%1000003) end table.sort(t)"
-    results = []
+    """Each new connection reaches some core of the leader, and keeps it busy for two seconds."""
+    results, rounds = [], options.rounds or 20
     for cores in (1, 4):
         cluster = Cluster(stack, options, cores)
         leader = cluster.heal()
-
-        def info(pattern: str, cluster: Cluster = cluster, leader: int = leader) -> list[int]:
-            text = cluster.write(leader).run("INFO", "everything").decode()
-            return list(map(int, re.findall(pattern, text)))
-
-        terms, count, turns_s = info(r"quoring_shard\d+:.*term=(\d+)"), 100_000, []
-        while len(turns_s) < (options.rounds or 20):
-            client = cluster.write(leader)
-            client.run("CONFIG", "RESETSTAT")
-            client.run("EVAL", script, "1", f"key{len(turns_s)}", str(count), "x" * 40)
-            turn_s = info(r"turn_usec_longest_cpu:(\d+)")[0] / 1e6
-            turns_s += [turn_s] * (turn_s > 1.5)
-            count = int(count * min(2 / turn_s, 3))
-        elections = max(a - b for a, b in zip(info(r"quoring_shard\d+:.*term=(\d+)"), terms, strict=True))
-        results.append(f"{elections} elections after {len(turns_s)} turns of {median(turns_s):.1f} s with --cores {cores}")
+        before = cluster.terms(leader)
+        for _ in range(rounds):
+            with suppress(ConnectionError):
+                cluster.write(leader).run("DEBUG", "SPIN", "2")
+            time.sleep(0.3)
+        elections = max(b - a for a, b in zip(before, cluster.terms(leader), strict=True))
+        results.append(f"{elections} elections after {rounds} turns with --cores {cores}")
         for node in NODES:
             cluster.kill(node)
     return "; ".join(results)

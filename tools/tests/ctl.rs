@@ -342,18 +342,18 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
     let address = cluster.servers[leader].as_ref().unwrap().address();
     let (at, port) = (address.to_string(), address.port().to_string());
     let (code, said) = ctl(&["nodes", "--at", &at]);
-    assert!(code == 0 && said.contains("cluster version=10"), "{said}");
+    assert!(code == 0 && said.contains("cluster version=11"), "{said}");
     let (code, said) = ctl(&["status", "--port", &port]);
     assert!(
-        code == 0 && said.contains("cluster version   10; this program applies 1-10"),
+        code == 0 && said.contains("cluster version   11; this program applies 1-11"),
         "{said}"
     );
-    for version in [&[][..], &["10"]] {
+    for version in [&[][..], &["11"]] {
         let (code, said) = ctl(&[&["raise-version", "--at", &at][..], version].concat());
         assert_eq!((code, said.as_str()), (0, "OK\n"));
     }
-    let (code, said) = ctl(&["raise-version", "11", "--at", &at]);
-    assert!(code == 2 && said.contains("supports versions 1 to 10, not 11"), "{said}");
+    let (code, said) = ctl(&["raise-version", "12", "--at", &at]);
+    assert!(code == 2 && said.contains("supports versions 1 to 11, not 12"), "{said}");
 }
 
 #[test]

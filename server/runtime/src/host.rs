@@ -147,6 +147,13 @@ impl Host for Machine {
         std::thread::sleep(Duration::from_nanos(ns));
     }
 
+    fn spin_ns(&self, ns: u64) {
+        let until_ns = self.monotonic_ns() + ns;
+        while self.monotonic_ns() < until_ns {
+            std::hint::spin_loop();
+        }
+    }
+
     fn acquaintances(&self) -> Arc<dyn KnownPeers> {
         self.known_peers.clone()
     }

@@ -1,4 +1,4 @@
-//! Tests that a cluster serves beside slow clients, few open files and a long election timeout.
+//! Tests that a cluster serves beside long turns, slow clients and few open files.
 
 use std::process::Command;
 
@@ -9,6 +9,29 @@ use tests::harness::{Client, Cluster, Value};
 
 fn client_at(cluster: &Cluster, index: usize) -> Client {
     cluster.servers[index].as_ref().unwrap().client().unwrap()
+}
+
+#[test]
+fn long_turn_at_the_leader_causes_no_election() {
+    for cores in ["1", "4"] {
+        let flags = ["--cores", cores, "--election-timeout-ms", "1500"];
+        let cluster = Cluster::start_with(3, &flags).unwrap();
+        let leader = cluster.leader().unwrap();
+        let [mut own, mut forwarded] = [leader, (leader + 1) % 3].map(|it| client_at(&cluster, it));
+        let terms = || {
+            let info = cluster.ask_at(leader, "INFO everything").unwrap().flat();
+            let fields = info.split([',', '\n']).filter(|it| it.starts_with("term="));
+            Vec::from_iter(fields.map(String::from))
+        };
+        // The watcher learns of the peers within a quarter of a second.
+        assert_eq!(own.run("BLPOP absent 0.5").unwrap().flat(), "nil");
+        let before = terms();
+        own.send(&["DEBUG", "SPIN", "4"]).unwrap();
+        assert_eq!(forwarded.run("SET a 1").unwrap(), Value::ok());
+        assert_eq!(own.read().unwrap(), Value::ok());
+        assert_eq!(own.run("MSET a 1 b 2 c 3 d 4").unwrap(), Value::ok());
+        assert!(!before.is_empty() && terms() == before, "{before:?}, then {:?}", terms());
+    }
 }
 
 #[test]
@@ -35,7 +58,7 @@ fn hand_over_answers_every_write_of_a_slow_reader() {
 
 #[test]
 fn every_admitted_client_can_write_with_few_open_files() {
-    let flags = ["--election-timeout-ms", STEADY_MS, "--log-segment-bytes", "1mb"];
+    let flags = ["--election-timeout-ms", STEADY_MS, "--log-segment-bytes", "1mb", "--cores", "1"];
     let mut cluster = Cluster::prepare(3, &flags).unwrap();
     for index in 0..3 {
         let mut command = Command::new("sh");
@@ -48,7 +71,7 @@ fn every_admitted_client_can_write_with_few_open_files() {
     let admitted_at = |index: usize| {
         let connect = || {
             let mut client = Client::connect(cluster.servers[index].as_ref()?.address()).ok()?;
-            client.run("PING").is_ok_and(|it| it.flat() == "PONG").then_some(client)
+            client.run("ECHO admitted").is_ok_and(|it| it.flat() == "admitted").then_some(client)
         };
         Vec::from_iter(std::iter::from_fn(connect).take(400))
     };

@@ -167,21 +167,3 @@ fn a_long_exec_without_a_script_outlasts_failover_and_nobody_is_told_busy() {
     assert!(matches!(client.read().unwrap(), Value::Array(replies) if replies.len() == COUNT));
     assert_eq!(count, Value::bulk(&COUNT.to_string()));
 }
-
-/// DEBUG SLEEP stands in for the resize of a huge table, whose duration depends on the machine.
-#[test]
-fn stall_of_a_script_with_a_large_heap_causes_no_election() -> anyhow::Result<()> {
-    let cluster = Cluster::start_with(3, &["--cores", "1", "--election-timeout-ms", "1000"])?;
-    let leader = cluster.servers[cluster.leader()?].as_ref().unwrap();
-    let (mut client, mut other) = (leader.client()?, leader.client()?);
-    let hoard = "local t = {} for n = 1, 400 do t[n] = string.rep('x', 65536) .. n end
-        redis.log(redis.LOG_WARNING, 'hoarded') while #t > 0 do end";
-    client.send(&["EVAL", hoard, "0"])?;
-    leader.await_line("hoarded", Duration::from_secs(60)).unwrap();
-    // A leader that loses its term disconnects both clients.
-    for command in ["SET before 1", "DEBUG SLEEP 3", "SET after 1", "SCRIPT KILL"] {
-        assert_eq!(other.run(command)?, Value::ok(), "{command}");
-    }
-    assert!(client.read()?.flat().contains("killed"));
-    Ok(())
-}

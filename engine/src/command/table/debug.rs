@@ -140,6 +140,13 @@ commands! {
                 run: Server(Debug), place: Node,
                 help: ["SLEEP <seconds>", "    Holds up this core and its clients."],
             }
+            "spin" "" {
+                summary: "Keeps this core busy with one long turn.",
+                group: "server", since: "1.0.0", cost: "",
+                arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
+                run: Server(Debug), place: Node,
+                help: ["SPIN <seconds>", "    Like SLEEP, but the core uses its processor."],
+            }
             "stringmatch-len" "" {
                 summary: "Matches a pattern.",
                 group: "server", since: "1.0.0", cost: "",

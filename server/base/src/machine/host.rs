@@ -114,6 +114,11 @@ pub trait Host: Send {
     /// Blocks this core (DEBUG SLEEP).
     fn sleep_ns(&self, ns: u64);
 
+    /// Blocks this core while it uses its processor (DEBUG SPIN).
+    fn spin_ns(&self, ns: u64) {
+        self.sleep_ns(ns);
+    }
+
     /// The peers known to this node.
     fn acquaintances(&self) -> Arc<dyn KnownPeers>;
 

@@ -48,7 +48,7 @@ pub(crate) fn debug_command(
     args: Args<'_>,
 ) {
     match subcommand {
-        "sleep" => debug_sleep(context, connection, args.at(2)),
+        "sleep" | "spin" => block_core(context, connection, subcommand, args.at(2)),
         "set-active-expire" => {
             let on = parse_i64(args.at(2)).unwrap_or(0) != 0;
             let request = CoreRequest::Debug(DebugSetting::ActiveExpire(on));
@@ -90,18 +90,23 @@ pub(crate) fn debug_command(
     }
 }
 
-/// Blocks this core and all its clients, as in Redis. Other cores keep running.
-fn debug_sleep(context: &Context, connection: &mut Connection, seconds: &[u8]) {
+/// Blocks this core and all its clients, as in Redis. Other cores keep running. In a cluster, SLEEP
+/// looks like a hung core, and SPIN like a long command.
+fn block_core(context: &Context, connection: &mut Connection, subcommand: &str, seconds: &[u8]) {
     let Some(seconds) = parse_f64(seconds) else {
         return connection.reply(|reply| reply.error(&NOT_A_FLOAT.0));
     };
     let ns = seconds * 1e9;
     if ns > DEBUG_SLEEP_NS_MAX as f64 {
         let limit_s = DEBUG_SLEEP_NS_MAX / 1_000_000_000;
-        let error = format!("ERR DEBUG SLEEP takes at most {limit_s} seconds");
+        let name = subcommand.to_ascii_uppercase();
+        let error = format!("ERR DEBUG {name} takes at most {limit_s} seconds");
         return connection.reply(|reply| reply.error(&error));
     }
-    context.host.sleep_ns(ns.max(0.0) as u64);
+    match subcommand {
+        "spin" => context.host.spin_ns(ns.max(0.0) as u64),
+        _ => context.host.sleep_ns(ns.max(0.0) as u64),
+    }
     connection.reply_ok();
 }
 

@@ -118,8 +118,9 @@ fn read_of_a_followed_shard_causes_no_eviction() {
         world.pass_time(3_000 * MS)?;
         let [led, followed] = [0, 1].map(|shard| key_in(shard, 2));
         let (writer, value) = (world.open_client(leader(&world)), "v".repeat(1_000));
-        (0..500).try_for_each(|it| world.run_ok(writer, &format!("SET {followed}{it} {value}")))?;
-        world.run_ok(writer, &format!("SET {led}old 1"))?;
+        for key in (0..400).flat_map(|it| [format!("{led}{it}"), format!("{followed}{it}")]) {
+            world.run_ok(writer, &format!("SET {key} {value}"))?;
+        }
         spread(&mut world)?;
         let machine = serving_machine(&world, 0).ok_or("no leader")?;
         let [reader, client] = [(); 2].map(|()| world.open_client(machine));
@@ -127,12 +128,9 @@ fn read_of_a_followed_shard_causes_no_eviction() {
         world.clients[reader].uses_replica_port = true;
         world.connect_client(reader);
         world.run_ok(reader, "READONLY")?;
-        world.run_ok(client, "CONFIG SET maxmemory-policy volatile-random maxmemory 1gb")?;
         world.run_ok(client, &format!("SET {led}old 1 EX 1000"))?;
-        world.pass_time(500 * MS)?;
-        let used_bytes = world.inspect(machine, 0).ok_or("no node")?.memory_use().used_bytes;
-        // The node's share is half of the limit, and has no room for the followed shard.
-        world.run_ok(client, &format!("CONFIG SET maxmemory {}", 2 * (used_bytes + 250_000)))?;
+        // The node's share is half of the limit, and has room for only one of the shards.
+        world.run_ok(client, "CONFIG SET maxmemory-policy volatile-random maxmemory 1300kb")?;
         world.pass_time(500 * MS)?;
         // Both clients' commands run in one turn.
         world.send_commands(reader, &format!("GET {followed}0"))?;

@@ -339,15 +339,19 @@ fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
     assert_eq!(driver.replies(0), KEYS + 2);
     driver.send(0, encode_line(&format!("SETBIT big {} 1", ADDED_BYTES * 8)));
     let evicted = |driver: &ManualDriver| driver.node.core(0).see().keys_gone().1 as usize;
-    let (mut before, mut waited, mut turns) = (evicted(&driver), 0, 0);
+    let (mut before, mut waited, mut turns, mut turns_before) = (evicted(&driver), 0, 0, 0);
     loop {
         driver.turn(0);
-        turns += 1;
         let now = evicted(&driver);
+        // SETBIT runs beside the core, so it needs a few turns.
+        turns += usize::from(now > 0);
         // A PING needs no memory: only the end of the turn evicts.
         assert!(now - before <= EVICTED_PER_TURN_MAX, "{} keys in a turn", now - before);
         let over_bytes = (KEYS - now) * VALUE_BYTES;
-        if turns == 1 {
+        if turns == 0 {
+            turns_before += 1;
+            assert!(turns_before < TURNS_MAX, "nothing is evicted");
+        } else if turns == 1 {
             driver.text(0);
             assert_eq!(now - before, EVICTED_PER_TURN_MAX, "as many as there may go");
             driver.send(1, encode_line("PING"));

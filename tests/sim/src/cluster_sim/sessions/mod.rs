@@ -268,7 +268,8 @@ impl World {
     /// The errors which say that a node could not run a command, each with whether this run can
     /// have its cause. EXECABORT may name one of them.
     fn possible_refusals(&self) -> [(&'static str, bool); 13] {
-        let may_lack_leader = !self.has_only_hand_overs();
+        // A node that is stopping forwards no more commands.
+        let may_lack_leader = !self.has_only_hand_overs() || self.plan.only == Some(Trouble::Stop);
         [
             ("CLUSTERDOWN ", may_lack_leader),
             ("LOADING ", may_lack_leader),
