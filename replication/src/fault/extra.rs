@@ -61,6 +61,12 @@ open_list! {
         SilentStartDropsEntries,
         /// A leader retains its log for an absent follower without a limit.
         LogRetainedWithoutLimit,
+        /// A leader's cores keep their shards while another of its cores hangs.
+        HungCoreAwaited,
+        /// A hand-over's deadline passes during a long turn.
+        LongTurnEndsHandover,
+        /// Each part of a pipeline waits anew for a leader.
+        PipelineWaitsAgain,
     }
 }
 

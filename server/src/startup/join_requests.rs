@@ -121,8 +121,8 @@ fn send_request(
         ErrorKind::TimedOut | ErrorKind::WouldBlock => refused("did not answer in time"),
         ErrorKind::InvalidData => AskError::Refused(format!("{name}: {error}")),
         _ => refused(
-            "closed the connection without a reply: it is not a Quoring node, or runs an older \
-             binary. Check the address, or upgrade it first",
+            "closed the connection without a reply: it is still starting, or it is not a Quoring \
+             node, or runs an older binary. If this lasts, check the address, or upgrade it first",
         ),
     };
     let mut resolved = name.to_socket_addrs().map_err(unreached)?;

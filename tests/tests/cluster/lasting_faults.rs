@@ -1,5 +1,6 @@
 //! Tests that a cluster serves beside long turns, slow clients and few open files.
 
+use std::net::TcpStream;
 use std::process::Command;
 
 use tests::harness::client::encode;
@@ -48,8 +49,8 @@ fn hand_over_answers_every_write_of_a_slow_reader() {
     cluster.ask_until(leader, "GET n", |it| it.parse().is_ok_and(|n: i64| n > 100)).unwrap();
     let port = cluster.servers[successor].as_ref().unwrap().address().port();
     cluster.hand_over(leader, &format!("FAILOVER TO 127.0.0.1 {port}")).unwrap();
-    // This outlasts the second for which a follower awaits a silent former leader.
-    assert_eq!(cluster.ask("BLPOP absent 2").unwrap().flat(), "nil");
+    // This outlasts a follower's waits for the former leader and for the next one.
+    assert_eq!(cluster.ask("BLPOP absent 5").unwrap().flat(), "nil");
     for count in 1..=WRITES {
         assert_eq!(client.read().unwrap().flat(), count.to_string());
         assert_eq!(client.read().unwrap().flat().len(), 50_000);
@@ -77,6 +78,9 @@ fn every_admitted_client_can_write_with_few_open_files() {
     };
     let mut clients = Vec::from_iter((0..3).flat_map(admitted_at));
     assert!((150..400).contains(&clients.len()), "{} clients are admitted", clients.len());
+    let refusal = operator.run("CONFIG SET maxclients 200").unwrap().flat();
+    assert!(refusal.ends_with(&format!("try with {}", clients.len().div_ceil(3))), "{refusal}");
+    let connect_idly = |index| TcpStream::connect(("127.0.0.1", cluster.peer_port(index))).unwrap();
     // Each round fills several segments, which need open files.
     let write = format!("SET key {}", "x".repeat(20_000));
     for _ in 0..2 {
@@ -84,6 +88,8 @@ fn every_admitted_client_can_write_with_few_open_files() {
             let reply = tests::harness::cluster::run_when_led(client, &write);
             assert_eq!(reply.unwrap(), Value::ok());
         }
+        let _idle = Vec::from_iter([0, 1, 2].repeat(250).into_iter().map(connect_idly));
+        (0..200).for_each(|_| assert_eq!(operator.run(&write).unwrap(), Value::ok()));
         operator.run("FAILOVER").unwrap();
     }
 }

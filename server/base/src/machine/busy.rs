@@ -32,9 +32,20 @@ struct State {
     /// By core: the nodes that share a Raft group with it.
     audiences: BTreeMap<u16, Vec<(u64, SocketAddr)>>,
     credentials: Option<(Greeting, Keys)>,
+    /// By core: when it last reported that it runs.
+    alive_ns: BTreeMap<u16, u64>,
 }
 
 impl BusyNodes {
+    pub fn record_alive(&self, core: u16, now_ns: u64) {
+        self.lock().alive_ns.insert(core, now_ns);
+    }
+
+    /// A core of this node that has not reported since then.
+    pub fn core_silent_since(&self, since_ns: u64) -> Option<u16> {
+        self.lock().alive_ns.iter().find(|(_, at_ns)| **at_ns < since_ns).map(|(core, _)| *core)
+    }
+
     pub fn record_notice(&self, node: u64, now_ns: u64) {
         self.lock().notices.insert(node, now_ns);
         self.latest_ns.store(now_ns, Ordering::Relaxed);

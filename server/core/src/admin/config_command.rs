@@ -75,6 +75,7 @@ fn config_set(
         return connection.reply(|reply| reply.error(&error.0));
     }
     let mut candidate = context.config.clone();
+    candidate.clients_possible /= context.descriptors_per_client;
     let mut changes = Vec::new();
     for index in (2..args.len()).step_by(2) {
         let name = String::from_utf8_lossy(args.at(index)).to_lowercase();

@@ -270,10 +270,14 @@ impl Connection {
     /// output limit applies instead, so that its subscriptions can follow a hand-over at once.
     pub(crate) fn pauses_upstream(&self) -> bool {
         // A former leader runs no more commands, and may be about to stop. So its last replies are
-        // read at once.
-        let is_draining =
-            || self.tunnel.as_ref().is_some_and(|tunnel| tunnel.stale_leader_since_ns.is_some());
-        self.must_read() && !self.subscribed_upstream && !is_draining()
+        // read at once. So is the next leader's hello, which has a deadline.
+        let is_urgent = |tunnel: &Tunnel| {
+            tunnel.stale_leader_since_ns.is_some()
+                || !matches!(tunnel.upstream, tunnel::Upstream::Open { .. })
+        };
+        self.must_read()
+            && !self.subscribed_upstream
+            && !self.tunnel.as_deref().is_some_and(is_urgent)
     }
 
     /// Whether the client is blocked on another client or node.

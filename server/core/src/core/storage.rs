@@ -30,6 +30,9 @@ impl Core {
         if self.store.transactions.has_linked() {
             self.store.seal_linked(&self.context);
         }
+        if self.store.touched.is_empty() && self.store.gate.is_idle() {
+            return;
+        }
         let mut touched = std::mem::take(&mut self.store.touched);
         touched.iter().for_each(|shard| self.close_one_entry(*shard));
         touched.retain(|shard| self.store.is_entry_pinned(*shard));

@@ -112,7 +112,11 @@ impl Machine for Core {
                 self.clients.on_accepted(&mut self.context, conn, peer, local);
             }
             Input::Accepted { conn, port: Port::Peer, peer, .. } => {
+                let context = &self.context;
+                let used = context.host.client_counts().descriptors();
+                let spare = context.client_descriptors().saturating_sub(used);
                 self.replication.links.on_accepted(conn, peer);
+                self.replication.links.limit_unidentified(spare / context.config.cores);
             }
             Input::Connected { attempt, result }
                 if attempt >= crate::routes::tunnel::state::ATTEMPTS_FROM =>
@@ -174,7 +178,10 @@ impl Machine for Core {
         }
         self.send_stage();
         self.shutdown_stage();
-        outputs.append(&mut self.context.outputs);
+        match outputs.is_empty() {
+            true => std::mem::swap(outputs, &mut self.context.outputs),
+            false => outputs.append(&mut self.context.outputs),
+        }
         let ended_ns = self.context.end_turn_meter();
         if !self.store.gate.news.is_empty() || self.context.measures.stages.is_busy() {
             self.store.record_batch_times(&mut self.context, ended_ns);

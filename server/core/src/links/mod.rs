@@ -242,6 +242,18 @@ impl Links {
         self.connections.insert(Connection::accepted(conn, address, self.now_ns));
     }
 
+    /// Keeps idle connections from taking the log's descriptors. `spare` are those that clients
+    /// have left unused, and the reserve for links covers a few more.
+    pub(crate) fn limit_unidentified(&mut self, spare: usize) {
+        const RESERVED: usize = 16;
+        if self.connections.pending_handshakes() > spare.saturating_add(RESERVED)
+            && let Some(evicted) = self.connections.eviction_candidate()
+        {
+            self.stats.refused += 1;
+            self.close_connection(evicted);
+        }
+    }
+
     /// Handles received bytes. The caller must read the returned frames at once.
     pub fn on_received(&mut self, conn: ConnId, bytes: &[u8]) -> Option<Incoming> {
         if !bytes.is_empty()

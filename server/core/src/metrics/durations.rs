@@ -27,7 +27,9 @@ pub struct Durations {
 
 impl Durations {
     pub fn add(&mut self, ns: u64, calls: u64) {
-        self.buckets[ENDS_NS.partition_point(|end| *end < ns)] += calls;
+        // Most commands, and the stages that a write skips, belong in the first bucket.
+        let bucket = if ns <= ENDS_NS[0] { 0 } else { ENDS_NS.partition_point(|end| *end < ns) };
+        self.buckets[bucket] += calls;
         self.sum_ns += ns * calls;
     }
 

@@ -21,7 +21,7 @@ const WARNING_TTL_NS: u64 = 5_000_000_000;
 const RESEND_INTERVAL_NS: u64 = WARNING_TTL_NS / 50;
 
 /// A new peer is told of long turns after at most this time.
-const AUDIENCE_INTERVAL_NS: u64 = GOSSIP_NS / 4;
+pub(super) const AUDIENCE_INTERVAL_NS: u64 = GOSSIP_NS / 4;
 
 #[derive(Default)]
 pub(super) struct StallWarnings {
@@ -32,12 +32,14 @@ pub(super) struct StallWarnings {
 }
 
 impl StallWarnings {
-    /// Periodically tells the watcher which peers share a group with this core.
+    /// Periodically tells the watcher which peers share a group with this core, and the other
+    /// cores that this one runs.
     pub fn publish_audience(&mut self, links: &Links, replicas: &Replicas, context: &Context) {
         if context.now.mono_ns < self.next_audience_ns {
             return;
         }
         self.next_audience_ns = context.now.mono_ns + AUDIENCE_INTERVAL_NS;
+        context.busy_nodes.record_alive(context.id, context.now.mono_ns);
         let shares_group = |node: &NodeId| {
             replicas
                 .iter()

@@ -65,8 +65,10 @@ mod tests {
 
     use super::super::bounds::{MS, leader, others};
     use super::super::plan::Plan;
-    use super::super::scripted::{on_seeds, quiet_plan};
+    use super::super::scripted::{check_scene, on_seeds, quiet_plan};
     use super::*;
+    use crate::sim::client::Reply;
+    use crate::sim::node::QueuedInput;
 
     fn pause(world: &mut World, machine: usize, core: u16, ms: u64, is_busy: bool) {
         let host = &mut world.machines[machine];
@@ -110,13 +112,43 @@ mod tests {
     }
 
     #[test]
-    fn core_that_hangs_or_never_ends_its_turn_is_replaced() {
-        for (seed, is_busy, within_ms) in [(0, false, 450), (1, false, 450), (2, true, 6_100)] {
-            let mut world = cluster(seed).unwrap();
-            let first = world.newest_leader();
-            pause(&mut world, first.unwrap(), 0, 60_000, is_busy);
-            let is_replaced = |world: &World| world.newest_leader() != first;
-            world.run_until(within_ms * MS, "another leader", is_replaced).unwrap();
-        }
+    fn leader_with_a_core_that_hangs_or_never_ends_its_turn_is_replaced() {
+        let scene = |seed| {
+            let mut world = cluster(seed)?;
+            let (first, is_busy) = (leader(&world), seed >= 12);
+            let clients = others(first).into_iter().map(|it| world.open_client(it));
+            let clients = Vec::from_iter(clients);
+            pause(&mut world, first, seed as u16 / 3, 60_000, is_busy);
+            world.pass_time(if is_busy { 6_800 } else { 1_800 } * MS)?;
+            for client in clients {
+                world.send_commands(client, "MSET a 1 b 2 c 3 d 4")?;
+                world.pass_time(100 * MS)?;
+                if !matches!(world.take_reply(client)?, Some(Reply::Simple(_))) {
+                    return Err(format!("no other node serves{}", world.sight()));
+                }
+            }
+            Ok(())
+        };
+        check_scene(18, scene, ExtraFault::HungCoreAwaited, "no other node serves");
+    }
+
+    #[test]
+    fn shutdown_during_a_long_turn_hands_over_afterwards() {
+        let scene = |seed| {
+            let mut world = cluster(seed)?;
+            let first = leader(&world);
+            let client = world.open_client(others(first)[0]);
+            world.run_ok(client, "SET a 1")?;
+            pause(&mut world, first, seed as u16, 3_000, true);
+            world.pass_time(700 * MS)?;
+            world.send_commands(client, "MSET a 1 b 2 c 3 d 4")?;
+            world.add_to_all(first, || QueuedInput::Shutdown);
+            world.await_ok(client)?;
+            let clients = others(first).into_iter().map(|it| world.open_client(it));
+            Vec::from_iter(clients).into_iter().try_for_each(|it| {
+                (0..100).try_for_each(|_| world.run_ok(it, "MSET a 1 b 2 c 3 d 4"))
+            })
+        };
+        check_scene(12, scene, ExtraFault::LongTurnEndsHandover, "client");
     }
 }

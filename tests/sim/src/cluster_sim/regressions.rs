@@ -125,22 +125,22 @@ fn read_of_a_followed_shard_causes_no_eviction() {
         let machine = serving_machine(&world, 0).ok_or("no leader")?;
         let [reader, client] = [(); 2].map(|()| world.open_client(machine));
         world.drop_client(reader);
-        world.clients[reader].uses_replica_port = true;
+        (world.clients[reader].machine, world.clients[reader].uses_replica_port) = (machine, true);
         world.connect_client(reader);
         world.run_ok(reader, "READONLY")?;
-        world.run_ok(client, &format!("SET {led}old 1 EX 1000"))?;
         // The node's share is half of the limit, and has room for only one of the shards.
-        world.run_ok(client, "CONFIG SET maxmemory-policy volatile-random maxmemory 1300kb")?;
+        world.run_ok(client, "CONFIG SET maxmemory-policy allkeys-random maxmemory 1300kb")?;
         world.pass_time(500 * MS)?;
         // Both clients' commands run in one turn.
         world.send_commands(reader, &format!("GET {followed}0"))?;
-        world.send_commands(client, &format!("SET {led}new 1; GET {led}old"))?;
-        match [reader, client, client].map(|it| world.next_reply(it)) {
-            [Ok(Reply::Bulk(_)), Ok(Reply::Simple(_)), Ok(Reply::Bulk(_))] => Ok(()),
-            [.., write, read] => Err(format!("memory seems full: {write:?}, {read:?}")),
+        world.run_ok(client, &format!("SET {led}new 1"))?;
+        assert!(matches!(world.next_reply(reader)?, Reply::Bulk(_)));
+        match world.inspect(machine, 0).and_then(|it| Some(it.shard(0)?.stats.evicted)) {
+            Some(0) => Ok(()),
+            count => Err(format!("{count:?} keys are evicted")),
         }
     };
-    check_scene(1, scene, ExtraFault::FollowedShardCounted, "memory seems full");
+    check_scene(1, scene, ExtraFault::FollowedShardCounted, "are evicted");
 }
 
 /// A WATCH that is sent before the first election goes through a tunnel, and so does its

@@ -54,6 +54,8 @@ pub struct Tunnel {
     pub(crate) retry_ns: u64,
     /// Since when commands wait for a leader.
     pub(crate) waits_since_ns: Option<u64>,
+    /// The bytes that the client had sent when such a wait last expired.
+    pub(crate) expired_bytes_in: Option<u64>,
     /// Since when the connected node has no longer been the leader.
     pub(crate) stale_leader_since_ns: Option<u64>,
     pub(crate) is_scheduled: bool,

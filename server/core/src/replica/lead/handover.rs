@@ -165,7 +165,11 @@ impl Replication {
     /// Advances the hand-over. `subscribers`: how many are to move, once nothing is in flight here.
     pub(crate) fn drive_handover(&mut self, context: &mut Context, subscribers: Option<usize>) {
         let now_ns = context.now.mono_ns;
-
+        // A long turn at any node delays the preparation. It must not make a shutdown skip it.
+        let is_delayed = |context: &Context| {
+            !context.recently_busy_nodes().is_empty()
+                && !replication::fault::ExtraFault::LongTurnEndsHandover.is_injected()
+        };
         match self.handover.stage {
             Stage::Idle | Stage::Growing => {}
             // A pause would keep the previous leader's subscribers from arriving.
@@ -178,7 +182,7 @@ impl Replication {
                         &HandoverStep::Hold { hold: self.handover.pause_id + 1 },
                     );
                 }
-                _ if now_ns >= deadline_ns => {
+                _ if now_ns >= deadline_ns && !is_delayed(context) => {
                     self.abort_handover(context, "timeout waiting for a follower to catch up")
                 }
                 _ => {}
@@ -192,6 +196,7 @@ impl Replication {
                 if context.is_coordinator()
                     && !self.transfer_if_drained(context)
                     && now_ns >= deadline_ns
+                    && !is_delayed(context)
                 {
                     let why = "timeout waiting for pending commands";
                     self.broadcast_handover_step(context, &HandoverStep::Resume { why });

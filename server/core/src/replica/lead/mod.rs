@@ -98,6 +98,8 @@ pub(super) struct Settling {
     /// That has taken too long, so clients are treated as if there were no leader.
     is_overdue: bool,
     leaderless_ticks: u64,
+    /// Another core has seemed to hang for so many ticks.
+    hung_ticks: u64,
     /// How often this node has recently given way, and when it last did.
     failure_count: u32,
     gave_way_ns: u64,

@@ -2,22 +2,31 @@
 //!
 //! [`super::single_leader`] moves each shard to the leader of shard 0. That fails if a shard's
 //! leader cannot reach that node, or if that node has a damaged value. So each of the two gives way
-//! after a while. Times are counted in ticks, so a paused process does not count them.
+//! after a while. So do the other cores of a leader when one of its cores hangs. Times are counted
+//! in ticks, so a paused process does not count them.
 
-use base::limits::GROUP_ELECTION_TICKS;
+use base::limits::{GROUP_ELECTION_TICKS, GROUP_HEARTBEAT_TICKS};
 use replication::buggify::ExtraPoint;
 use replication::fault::ExtraFault;
-use replication::group::{NodeId, Role};
+use replication::group::{Group, NodeId, Role};
 
+use super::Serving;
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
+use crate::replica::stall_warnings::AUDIENCE_INTERVAL_NS;
 
 const TIMEOUT_TICKS: u64 = GROUP_ELECTION_TICKS as u64;
 
 /// A node gives up its other shards after it has known no leader of shard 0 for this long. An
 /// election of that shard takes one timeout, and a second one may be needed.
 const LEADERLESS_TICKS_MAX: u64 = 3 * TIMEOUT_TICKS;
+
+/// A core reports at its first heartbeat after each interval. It counts as hung if its report is
+/// overdue by two election timeouts. The last part is counted in ticks, in which all cores of a
+/// process that was paused report again.
+const OVERDUE_TICKS_MIN: u64 = GROUP_HEARTBEAT_TICKS as u64 + 2 * TIMEOUT_TICKS - HUNG_TICKS_MAX;
+const HUNG_TICKS_MAX: u64 = TIMEOUT_TICKS / 2;
 
 /// The time in which a new leader of shard 0 must get all other shards. The node that has a shard's
 /// last entries may need three timeouts to win it. The minimum allows for some slow disk writes.
@@ -33,6 +42,9 @@ impl Replication {
     /// Called on each tick.
     pub(crate) fn settle_leadership(&mut self, context: &Context) {
         let leadership = &mut self.leadership;
+        let may_hang =
+            leadership.mode() == Mode::Single && leadership.serving() != Serving::Everything;
+        let hung_core = may_hang.then(|| hung_core(context)).flatten();
         let is_unserved = leadership.mode() == Mode::Single && !leadership.is_single_leader();
         let view = leadership.leader_view;
         let is_leaderless = is_unserved && leadership.is_in_doubt(view.leader);
@@ -45,7 +57,11 @@ impl Replication {
         }
         settling.is_overdue =
             settling.elected_ticks > 0 && settling.elected_ticks >= takeover_ticks_max(context);
-        if settling.leaderless_ticks > LEADERLESS_TICKS_MAX {
+        settling.hung_ticks = count(settling.hung_ticks, hung_core.is_some());
+        if let Some(core) = hung_core.filter(|_| settling.hung_ticks > HUNG_TICKS_MAX) {
+            // A hand-over would need that core's confirmation that it has stopped serving.
+            self.resign_shards(context, 0, &format!("core {core} of this node hangs"));
+        } else if settling.leaderless_ticks > LEADERLESS_TICKS_MAX {
             settling.leaderless_ticks = 0;
             self.resign_stray_shards(context);
         } else if settling.is_overdue && context.is_coordinator() {
@@ -56,20 +72,21 @@ impl Replication {
     /// The leader of shard 0 may be alive beyond a broken link. It cannot get these shards while
     /// their other voters follow this node.
     fn resign_stray_shards(&mut self, context: &Context) {
-        if ExtraFault::StrayShardsKept.is_injected() {
-            return;
+        if !ExtraFault::StrayShardsKept.is_injected() {
+            let cause =
+                "this node cannot reach a leader of shard 0. Check the network between the nodes";
+            self.resign_shards(context, 1, cause);
         }
-        let is_stray = |shard: u16, group: &replication::group::Group| {
-            shard != 0 && group.role() == Role::Leader && group.members().voters.len() > 1
+    }
+
+    /// Resigns this core's shards from `first_shard` on, and leaves their elections to other nodes.
+    fn resign_shards(&mut self, context: &Context, first_shard: u16, cause: &str) {
+        let can_resign = |shard: u16, group: &Group| {
+            shard >= first_shard && group.role() == Role::Leader && group.members().voters.len() > 1
         };
-        let strays = self.replicas.iter().filter(|(shard, it)| is_stray(*shard, &it.group));
-        for shard in strays.map(|(shard, _)| shard).collect::<Vec<_>>() {
-            tracing::warn!(
-                core = context.id,
-                shard,
-                "giving up this shard: this node cannot reach a leader of shard 0. Check the \
-                 network between the nodes"
-            );
+        let led = self.replicas.iter().filter(|(shard, it)| can_resign(*shard, &it.group));
+        for shard in led.map(|(shard, _)| shard).collect::<Vec<_>>() {
+            tracing::warn!(core = context.id, shard, "giving up this shard: {cause}");
             self.with_replica(shard, |_, replica| replica.group.stand_aside());
         }
     }
@@ -111,4 +128,12 @@ impl Replication {
 
 fn takeover_ticks_max(context: &Context) -> u64 {
     TAKEOVER_TICKS_MAX.max(TAKEOVER_NS_MIN / context.config.group_tick_ns())
+}
+
+/// A core that is busy with a long turn is excused.
+fn hung_core(context: &Context) -> Option<u16> {
+    let age_ns = AUDIENCE_INTERVAL_NS + OVERDUE_TICKS_MIN * context.config.group_tick_ns();
+    let core = context.busy_nodes.core_silent_since(context.now.mono_ns.saturating_sub(age_ns))?;
+    let is_excused = context.is_node_busy(Some(NodeId(context.node.node)));
+    (!is_excused && !ExtraFault::HungCoreAwaited.is_injected()).then_some(core)
 }

@@ -129,6 +129,10 @@ impl Tunnels {
         let now_ns = context.now.mono_ns;
         let Some(tunnel) = &mut connection.tunnel else { return };
         let is_trusted = !is_in_doubt || ExtraFault::SilentLeaderTrusted.is_injected();
+        // The rest of a pipeline has waited along with its first commands.
+        tunnel.expired_bytes_in.take_if(|bytes| !is_in_doubt || *bytes != connection.bytes_in);
+        let has_expired =
+            tunnel.expired_bytes_in.is_some() && !ExtraFault::PipelineWaitsAgain.is_injected();
         if !tunnel.has_work() || is_trusted && matches!(tunnel.upstream, Upstream::Open { .. }) {
             tunnel.waits_since_ns = None;
             return;
@@ -138,14 +142,14 @@ impl Tunnels {
         if now_ns >= *since_ns + TUNNEL_PRIMARY_NS_MAX && context.is_node_busy(leader) {
             *since_ns = now_ns;
         }
-        if now_ns < *since_ns + TUNNEL_PRIMARY_NS_MAX {
+        if now_ns < *since_ns + TUNNEL_PRIMARY_NS_MAX && !has_expired {
             return self.wake_by(*since_ns + TUNNEL_PRIMARY_NS_MAX);
         }
         if tunnel.queue.is_under_way() {
             self.disconnect_upstream(context, waiting, connection, false);
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
-        tunnel.waits_since_ns = None;
+        (tunnel.waits_since_ns, tunnel.expired_bytes_in) = (None, Some(connection.bytes_in));
         tunnel.resubscription = Vec::new();
         fail_proxied_commands(context, connection, NO_LEADER_ERROR);
         // Abandon a handshake that is still pending, so that it can be retried.

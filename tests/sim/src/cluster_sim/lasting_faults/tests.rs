@@ -71,6 +71,27 @@ fn commands_at_a_cut_off_follower_end() {
 }
 
 #[test]
+fn pipeline_at_a_cut_off_follower_waits_only_once() {
+    let scene = |seed| {
+        let mut world = World::with_leader(Plan { shards: 2, cores: 2, ..quiet_plan(seed) })?;
+        let follower = others(leader(&world))[0];
+        let client = world.open_client(follower);
+        world.cut_off(follower);
+        world.pass_time(1_000 * MS)?;
+        // The second pipeline must wait for a leader again.
+        for _ in 0..2 {
+            let began_ns = world.now_ns;
+            world.send_commands(client, &["GET a; SELECT 1; GET a; INFO server"; 3].join("; "))?;
+            (0..12).try_for_each(|_| world.next_reply(client).map(drop))?;
+            assert!(world.now_ns - began_ns >= 2_900 * MS);
+            limit_ms("the pipeline", world.now_ns - began_ns, 3_500)?;
+        }
+        Ok(())
+    };
+    check_scene(2, scene, ExtraFault::PipelineWaitsAgain, "the pipeline");
+}
+
+#[test]
 fn write_during_the_election_after_a_vanished_leader_succeeds() {
     let scene = |seed| {
         let mut world = World::with_leader(Plan { shards: 4, cores: 2, ..quiet_plan(seed) })?;
