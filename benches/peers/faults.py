@@ -104,13 +104,14 @@ def partitions(stack: ExitStack, options: argparse.Namespace) -> str:
     outages = sum(it >= OUTAGE_S for it in pauses)
     return (
         f"{outages} of {len(pauses)} cases have no write for {OUTAGE_S} s; "
-        f"the longest pause has a median of {median(pauses):.2f} s, and is at most {max(pauses):.2f} s"
+        f"longest pause: median {median(pauses):.2f} s, at most {max(pauses):.2f} s"
     )
 
 
 def cut_off(stack: ExitStack, options: argparse.Namespace) -> str:
     """Clients with an open connection send a command at various times after the cut."""
-    cluster, waits = Cluster(stack, options, 2), []
+    cluster = Cluster(stack, options, 2)
+    waits: list[float] = []
 
     def wait_s(client: Client, command: str, delay_s: float) -> float:
         time.sleep(delay_s)
@@ -149,7 +150,8 @@ def vanishing(stack: ExitStack, options: argparse.Namespace) -> str:
     killed, silent = (median(it) for it in pauses.values())
     return (
         f"median {killed:.2f} s after a kill and {silent:.2f} s after a silent loss, "
-        f"ratio {silent / killed:.2f}; longest {max(pauses[False]):.2f} and {max(pauses[True]):.2f} s"
+        f"ratio {silent / killed:.2f}; "
+        f"longest {max(pauses[False]):.2f} and {max(pauses[True]):.2f} s"
     )
 
 
