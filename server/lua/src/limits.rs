@@ -45,8 +45,8 @@ pub const SHORT_STRING_BYTES_MAX: usize = 1024;
 
 /// Luau doubles a stack that is full, and raises an error by itself beyond 1 GiB. In a heap below
 /// this size no stack is near that limit.
-pub const SAFE_HEAP_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
+pub(crate) const SAFE_HEAP_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
 
 /// Stack slots that a function of the libraries uses at most: its results, and a table, a key and a
 /// value for each level of nesting.
-pub const NATIVE_SLOTS_MAX: usize = RESULTS_MAX + 4 * DEPTH_MAX;
+pub(crate) const NATIVE_SLOTS_MAX: usize = RESULTS_MAX + 4 * DEPTH_MAX;
