@@ -10,6 +10,7 @@ use crate::connection::Transaction;
 use crate::core::{Core, role};
 use crate::eviction::OUT_OF_MEMORY;
 use crate::replica::lead::serving::READ_ONLY;
+use crate::replica::leadership::Mode;
 use crate::store::shortage::error_for_shortage;
 
 impl Core {
@@ -22,6 +23,12 @@ impl Core {
     }
 
     fn evict_excess(&mut self) -> bool {
+        // A follower's read may still run after its node was elected. Nothing can be logged yet.
+        let leadership = &self.replication.leadership;
+        if leadership.mode() == Mode::Single && leadership.leads() && !leadership.is_single_leader()
+        {
+            return true;
+        }
         let has_room = self.memory.evict_for_command(&mut self.context, &mut self.store);
         self.close_large_touched();
         has_room
