@@ -65,7 +65,6 @@ REGRESSIONS = {
         "--seed 12642 --nodes 4 --shards 2 --cores 3 --buggify true --spreads"
     ),
     "a paused command at a new leader": "--seed 3 --nodes 3",
-    "a read that evicted at an elected node": "--swarm --seed 30012",
     "a reader ahead of its follower": "--seed 1798712453906416312 --nodes 3",
     "a READONLY read that evicted": f"{SESSIONS} --seed 14000284 --seeds 2",
     "a redirect that a follower hid": f"{SESSIONS} --seed 14000192",

@@ -67,6 +67,10 @@ open_list! {
         LongTurnEndsHandover,
         /// Each part of a pipeline waits anew for a leader.
         PipelineWaitsAgain,
+        /// Long turns postpone a hand-over's deadline without a limit.
+        HandoverDelayUnlimited,
+        /// A node evicts keys after its election, but before it can log the evictions.
+        ElectedNodeEvicts,
     }
 }
 

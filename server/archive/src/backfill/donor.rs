@@ -198,3 +198,68 @@ impl Scan {
         wanted.zip(entries).is_some_and(|(wanted, entries)| entries.is_undecided(*wanted.start()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archiver::Archiver;
+    use crate::catalogue::{Head, Position, log_name};
+    use crate::node::{OpenCheckpoint, Policy};
+    use crate::store::MemoryStore;
+
+    struct NoFiles;
+
+    impl NodeFiles for NoFiles {
+        fn segments(&mut self, _core: u16) -> Result<Vec<(u64, u64)>> {
+            Ok(Vec::new())
+        }
+
+        fn read_log(&mut self, _core: u16, _segment: u64, _at: u64, _: &mut [u8]) -> Result<()> {
+            Err("the node has no log".into())
+        }
+
+        fn open_checkpoint(
+            &mut self,
+            _shard: replication::ids::ShardId,
+            _least: replication::ids::Index,
+        ) -> Result<Option<(replication::ids::Index, OpenCheckpoint)>> {
+            Ok(None)
+        }
+    }
+
+    /// Whether a follower with four shards declines a request in an archive of two shards.
+    fn declines(cluster: u128) -> bool {
+        let store = MemoryStore::default();
+        let shards = vec![Position::default(); 2];
+        let catalogue = Catalogue { cluster: format!("{:032x}", 1), shards, ..Default::default() };
+        let head = object::seal(&log_name(0), &Head { cuts: Vec::new(), catalogue }, b"");
+        store.create(&log_name(0), &head).unwrap();
+        let folder = format!("{PREFIX}0/");
+        store.create(&format!("{folder}{REQUEST}"), b"").unwrap();
+        let (parent, copy_id) = Default::default();
+        let input = StepInput {
+            cluster,
+            shard_count: 4,
+            is_grouped: true,
+            is_confirmed: true,
+            cores: Vec::new(),
+            share: None,
+            keyring: Default::default(),
+            values: None,
+            policy: Policy { window_ms: 1, base_every_ms: 1, object_bytes: 1, parent, copy_id },
+            unix_ms: 0,
+            nonce: 0,
+            split: None,
+        };
+        let mut archiver = Archiver::default();
+        archiver.peers.local_node = 7;
+        assert!(archiver.step(&store, &mut NoFiles, &input).is_err());
+        store.get(&marker_name(&folder, 7), None).unwrap().is_some()
+    }
+
+    #[test]
+    fn node_that_joined_after_a_split_declines_a_request_of_its_own_cluster() {
+        assert!(declines(1));
+        assert!(!declines(2));
+    }
+}

@@ -151,4 +151,30 @@ mod tests {
         };
         check_scene(12, scene, ExtraFault::LongTurnEndsHandover, "client");
     }
+
+    #[test]
+    fn repeated_long_turns_delay_a_failing_hand_over_within_a_bound() {
+        let scene = |seed| {
+            let mut world = cluster(seed)?;
+            let first = leader(&world);
+            let (target, bystander) = (others(first)[0], others(first)[1]);
+            let [operator, client] = [first; 2].map(|machine| world.open_client(machine));
+            let address = world.machines[target].address();
+            world.cut_off(target);
+            world.run_ok(client, "SET a 1")?;
+            world.run_ok(operator, &format!("FAILOVER TO {} {}", address.ip(), address.port()))?;
+            world.pass_time(10 * MS)?;
+            world.send_commands(client, "SET a 2")?;
+            for waited_ms in (0..7_000).step_by(20) {
+                world.send_busy_notices(bystander);
+                world.pass_time(20 * MS)?;
+                if world.take_reply(client)?.is_some() {
+                    assert!(waited_ms > 5_000, "the hand-over has not waited: {waited_ms} ms");
+                    return Ok(());
+                }
+            }
+            Err("the command is still held".into())
+        };
+        check_scene(3, scene, ExtraFault::HandoverDelayUnlimited, "still held");
+    }
 }

@@ -190,3 +190,44 @@ fn former_leader_gets_the_script_that_never_ran_there() {
     };
     check_scene(2, scene, ExtraFault::SkippedScriptsUnsent, "NOSCRIPT");
 }
+
+#[test]
+fn script_that_outlasts_its_followers_election_causes_no_eviction() {
+    let scene = |seed| {
+        let mut world = World::new(quiet_plan(seed))?;
+        for machine in 0..3 {
+            world.machines[machine].config.large.command_elements = 8;
+            world.stop(machine, false, 1);
+        }
+        world.pass_time(3_000 * MS)?;
+        let first = leader(&world);
+        let (writer, value) = (world.open_client(first), "v".repeat(1_000));
+        (0..400).try_for_each(|it| world.run_ok(writer, &format!("SET {it} {value}")))?;
+        world.run_command(writer, "SADD set a b c d e f g h i j k l m n o p")?;
+        // The large reads keep the shard on a thread, so the scripts wait for it.
+        let (mut readers, reads) = (Vec::new(), ["SUNION set set", "EVAL_RO return(1) 1 set"]);
+        for (machine, read) in others(first).into_iter().flat_map(|it| reads.map(|read| (it, read)))
+        {
+            for _ in 0..2 {
+                readers.push((world.open_client(machine), read));
+                world.run_ok(readers[readers.len() - 1].0, "READONLY")?;
+            }
+        }
+        // The pause keeps the leader from evicting the excess itself.
+        world.run_ok(writer, "CLIENT PAUSE 10000 WRITE")?;
+        world.run_ok(writer, "CONFIG SET maxmemory-policy allkeys-random maxmemory 200kb")?;
+        world.pass_time(200 * MS)?;
+        readers.iter().try_for_each(|(reader, read)| world.send_commands(*reader, read))?;
+        world.stop(first, false, 60_000 * MS);
+        for _ in 0..20_000 {
+            world.pass_time(MS / 50)?;
+            for (reader, read) in &readers {
+                if world.take_reply(*reader)?.is_some() {
+                    world.send_commands(*reader, read)?;
+                }
+            }
+        }
+        Ok(())
+    };
+    check_scene(6, scene, ExtraFault::ElectedNodeEvicts, "another had");
+}

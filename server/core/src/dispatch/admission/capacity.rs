@@ -5,6 +5,7 @@ use engine::command::spec::flag::{DENYOOM, SYSTEM, WRITE};
 use engine::command::spec::{CommandSpec, Frees};
 use engine::command::table::find_command;
 use engine::error::CommandError;
+use replication::fault::ExtraFault;
 
 use crate::connection::Transaction;
 use crate::core::{Core, role};
@@ -25,8 +26,10 @@ impl Core {
     fn evict_excess(&mut self) -> bool {
         // A follower's read may still run after its node was elected. Nothing can be logged yet.
         let leadership = &self.replication.leadership;
-        if leadership.mode() == Mode::Single && leadership.leads() && !leadership.is_single_leader()
-        {
+        let is_only_elected = leadership.mode() == Mode::Single
+            && leadership.leads()
+            && !leadership.is_single_leader();
+        if is_only_elected && !ExtraFault::ElectedNodeEvicts.is_injected() {
             return true;
         }
         let has_room = self.memory.evict_for_command(&mut self.context, &mut self.store);

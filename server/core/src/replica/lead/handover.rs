@@ -15,11 +15,11 @@
 //! coordinator allows it.
 
 use base::limits::{
-    HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX, HANDOVER_QUIET_NS,
-    HANDOVER_SYNC_NS_MAX,
+    HANDOVER_CLOSE_ENTRIES, HANDOVER_DELAY_NS_MAX, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX,
+    HANDOVER_QUIET_NS, HANDOVER_SYNC_NS_MAX,
 };
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::{NodeId, Role};
 use replication::ids::ShardId;
 
@@ -166,9 +166,12 @@ impl Replication {
     pub(crate) fn drive_handover(&mut self, context: &mut Context, subscribers: Option<usize>) {
         let now_ns = context.now.mono_ns;
         // A long turn at any node delays the preparation. It must not make a shutdown skip it.
-        let is_delayed = |context: &Context| {
-            !context.recently_busy_nodes().is_empty()
-                && !replication::fault::ExtraFault::LongTurnEndsHandover.is_injected()
+        let is_overdue = |context: &Context, deadline_ns: u64| {
+            let is_delayed = !context.recently_busy_nodes().is_empty()
+                && !ExtraFault::LongTurnEndsHandover.is_injected();
+            let is_past_limit = now_ns >= deadline_ns.saturating_add(HANDOVER_DELAY_NS_MAX)
+                && !ExtraFault::HandoverDelayUnlimited.is_injected();
+            now_ns >= deadline_ns && !is_delayed || is_past_limit
         };
         match self.handover.stage {
             Stage::Idle | Stage::Growing => {}
@@ -182,7 +185,7 @@ impl Replication {
                         &HandoverStep::Hold { hold: self.handover.pause_id + 1 },
                     );
                 }
-                _ if now_ns >= deadline_ns && !is_delayed(context) => {
+                _ if is_overdue(context, deadline_ns) => {
                     self.abort_handover(context, "timeout waiting for a follower to catch up")
                 }
                 _ => {}
@@ -195,8 +198,7 @@ impl Replication {
                 };
                 if context.is_coordinator()
                     && !self.transfer_if_drained(context)
-                    && now_ns >= deadline_ns
-                    && !is_delayed(context)
+                    && is_overdue(context, deadline_ns)
                 {
                     let why = "timeout waiting for pending commands";
                     self.broadcast_handover_step(context, &HandoverStep::Resume { why });
