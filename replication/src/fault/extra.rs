@@ -61,6 +61,8 @@ open_list! {
         SilentStartDropsEntries,
         /// A leader retains its log for an absent follower without a limit.
         LogRetainedWithoutLimit,
+        /// A follower gets a checkpoint when the segment that its reader has finished is released.
+        ReaderEndsWithSegment,
         /// A leader's cores keep their shards while another of its cores hangs.
         HungCoreAwaited,
         /// A hand-over's deadline passes during a long turn.
@@ -71,6 +73,8 @@ open_list! {
         HandoverDelayUnlimited,
         /// A node evicts keys after its election, but before it can log the evictions.
         ElectedNodeEvicts,
+        /// A database serves applications while a restore fills it.
+        IncompleteDatabaseServes,
     }
 }
 

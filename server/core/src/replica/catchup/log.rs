@@ -9,6 +9,7 @@
 use base::directory::orders::{LogPieceOrder, StorageOperation};
 use base::limits::{CATCH_UP_PIECE_BYTES, TRANSFER_PIECE_BYTES};
 use base::machine::io::Output;
+use replication::fault::ExtraFault;
 use replication::ids::{Index, ShardId};
 use replication::log::{FollowerRetention, LogIdentity, LogReader, Readable, Shortage};
 use replication::version::Version;
@@ -56,7 +57,7 @@ impl Replication {
             let needed = replica.group.needed_by_members();
             replica.needed_after_transfers().map_or(needed, |index| index.min(needed))
         };
-        let is_unlimited = replication::fault::ExtraFault::LogRetainedWithoutLimit.is_injected();
+        let is_unlimited = ExtraFault::LogRetainedWithoutLimit.is_injected();
         let bytes_max = if is_unlimited { u64::MAX } else { bytes_max };
         let retention = FollowerRetention { needed_behind: &needed_after, bytes_max };
         let archive = &context.config.archive;
@@ -139,6 +140,9 @@ impl Replication {
                 Readable::In(next) => self.for_each_reader_at(context, position, |_, _, cursor| {
                     cursor.reader.enter(next).map_err(|error| error.to_string())
                 }),
+                Readable::Gone if !ExtraFault::ReaderEndsWithSegment.is_injected() => {
+                    self.reposition_readers_at(position)
+                }
                 Readable::End | Readable::Gone => {
                     self.for_each_reader_at(context, position, |_, _, cursor| {
                         let next = cursor.reader.next().0;
@@ -148,6 +152,18 @@ impl Replication {
             }
         }
         false
+    }
+
+    /// Drops the readers that wait in a released segment, so that they are positioned again by
+    /// index. A reader that has passed its shard's last entry in a segment does not retain it.
+    fn reposition_readers_at(&mut self, position: (u64, u64)) {
+        self.catch_up.log_cursors.retain(|(shard, node), cursor| {
+            let waits_there = cursor.is_awaited && cursor.reader.wants() == position;
+            if waits_there && let Some(replica) = self.replicas.get_mut(*shard) {
+                replica.group.try_again(*node);
+            }
+            !waits_there
+        });
     }
 
     /// Handles the result of a log read.

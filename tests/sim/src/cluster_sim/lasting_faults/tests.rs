@@ -216,3 +216,37 @@ fn directories_stay_within_their_plan_while_a_follower_is_cut_off() {
     };
     check_scene(3, scene, ExtraFault::LogRetainedWithoutLimit, "exceeds its plan");
 }
+
+/// The leader releases each segment as soon as the follower has its entries. The rate limit makes
+/// the reader wait at the end of that segment meanwhile.
+#[test]
+fn slow_catch_up_from_the_log_outlasts_the_release_of_segments() {
+    let scene = |seed| {
+        let mut world = World::new(Plan { shards: 1, cores: 1, ..quiet_plan(seed) })?;
+        let segment_bytes = replication::log::limits::SEGMENT_BYTES_MIN;
+        for machine in 0..3 {
+            let config = &mut world.machines[machine].config;
+            (config.log_segment_bytes, config.checkpoint_log_bytes) =
+                (segment_bytes, segment_bytes);
+            (config.catch_up_memory_bytes, config.catch_up_log_bytes) = (1024, 1 << 30);
+            config.catch_up_bytes_per_second = segment_bytes;
+            world.stop(machine, false, 1);
+        }
+        world.pass_time(3_000 * MS)?;
+        let (first, follower) = (leader(&world), others(leader(&world))[0]);
+        let client = world.open_client(first);
+        let write = format!("SET a {}", "v".repeat(segment_bytes as usize / 8));
+        world.stop(follower, false, 1_000 * MS);
+        for pause_ms in [10; 80].into_iter().chain([500; 60]) {
+            world.run_ok(client, &write)?;
+            world.pass_time(pause_ms * MS)?;
+        }
+        let seen = |at: usize| world.machines[at].node().expect("it runs").core(0).see();
+        match (seen(follower).checkpoints_received(), seen(first).bytes_from_log()) {
+            (0, bytes) if bytes > 8 * segment_bytes => Ok(()),
+            (0, bytes) => Err(format!("only {bytes} bytes were read from the log")),
+            _ => Err("the follower was sent a checkpoint".to_owned()),
+        }
+    };
+    check_scene(3, scene, ExtraFault::ReaderEndsWithSegment, "sent a checkpoint");
+}
