@@ -1,9 +1,12 @@
 //! Injects I/O and disk-full errors when checkpoint files are created, written, synced, renamed or
 //! read. The node must continue with its log, and retry after a delay until it succeeds.
 
+use replication::checkpoint::catalogue::parse_name;
+
 use super::machine::Machine;
 use super::nodes::{EIO, ENOSPC};
 use super::world::World;
+use crate::sim::node::Node;
 
 const DURATION_NS_MAX: u64 = 20_000_000_000;
 /// Shortest retry delay: one second, less clock drift.
@@ -45,7 +48,8 @@ impl World {
         }
         self.outcome.spoilt += 1;
         if let Some((name, _)) = node.disk.checkpoint_made(core, operation) {
-            host.spoilt.insert((core, name), self.now_ns);
+            let file = describe_file(node, core, &name);
+            host.spoilt.insert((core, file), self.now_ns);
         }
         Ok(Some(faults.errno))
     }
@@ -55,6 +59,7 @@ impl World {
         let host = &self.machines[machine];
         let Some(node) = host.node() else { return Ok(()) };
         let Some((name, true)) = node.disk.checkpoint_made(core, operation) else { return Ok(()) };
+        let name = describe_file(node, core, &name);
         let failed = host.spoilt.get(&(core, name.clone()));
         match failed.map(|failed_ns| self.now_ns - failed_ns) {
             Some(elapsed_ns) if elapsed_ns < RETRY_NS_MIN && !host.has_leapt => Err(format!(
@@ -79,6 +84,15 @@ impl World {
     }
 }
 
+/// A node receives only checkpoints beyond its applied index. After a failed transfer it may reach
+/// that index through the log, and its own checkpoint of the same name is then a first attempt.
+fn describe_file(node: &Node, core: u16, name: &str) -> String {
+    let is_received = parse_name(name.trim_end_matches(".new")).is_some_and(|(shard, index)| {
+        node.core(core).see().replica(shard.0).is_some_and(|replica| replica.applied < index)
+    });
+    format!("the {} {name}", if is_received { "received" } else { "own" })
+}
+
 #[doc(hidden)]
 pub use crate::compat::cluster_sim_spoiling::*;
 
@@ -89,7 +103,6 @@ mod tests {
     use super::super::plan::{Plan, Trouble};
     use super::super::tests::plan;
     use super::*;
-    use crate::sim::node::Node;
 
     const SPOILT_NS: u64 = 12_000_000_000;
     /// Per core: the first attempt, and retries after 1, 2 and 4 seconds.
