@@ -62,6 +62,8 @@ impl Version {
     pub const MOVED_SUBSCRIBERS: Version = Version(10);
     /// A node tells its peers that one of its cores is busy with a long turn.
     pub const BUSY_NOTICES: Version = Version(11);
+    /// The system record that keeps applications out of an incomplete database.
+    pub const LOADING: Version = Version(11);
 
     /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
     pub fn encode(self) -> [u8; 2] {

@@ -57,6 +57,7 @@ pub struct Archiver {
     last_written: Option<(String, Vec<u8>)>,
     /// All objects that `stored` no longer needs have been deleted.
     pub(crate) is_swept: bool,
+    sweep: expiry::Sweep,
     /// The last log object whose name was found taken.
     last_conflict: Option<u64>,
     pub(crate) split_positions: SplitPositions,
@@ -224,11 +225,12 @@ impl Archiver {
         let Some(stored) = &self.stored else { return Ok(false) };
         store.maintain(self.inspection.is_due)?;
         let inspects = self.inspection.is_due && !is_injected(Fault::ArchiveUninspected);
-        if inspects && self.inspection.run(store, stored)? {
-            return Ok(true);
+        // A step does one or the other, so that the next upload waits for few requests.
+        if inspects {
+            return self.inspection.run(store, stored);
         }
         if !self.is_swept {
-            self.is_swept = expiry::sweep(store, stored, input.unix_ms)? == expiry::Swept::All;
+            self.is_swept = self.sweep.step(store, stored, input.unix_ms)? == expiry::Swept::All;
         }
         Ok(false)
     }
@@ -248,7 +250,9 @@ impl Archiver {
 
     pub(crate) fn fetch(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<()> {
         self.reset();
-        self.stored = check_access(store, input)?;
+        // Only a writer must find the newest object whatever lies between.
+        let known = self.stored.as_ref().filter(|_| input.cores.is_empty()).map(|it| it.object);
+        self.stored = check_access_near(store, input, known)?;
         self.is_current = !input.cores.is_empty();
         Ok(())
     }
@@ -256,7 +260,16 @@ impl Archiver {
 
 /// Whether this node can read the archive, owns it, and can write to it. Returns its catalogue.
 pub fn check_access(store: &dyn ObjectStore, input: &StepInput) -> Result<Option<Catalogue>> {
-    let newest = Catalogue::fetch(store)?.map(|newest| newest.continued_by(input)).transpose()?;
+    check_access_near(store, input, None)
+}
+
+fn check_access_near(
+    store: &dyn ObjectStore,
+    input: &StepInput,
+    known_object: Option<u64>,
+) -> Result<Option<Catalogue>> {
+    let fetch = |number| Catalogue::fetch_newest(store, number)?.continued_by(input);
+    let newest = Catalogue::newest_number_near(store, known_object)?.map(fetch).transpose()?;
     // A follower probes too, so that it knows whether it could write as the leader.
     let probes = !input.cores.is_empty() || newest.is_some();
     if probes && store.create(PROBE, b"")? && store.create(PROBE, b"")? {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::Result;
 use crate::failure::Loss;
 use crate::flushes::Flushes;
-use crate::limits::{AGE_STEP_MS_MAX, MARKS_MAX, NUMBER_MAX};
+use crate::limits::{AGE_STEP_MS_MAX, MARKS_MAX, NEARBY_OBJECTS, NUMBER_MAX};
 use crate::node::Owner;
 use crate::object::fetch_head;
 use crate::store::ObjectStore;
@@ -203,6 +203,21 @@ impl Catalogue {
             }
         }
         Ok(None)
+    }
+
+    /// As [`Catalogue::newest_number`], but cheap in a directory of any size. It can be misled by
+    /// missing objects after `known`, so a writer must not use it.
+    pub(crate) fn newest_number_near(
+        store: &dyn ObjectStore,
+        known: Option<u64>,
+    ) -> Result<Option<u64>> {
+        let Some(known) = known else { return Catalogue::newest_number(store) };
+        let end = known + NEARBY_OBJECTS;
+        let found = store.list(LOG_PREFIX, &log_name(end), 1)?.pop().and_then(|it| log_number(&it));
+        match found.filter(|number| (known..end - 1).contains(number)) {
+            None => Catalogue::newest_number(store),
+            newest => Ok(newest),
+        }
     }
 
     /// Never falls back to an older catalogue, which would silently lose the latest cuts.

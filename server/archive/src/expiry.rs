@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, LOG_PREFIX, log_name, log_number};
 use crate::inspection::fetch_images;
-use crate::limits::{DELETIONS_PER_STEP_MAX, HOLD_MS};
+use crate::limits::{DELETIONS_PER_STEP_MAX, HOLD_MS, SWEEP_REQUESTS_MIN};
 use crate::store::ObjectStore;
 
 const HOLDS: &str = "holds/";
@@ -49,41 +49,117 @@ pub fn hold(store: &dyn ObjectStore, base: &Base, unix_ms: i64, nonce: u64) -> R
 
 /// Deletes some of the objects that a stored catalogue does not need.
 pub fn sweep(store: &dyn ObjectStore, stored: &Catalogue, unix_ms: i64) -> Result<Swept> {
-    let (Some(oldest), Some(newest)) = (stored.bases.first(), stored.bases.last()) else {
-        return Ok(Swept::All);
-    };
-    let mut obsolete = Vec::new();
-    for name in store.list(HOLDS, "", usize::MAX)? {
-        match parse_hold(&name) {
-            Some((end_ms, _)) if end_ms < unix_ms => obsolete.push(name),
-            Some((_, first_object)) if first_object < oldest.first_object => {
-                return Ok(Swept::Held);
-            }
-            _ => {}
+    Sweep::default().step_within(store, stored, unix_ms, (DELETIONS_PER_STEP_MAX, usize::MAX))
+}
+
+/// The writer's deletion of expired objects, in steps that delay no upload for long.
+#[derive(Default)]
+pub(crate) struct Sweep {
+    /// The newest log object at the last step.
+    seen_object: u64,
+    /// The last log object that was deleted. The next listing begins there.
+    deleted_log: Option<String>,
+    bases: Vec<Base>,
+    /// The number of `bases` whose manifests have been read, and the objects that these name.
+    read_count: usize,
+    needed: BTreeSet<String>,
+    /// The first object of the newest base whose manifest is lost.
+    lost_manifest: Option<u64>,
+}
+
+impl Sweep {
+    /// Deletes more objects than have been written since the last step, so that it catches up.
+    pub(crate) fn step(
+        &mut self,
+        store: &dyn ObjectStore,
+        stored: &Catalogue,
+        unix_ms: i64,
+    ) -> Result<Swept> {
+        let is_continued = self.bases == stored.bases;
+        let written = if is_continued { stored.object.saturating_sub(self.seen_object) } else { 0 };
+        let deletions = (SWEEP_REQUESTS_MIN + 2 * written as usize).min(DELETIONS_PER_STEP_MAX);
+        let swept = self.step_within(store, stored, unix_ms, (deletions, SWEEP_REQUESTS_MIN))?;
+        self.seen_object = stored.object;
+        if swept == Swept::All {
+            *self = Sweep::default();
         }
+        Ok(swept)
     }
-    let older = store.list(LOG_PREFIX, &log_name(oldest.first_object), DELETIONS_PER_STEP_MAX)?;
-    let is_older =
-        |name: &String| log_number(name).is_some_and(|number| number < oldest.first_object);
-    obsolete.extend(older.into_iter().filter(is_older));
-    if obsolete.is_empty() {
-        let mut needed: BTreeSet<String> = stored.bases.iter().map(Base::manifest_name).collect();
-        obsolete = store.list("base/", "", usize::MAX)?;
-        for base in &stored.bases {
-            match fetch_images(store, base)? {
-                Ok(images) => needed.extend(images.into_iter().flat_map(|image| image.parts)),
-                // The manifest may be recovered, and may name parts of any earlier base.
-                Err(_) => obsolete.retain(|name| first_object_of(name) > Some(base.first_object)),
+
+    fn step_within(
+        &mut self,
+        store: &dyn ObjectStore,
+        stored: &Catalogue,
+        unix_ms: i64,
+        (deletions_max, manifests_max): (usize, usize),
+    ) -> Result<Swept> {
+        let (Some(oldest), Some(newest)) = (stored.bases.first(), stored.bases.last()) else {
+            return Ok(Swept::All);
+        };
+        if self.bases != stored.bases {
+            *self = Sweep { bases: stored.bases.clone(), ..Sweep::default() };
+        }
+        let mut obsolete = Vec::new();
+        for name in store.list(HOLDS, "", usize::MAX)? {
+            match parse_hold(&name) {
+                Some((end_ms, _)) if end_ms < unix_ms => obsolete.push(name),
+                Some((_, first_object)) if first_object < oldest.first_object => {
+                    return Ok(Swept::Held);
+                }
+                _ => {}
             }
         }
-        obsolete.extend(store.list(crate::backfill::PREFIX, "", usize::MAX)?);
+        // The manifests are read only after the last expired log object is gone.
+        if self.read_count == 0 {
+            let after = self.deleted_log.clone().unwrap_or_else(|| log_name(oldest.first_object));
+            let is_older =
+                |name: &String| log_number(name).is_some_and(|number| number < oldest.first_object);
+            obsolete.extend(
+                store.list(LOG_PREFIX, &after, deletions_max)?.into_iter().filter(is_older),
+            );
+        }
+        if obsolete.is_empty() {
+            let read_count = self.read_manifests(store, manifests_max)?;
+            // The listings and deletions get a step of their own after many reads.
+            if self.read_count < self.bases.len() || read_count > manifests_max / 2 {
+                return Ok(Swept::Some);
+            }
+            obsolete = self.unneeded_parts(store, newest)?;
+        }
+        for name in obsolete.iter().take(deletions_max) {
+            store.delete(name)?;
+            if log_number(name).is_some() {
+                self.deleted_log = Some(name.clone());
+            }
+        }
+        Ok(if obsolete.is_empty() { Swept::All } else { Swept::Some })
+    }
+
+    /// Returns the number of manifests that it has read.
+    fn read_manifests(&mut self, store: &dyn ObjectStore, count_max: usize) -> Result<usize> {
+        let before = self.read_count;
+        for base in self.bases[before..].iter().take(count_max) {
+            match fetch_images(store, base)? {
+                Ok(images) => self.needed.extend(images.into_iter().flat_map(|image| image.parts)),
+                Err(_) => self.lost_manifest = self.lost_manifest.max(Some(base.first_object)),
+            }
+            self.needed.insert(base.manifest_name());
+            self.read_count += 1;
+        }
+        Ok(self.read_count - before)
+    }
+
+    fn unneeded_parts(&self, store: &dyn ObjectStore, newest: &Base) -> Result<Vec<String>> {
+        let mut names = store.list("base/", "", usize::MAX)?;
+        // A lost manifest may be recovered, and may name parts of any earlier base.
+        names.retain(|name| first_object_of(name) > self.lost_manifest);
+        names.extend(store.list(crate::backfill::PREFIX, "", usize::MAX)?);
         // Keep uploads in progress, which began after the newest base.
         let is_upload_finished =
             |name: &str| first_object_of(name).is_some_and(|first| first <= newest.first_object);
-        obsolete.retain(|name| is_upload_finished(name) && !needed.contains(name));
+        names.retain(|name| is_upload_finished(name) && !self.needed.contains(name));
+        Ok(names)
     }
-    obsolete.iter().take(DELETIONS_PER_STEP_MAX).try_for_each(|name| store.delete(name))?;
-    Ok(if obsolete.is_empty() { Swept::All } else { Swept::Some })
 }
 
 fn parse_hold(name: &str) -> Option<(i64, u64)> {

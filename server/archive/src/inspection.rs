@@ -1,22 +1,52 @@
-//! Checks that a base (full backup) and its log objects are still in the store. It reads only the
-//! base's manifest, and finds the other objects by listing.
+//! Checks that a base (full backup) and its log objects are still in the store, and readable.
+//!
+//! The writer's check runs between two uploads. So each of its rounds makes a bounded number of
+//! requests, whatever the size and age of the archive, and the next round continues from there.
 
 use std::collections::BTreeSet;
 
 use crate::Result;
-use crate::catalogue::{Base, Catalogue, Image, LOG_PREFIX, log_name, log_number};
+use crate::catalogue::{Base, Catalogue, Image, LOG_PREFIX, log_name};
 use crate::failure::Loss;
+use crate::limits::{LISTING_NAMES_MAX, LISTINGS_PER_ROUND, PROBES_PER_ROUND};
 use crate::store::ObjectStore;
 
-/// The writer's periodic check. Each round covers the newest base, and an older one in turn.
+/// The writer's periodic check. Each round works on the newest base, and on an older one in turn.
 #[derive(Default)]
 pub struct Inspection {
     pub is_due: bool,
     /// The first missing object of the last base that was found damaged, for the log.
     pub last_fault: Option<String>,
-    round: usize,
+    /// The number of finished passes over older bases.
+    older_passes: usize,
+    older: Inspector,
+    newest: Inspector,
     /// Base names and whether each is damaged, to be recorded in the catalogue.
     findings: Vec<(String, bool)>,
+}
+
+#[derive(Default)]
+struct Inspector {
+    pass: Option<Pass>,
+    /// It outlasts the passes, so that they read all parts in turn.
+    next_probe: usize,
+}
+
+/// One check of a base.
+struct Pass {
+    base: String,
+    /// Sorted. The first `listed_count` have been found.
+    parts: Vec<String>,
+    listed_count: usize,
+    /// The log objects that have not been found yet.
+    logs: std::ops::Range<u64>,
+    probed_count: usize,
+}
+
+enum Progress {
+    Unfinished,
+    Whole,
+    Damaged(String),
 }
 
 impl Inspection {
@@ -24,15 +54,22 @@ impl Inspection {
     pub(crate) fn run(&mut self, store: &dyn ObjectStore, stored: &Catalogue) -> Result<bool> {
         let Some(newest) = stored.bases.len().checked_sub(1) else { return Ok(false) };
         self.findings.clear();
-        for base_index in self.round.checked_rem(newest).into_iter().chain([newest]) {
-            let (name, fault) =
-                (&stored.bases[base_index].name, find_missing(store, stored, base_index)?);
+        for index in self.older_passes.checked_rem(newest).into_iter().chain([newest]) {
+            let inspector = if index == newest { &mut self.newest } else { &mut self.older };
+            let fault = match inspector.advance(store, stored, index)? {
+                Progress::Unfinished => continue,
+                Progress::Whole => None,
+                Progress::Damaged(fault) => Some(fault),
+            };
+            inspector.pass = None;
+            self.older_passes += usize::from(index != newest);
+            let name = &stored.bases[index].name;
             if fault.is_some() != stored.damaged.contains(name) {
                 self.findings.push((name.clone(), fault.is_some()));
                 self.last_fault = fault.or(self.last_fault.take());
             }
         }
-        (self.round, self.is_due) = (self.round + 1, false);
+        self.is_due = false;
         Ok(!self.findings.is_empty())
     }
 
@@ -48,25 +85,138 @@ impl Inspection {
     }
 }
 
+impl Inspector {
+    fn advance(
+        &mut self,
+        store: &dyn ObjectStore,
+        catalogue: &Catalogue,
+        base_index: usize,
+    ) -> Result<Progress> {
+        let name = &catalogue.bases[base_index].name;
+        self.pass.take_if(|pass| pass.base != *name);
+        let pass = match &mut self.pass {
+            Some(pass) => pass,
+            none => match Pass::begin(store, catalogue, base_index)? {
+                Ok(pass) => none.insert(pass),
+                Err(fault) => return Ok(Progress::Damaged(fault)),
+            },
+        };
+        for _ in 0..LISTINGS_PER_ROUND {
+            if let Some(fault) = pass.list_next(store)? {
+                return Ok(Progress::Damaged(fault));
+            }
+        }
+        // A listing also shows objects that cannot be read, such as those in a cold storage class.
+        for _ in 0..PROBES_PER_ROUND.min(pass.parts.len() - pass.probed_count) {
+            let part = &pass.parts[self.next_probe % pass.parts.len()];
+            match lasting(store.get(part, Some(1)))? {
+                Ok(Some(_)) => {}
+                Ok(None) => return Ok(Progress::Damaged(Loss::Missing.of_object(part))),
+                Err(fault) => return Ok(Progress::Damaged(fault)),
+            }
+            self.next_probe += 1;
+            pass.probed_count += 1;
+        }
+        // A damaged base is whole again only if all its parts can be read.
+        let has_probed = pass.probed_count == pass.parts.len() || !catalogue.damaged.contains(name);
+        Ok(if pass.is_listed() && has_probed { Progress::Whole } else { Progress::Unfinished })
+    }
+}
+
+impl Pass {
+    fn begin(
+        store: &dyn ObjectStore,
+        catalogue: &Catalogue,
+        base_index: usize,
+    ) -> Result<Result<Pass>> {
+        let (base, next) = (&catalogue.bases[base_index], catalogue.bases.get(base_index + 1));
+        let last = next.map_or(catalogue.object, |next| next.from.object);
+        Ok(fetch_images(store, base)?.map(|images| {
+            let parts = BTreeSet::from_iter(images.into_iter().flat_map(|image| image.parts));
+            Pass {
+                base: base.name.clone(),
+                parts: parts.into_iter().collect(),
+                listed_count: 0,
+                logs: base.first_object..last + 1,
+                probed_count: 0,
+            }
+        }))
+    }
+
+    fn is_listed(&self) -> bool {
+        self.listed_count == self.parts.len() && self.logs.is_empty()
+    }
+
+    /// Lists one page, unless all objects have been found. Describes a missing one.
+    fn list_next(&mut self, store: &dyn ObjectStore) -> Result<Option<String>> {
+        let missing = match self.parts.get(self.listed_count) {
+            Some(first) => {
+                let mut before = first.clone();
+                before.pop();
+                let wanted = self.parts[self.listed_count..].iter().cloned();
+                let (count, missing) = find_in_page(store, "base/", &before, wanted)?;
+                self.listed_count += count;
+                missing
+            }
+            None if self.logs.is_empty() => None,
+            None => {
+                let wanted = self.logs.clone().rev().map(log_name);
+                let (count, missing) =
+                    find_in_page(store, LOG_PREFIX, &log_name(self.logs.end), wanted)?;
+                self.logs.end -= count as u64;
+                missing
+            }
+        };
+        Ok(missing.map(|name| Loss::Missing.of_object(&name)))
+    }
+}
+
+/// Lists the names that follow `after`. Returns how many of the sorted `wanted` names are among
+/// them, and the next one if it is missing.
+fn find_in_page(
+    store: &dyn ObjectStore,
+    prefix: &str,
+    after: &str,
+    wanted: impl Iterator<Item = String>,
+) -> Result<(usize, Option<String>)> {
+    let mut wanted = wanted.peekable();
+    let (mut after, mut count) = (after.to_owned(), 0);
+    // A page of other names must not end the round, since the next one would list them again.
+    while count == 0 {
+        let limit = match prefix {
+            LOG_PREFIX => wanted.size_hint().0.clamp(1, LISTING_NAMES_MAX),
+            _ => LISTING_NAMES_MAX,
+        };
+        let page = store.list(prefix, &after, limit)?;
+        let end = page.last().filter(|last| page.len() == limit && **last > after);
+        while let Some(name) = wanted.next_if(|name| end.is_none_or(|end| name <= end)) {
+            if page.binary_search(&name).is_err() {
+                return Ok((count, Some(name)));
+            }
+            count += 1;
+        }
+        let Some(end) = end else { break };
+        after.clone_from(end);
+    }
+    Ok((count, None))
+}
+
 /// Describes the first missing object needed to restore from the base at `base_index`.
 pub fn find_missing(
     store: &dyn ObjectStore,
     catalogue: &Catalogue,
     base_index: usize,
 ) -> Result<Option<String>> {
-    let base = &catalogue.bases[base_index];
-    let parts: Vec<String> = match fetch_images(store, base)? {
-        Ok(images) => images.into_iter().flat_map(|image| image.parts).collect(),
+    let mut pass = match Pass::begin(store, catalogue, base_index)? {
+        Ok(pass) => pass,
         Err(fault) => return Ok(Some(fault)),
     };
-    let stored = BTreeSet::from_iter(store.list("base/", "", usize::MAX)?);
-    let last =
-        catalogue.bases.get(base_index + 1).map_or(catalogue.object, |next| next.from.object);
-    let missing = match parts.into_iter().find(|part| !stored.contains(part)) {
-        None => find_missing_log(store, base.first_object, last)?,
-        part => part,
-    };
-    Ok(missing.map(|name| Loss::Missing.of_object(&name)))
+    while !pass.is_listed() {
+        if let Some(fault) = pass.list_next(store)? {
+            return Ok(Some(fault));
+        }
+    }
+    Ok(None)
 }
 
 /// The inner error means a missing or corrupt manifest. The outer error may be transient.
@@ -82,13 +232,5 @@ pub(crate) fn lasting<T>(result: Result<T>) -> Result<Result<T>> {
     }
 }
 
-fn find_missing_log(store: &dyn ObjectStore, first: u64, last: u64) -> Result<Option<String>> {
-    let (mut found, mut after) = (BTreeSet::new(), log_name(last + 1));
-    while after < log_name(first) {
-        let mut names = store.list(LOG_PREFIX, &after, (last - first + 1) as usize)?;
-        found.extend(names.iter().filter_map(|name| log_number(name)));
-        let Some(name) = names.pop().filter(|name| *name > after) else { break };
-        after = name;
-    }
-    Ok((first..=last).find(|number| !found.contains(number)).map(log_name))
-}
+#[cfg(test)]
+mod tests;

@@ -35,8 +35,21 @@ pub const INCREMENTS_BYTES_MAX: usize = 64 << 20;
 /// log, a full base adds less than a quarter to the archive.
 pub(crate) const LOG_BYTES_PER_IMAGE_BYTE: u64 = 4;
 
-/// Requests of an incremental base between two log objects: about a second at S3.
-pub(crate) const REQUESTS_PER_STEP_MAX: usize = 32;
+/// Requests of an incremental base between two log objects: about half a second at S3.
+pub(crate) const REQUESTS_PER_STEP_MAX: usize = 12;
+
+/// The requests of an inspection's round for each of its two bases, beside that for the manifest.
+pub(crate) const LISTINGS_PER_ROUND: usize = 2;
+pub(crate) const PROBES_PER_ROUND: usize = 2;
+
+/// The names of one listing: a page at S3.
+pub(crate) const LISTING_NAMES_MAX: usize = 1000;
+
+/// Deletions, or reads of manifests, between two log objects of a writer with a light load.
+pub(crate) const SWEEP_REQUESTS_MIN: usize = 8;
+
+/// A follower looks for the newest log object among this many after the one that it knows.
+pub(crate) const NEARBY_OBJECTS: u64 = 256;
 
 /// Parts that a shard may have beside those of its checkpoint.
 pub const INCREMENTS_MAX: usize = 30;
@@ -68,7 +81,7 @@ pub const CUTS_MISSED_MAX: u64 = 10;
 /// Bound on header counters and times, so that adding or subtracting two cannot overflow.
 pub const NUMBER_MAX: u64 = 1 << 61;
 
-/// Deletions between two log objects: about two seconds at S3.
+/// Deletions in one step, however many objects were written before it: about two seconds at S3.
 pub const DELETIONS_PER_STEP_MAX: usize = 64;
 
 /// How long a crashed restore keeps its base pinned.
@@ -86,7 +99,7 @@ pub const FLUSH_SPAN_MS_MAX: i64 = 60_000;
 /// After this many failed steps in a row, a node counts as unable to use the archive: ten seconds.
 pub const FAILED_STEPS_MAX: u64 = 3;
 
-/// Interval between checks for missing objects. Each lists up to a day of objects.
+/// Interval between checks for missing objects. Each is one round of the inspection.
 pub const INSPECTION_MS_MAX: u64 = 60_000;
 
 /// Age at which the newest cut counts as lagging, unless `archive-every` explains it. An idle

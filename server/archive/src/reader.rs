@@ -183,7 +183,11 @@ impl Reader {
         let name = log_name(self.next_head);
         let bytes = store.get(&name, None)?;
         if bytes.is_none() && self.idle_reads.is_multiple_of(IDLE_READS_PER_LISTING) {
-            let count = Catalogue::newest_number(store)?.map_or(0, |newest| newest + 1);
+            // Only a long wait justifies a search beyond the next objects.
+            let is_thorough = self.idle_reads.is_multiple_of(IDLE_READS_PER_LISTING.pow(2));
+            let known =
+                self.next_head.checked_sub(1).filter(|_| self.idle_reads == 0 || !is_thorough);
+            let count = Catalogue::newest_number_near(store, known)?.map_or(0, |newest| newest + 1);
             if count > self.next_head {
                 return Ok(Some(store.require(&name)?));
             } else if count < self.next_head {

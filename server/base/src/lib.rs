@@ -5,7 +5,7 @@
 //! - [`config`]: flags, files and settings. [`limits`]: bounds, with their reasons.
 //! - [`resp`]: the parser of client requests. [`acl`]: users and permissions.
 //! - [`placement`]: the core of each shard. [`directory`]: the description of a data directory.
-//! - [`refusal`]: the refusals on which tools act.
+//! - [`refusal`]: the refusals on which tools act. [`loading`]: an incomplete database.
 //! - `compat`: deprecated exports of earlier releases.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
@@ -15,6 +15,7 @@ mod compat;
 pub mod config;
 pub mod directory;
 pub mod limits;
+pub mod loading;
 pub mod machine;
 pub mod placement;
 pub mod refusal;

@@ -373,9 +373,6 @@ pub const HANDOVER_SYNC_NS_MAX: u64 = 5_000_000_000;
 /// transfer itself then takes a few round trips and disk writes, at most an election timeout.
 pub const HANDOVER_DRAIN_NS_MAX: u64 = 1_000_000_000;
 
-/// How far long turns may postpone those two deadlines: the longest turn that peers tolerate.
-pub const HANDOVER_DELAY_NS_MAX: u64 = 5_000_000_000;
-
 /// After a hand-over, the new leader waits for the old one's subscribers until none has arrived for
 /// this time or an election timeout, and for at most four such periods. One takes five round trips.
 pub const RESUBSCRIBE_QUIET_NS_MIN: u64 = 500_000_000;

@@ -31,6 +31,15 @@ pub enum RefusalKind {
     UnknownNodesCommand,
     /// The leader was deposed while the command ran.
     InDoubt,
+    /// A restore or a copy has not yet filled the database.
+    Incomplete,
+    /// A waiting node forms only a cluster that begins incomplete. It tells its peers so too.
+    AwaitsRestore,
+    /// Empty nodes form no cluster beside the archive of a lost one.
+    ArchiveInUse,
+    /// A member of an existing cluster has told a new node to wait.
+    NotAdmitted,
+    OtherToken,
 }
 
 impl RefusalKind {
@@ -72,6 +81,18 @@ impl RefusalKind {
                 "ERR This node has lost the lead",
                 "ERR This node has lost the lead. The command may or may not have run",
             ),
+            Self::Incomplete => (
+                "database is incomplete",
+                "the database is incomplete until a restore or copy ends; see quoring-ctl status",
+            ),
+            Self::AwaitsRestore => ("awaits a restore", "awaits a restore"),
+            Self::NotAdmitted => ("cluster member", "cluster member"),
+            Self::OtherToken => {
+                ("another --cluster-token", "was started with another --cluster-token")
+            }
+            Self::ArchiveInUse => {
+                ("holds a database, and", "holds a database, and this node has no data")
+            }
         }
     }
 
@@ -136,6 +157,11 @@ mod tests {
             CutTimedOut,
             UnknownNodesCommand,
             InDoubt,
+            Incomplete,
+            AwaitsRestore,
+            ArchiveInUse,
+            NotAdmitted,
+            OtherToken,
         ];
         assert!(Removed.is_in(super::REMOVED_REPLY));
         for kind in all {

@@ -74,9 +74,12 @@ fn has_room_for(bytes: usize) -> bool {
 
 /// The cgroup memory limit, if it is below physical memory.
 pub fn limit_bytes() -> Option<u64> {
-    let limits = cgroups::directories(Path::new("/"), "memory").into_iter().filter_map(|group| {
-        cgroups::number(&group, "memory.max").or(cgroups::number(&group, "memory.limit_in_bytes"))
+    let limits = cgroups::directories(Path::new("/"), "memory").into_iter().flat_map(|group| {
+        // Above `memory.high` the kernel throttles the process until it hardly runs.
+        ["memory.max", "memory.high", "memory.limit_in_bytes"]
+            .map(|file| cgroups::number(&group, file))
     });
+    let limits = limits.flatten();
     limits.min().filter(|limit| *limit < machine_bytes())
 }
 

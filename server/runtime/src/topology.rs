@@ -118,14 +118,29 @@ fn quota_of(group: &Path) -> Option<f64> {
     Some(quota_us as f64 / period_us as f64)
 }
 
-/// Container runtimes give 1,024 shares for a CPU, and map 2 to 262,144 shares to the weights 1 to
-/// 10,000. Newer ones use a curve, which this overestimates by up to 2.5 times. Only in a pod does
-/// the kernel's default value stand for a request.
+/// Container runtimes give 1,024 shares for a CPU. Only in a pod does the kernel's default value
+/// stand for a request.
 fn share_of(groups: &[PathBuf], is_pod: bool) -> Option<f64> {
     let (shares, is_default) =
         groups.iter().find_map(|group| match number(group, "cpu.weight") {
-            Some(weight) => Some((2 + weight.saturating_sub(1) * 262_142 / 9_999, weight == 100)),
+            Some(weight) => Some((shares_of_weight(weight), weight == 100)),
             None => number(group, "cpu.shares").map(|shares| (shares, shares == 1024)),
         })?;
     (is_pod || !is_default).then_some(shares as f64 / 1024.0)
+}
+
+/// Runtimes map 2 to 262,144 shares to the weights 1 to 10,000: older ones linearly, and newer ones
+/// by a curve that takes 1,024 to 100. A container cannot see which. So the curve counts if it
+/// alone leads from a multiple of half a CPU to this weight.
+fn shares_of_weight(weight: u64) -> u64 {
+    let by_line = |shares: u64| 1 + (shares - 2) * 9_999 / 262_142;
+    let by_curve = |shares: u64| {
+        let bits = (shares as f64).log2();
+        (10_f64.powf((bits * bits + 125.0 * bits) / 612.0 - 7.0 / 34.0) - 1e-6).ceil() as u64
+    };
+    let requests = || (512..=262_144).step_by(512);
+    match requests().find(|shares| by_curve(*shares) == weight) {
+        Some(shares) if !requests().any(|shares| by_line(shares) == weight) => shares,
+        _ => 2 + weight.saturating_sub(1) * 262_142 / 9_999,
+    }
 }

@@ -4,7 +4,7 @@
 //! An id is generated only when all nodes are reachable and none has one: an unreachable node may
 //! hold the cluster's data while the others have lost their directories.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -12,10 +12,11 @@ use std::time::Instant;
 use replication::group::NodeId;
 
 use super::join_requests::{ASK_PERIOD, AskError, LOOK_PERIOD, PeerCluster, ask_cluster};
+use super::lost_data::ArchiveCheck;
 use super::peer_sessions::PeerSessions;
 use super::reception::{AWAITS_CLUSTER, Reception};
 use crate::config::Config;
-use crate::config::cluster::{Cluster, address_of};
+use crate::config::cluster::{Cluster, address_for};
 use crate::runtime::supervisor;
 use crate::runtime::tls::NodeTls;
 use crate::storage::error::StartError;
@@ -40,7 +41,7 @@ pub fn settle_cluster(
         return Ok(());
     }
     let mut cluster = cluster.clone();
-    await_addresses(&mut cluster, clients)?;
+    await_addresses(&mut cluster, &config.bind, clients)?;
     let mut peers = PeerSessions::listen_to_nodes(config, tls)?;
     config.cluster = Some(cluster.clone());
     let local_node = cluster.node;
@@ -56,17 +57,27 @@ pub fn settle_cluster(
         thread.spawn(move || others.into_iter().map(query).collect())
     };
     let why = &format!("{AWAITS_CLUSTER}: every node in --nodes must start once");
-    let client_status = format!("This node {why}");
+    let (archive, mut client_status) = (ArchiveCheck::start(config)?, format!("This node {why}"));
     let (mut next_query_at, mut round, mut last_logged) = (Instant::now(), None, None);
     let found = loop {
         super::wiped::serve_while_waiting(config, &token, (clients, &mut peers), &client_status)?;
         if round.as_ref().is_some_and(JoinHandle::is_finished)
             && let Some(Ok(answers)) = round.take().map(JoinHandle::join)
         {
-            let reasons = match find_cluster(answers) {
+            let found = find_cluster(answers);
+            let are_all_empty = found.as_ref().is_err_and(|it| it.all_peers_waiting);
+            let advice = archive.lost_database().filter(|_| are_all_empty);
+            client_status = match advice {
+                Some(advice) => format!("This node {AWAITS_CLUSTER}: {advice}"),
+                None => format!("This node {why}"),
+            };
+            let reasons = match found {
                 Ok(found) => break found,
                 Err(NoClusterFound { all_peers_waiting: true, .. }) if local_node == first => {
-                    break PeerCluster { cluster: random()?, key: Some(token.key) };
+                    match archive.allow_forming() {
+                        Ok(()) => break PeerCluster { cluster: random()?, key: Some(token.key) },
+                        Err(obstacle) => obstacle,
+                    }
                 }
                 Err(NoClusterFound { reasons, .. }) => reasons,
             };
@@ -93,7 +104,11 @@ pub fn settle_cluster(
 }
 
 /// Waits until all node names resolve. A container may have no address until it starts.
-fn await_addresses(cluster: &mut Cluster, clients: &mut Reception) -> Result<(), StartError> {
+fn await_addresses(
+    cluster: &mut Cluster,
+    bind: &[IpAddr],
+    clients: &mut Reception,
+) -> Result<(), StartError> {
     let (mut round, mut last_logged) = (None::<JoinHandle<Addresses>>, None);
     let mut next_lookup_at = Instant::now();
     loop {
@@ -121,7 +136,9 @@ fn await_addresses(cluster: &mut Cluster, clients: &mut Reception) -> Result<(),
             }
             next_lookup_at = Instant::now() + ASK_PERIOD;
         } else if round.is_none() && Instant::now() >= next_lookup_at {
-            let find = |(node, name): (NodeId, String)| Some((node, address_of(&name)?));
+            let bind = bind.to_vec();
+            let find =
+                move |(node, name): (NodeId, String)| Some((node, address_for(&bind, &name)?));
             let find_all = move || unresolved.into_iter().filter_map(find).collect();
             // A failed spawn is retried.
             round = std::thread::Builder::new().name("names".into()).spawn(find_all).ok();

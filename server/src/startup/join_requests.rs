@@ -2,9 +2,10 @@
 //! that they have the cluster token, without revealing it. Outgoing requests block.
 
 use std::io::ErrorKind;
-use std::net::ToSocketAddrs;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use base::refusal::RefusalKind;
 use replication::link::hello::FIRST_BYTES;
 use replication::link::join_protocol::{JoinRequest, JoinResponse, Welcome};
 use replication::link::proof::{
@@ -22,7 +23,7 @@ use crate::storage::identity::random;
 pub const ASK_PERIOD: Duration = Duration::from_millis(300);
 pub const LOOK_PERIOD: Duration = Duration::from_millis(20);
 
-pub const OTHER_TOKEN: &str = "was started with another --cluster-token";
+pub const OTHER_TOKEN: &str = RefusalKind::OtherToken.text();
 
 /// The cluster that a queried peer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +93,10 @@ pub(super) fn ask_encoded(
 ) -> Result<Reply, AskError> {
     match send_request(name, (token, tls), 0, request)?.1 {
         JoinResponse::Wait(why) => Ok(match ask_cluster(name, token, tls, 0) {
-            Ok(Some(_)) => Reply::WaitForCluster(format!("cluster member {name} replied: {why}")),
+            Ok(Some(_)) => Reply::WaitForCluster(format!(
+                "{} {name} replied: {why}",
+                RefusalKind::NotAdmitted.text()
+            )),
             _ => Reply::Wait(why),
         }),
         JoinResponse::TryArchive(settings) => Ok(Reply::TryArchive(settings)),
@@ -125,9 +129,7 @@ fn send_request(
              node, or runs an older binary. If this lasts, check the address, or upgrade it first",
         ),
     };
-    let mut resolved = name.to_socket_addrs().map_err(unreached)?;
-    let address = resolved.next().ok_or_else(|| unreached(ErrorKind::NotFound.into()))?;
-    let mut call = Call::connect(address).map_err(unreached)?;
+    let (address, mut call) = connect(name).map_err(unreached)?;
     let mut binding = None;
     if let Some(tls) = tls {
         binding = call.secure(tls).map_err(no_reply)?;
@@ -173,6 +175,15 @@ fn send_request(
     }
     let answer = JoinResponse::decode(&call.read_rest().map_err(no_reply)?);
     Ok((key, answer.ok_or_else(|| refused("sent an invalid reply"))?))
+}
+
+/// Tries each address of a name in turn, since the peer may listen on only one family.
+fn connect(name: &str) -> std::io::Result<(SocketAddr, Call)> {
+    let mut result = Err(ErrorKind::NotFound.into());
+    for address in name.to_socket_addrs()? {
+        result = result.or_else(|_| Call::connect(address).map(|call| (address, call)));
+    }
+    result
 }
 
 /// The request received on an incoming connection.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use base::refusal::RefusalKind;
 use replication::group::NodeId;
 use replication::link::hello::DirectoryId;
 use replication::link::join_protocol::{
@@ -22,6 +23,7 @@ use replication::version::{Version, Versions};
 use super::join_requests::{
     ASK_PERIOD, AskError, IncomingRequest, LOOK_PERIOD, PeerCluster, Reply, ask_encoded, hear,
 };
+use super::lost_data::{ArchiveCheck, is_restore_awaited, set_restore_awaited};
 use super::own_address::{OwnAddress, found, is_own};
 use super::peer_sessions::{PeerSession, PeerSessions};
 use super::reception::{AWAITS_CLUSTER, Reception};
@@ -69,6 +71,13 @@ struct Joining<'a> {
     existing_cluster_hint: Option<String>,
     /// Why the `auto-init` command failed last, and when.
     auto_init_failure: Option<(String, Instant)>,
+    /// The peers' answers in the last round.
+    peer_status: String,
+    archive: ArchiveCheck,
+    /// The cluster that this node founds begins incomplete.
+    awaits_restore: bool,
+    /// How often each waiting peer has been told so. A second request shows that it has heard.
+    restore_notices: BTreeMap<SocketAddr, u64>,
 }
 
 /// Blocks until the data directory, already locked, has the identity of a cluster member.
@@ -88,7 +97,7 @@ pub fn await_cluster(
     let mut peers = PeerSessions::listen_to_nodes(config, tls)?;
     let name = join.advertise.clone().unwrap_or_else(|| ip.to_string());
     let host = OwnAddress { name, port: peers.address()?.port() };
-    let address = host.look_up(&join.named)?;
+    let address = host.look_up_for(&config.bind, &join.named)?;
     if address.ip().is_unspecified() {
         return Err(format!(
             "peers cannot reach this node at {address}: set --advertise to a reachable name or \
@@ -108,6 +117,10 @@ pub fn await_cluster(
         formed: None,
         existing_cluster_hint: None,
         auto_init_failure: None,
+        peer_status: String::new(),
+        archive: ArchiveCheck::start(config)?,
+        awaits_restore: config.awaits_restore() || is_restore_awaited(&config.dir),
+        restore_notices: BTreeMap::new(),
     };
     tracing::info!(
         address = %clients.address()?,
@@ -128,6 +141,9 @@ pub fn await_cluster(
             joining.on_answers(answers);
             next_request_at = Instant::now() + ASK_PERIOD;
         }
+        // This precedes the next request, which confirms it.
+        let is_founder = joining.formed.as_ref().is_none_or(|it| it.voters.contains(&it.node));
+        set_restore_awaited(&config.dir, joining.awaits_restore && is_founder)?;
         if Instant::now() >= next_request_at && round.is_none() {
             // A failed spawn is retried.
             round = joining.send_join_requests().ok();
@@ -203,8 +219,15 @@ impl Joining<'_> {
         let unnamed = |request: &JoinRequest| request.directory.with_name("");
         self.waiting_peers.retain(|_, (before, _)| unnamed(before) != unnamed(&request));
         self.waiting_peers.insert(request.address, (request, Instant::now()));
-        let waits = || format!("{} waits too, for `quoring-ctl init`", self.local_request.address);
-        self.incompatibility(&request).unwrap_or_else(waits)
+        let address = self.local_request.address;
+        match self.incompatibility(&request) {
+            Some(why) => why,
+            None if self.awaits_restore => {
+                *self.restore_notices.entry(request.address).or_default() += 1;
+                format!("{address} waits too, and {}", RefusalKind::AwaitsRestore.text())
+            }
+            None => format!("{address} waits too, for `quoring-ctl init`"),
+        }
     }
 
     /// Why a waiting peer is incompatible with this server, if it is.
@@ -226,10 +249,10 @@ impl Joining<'_> {
     fn send_join_requests(&self) -> std::io::Result<Round> {
         let (names, token) = (self.join.named.clone(), self.join.token);
         let (host, local_request, tls) = (self.host.clone(), self.local_request, self.tls.clone());
-        let capacity = capacity(self.config);
+        let (capacity, bind) = (capacity(self.config), self.config.bind.clone());
         let send_all = move || {
             // Keep the previous address while the name does not resolve.
-            let address = host.look_up(&names).unwrap_or(local_request.address);
+            let address = host.look_up_for(&bind, &names).unwrap_or(local_request.address);
             let local_request = JoinRequest { address, ..local_request }.encode_with(capacity);
             let others = names.iter().filter(|name| !is_own(address, &found(name)));
             (
@@ -252,7 +275,10 @@ impl Joining<'_> {
                     self.formed = Some(self.identity_of(found, &welcome));
                     return;
                 }
-                Ok(Reply::Wait(why)) => reasons.push(why),
+                Ok(Reply::Wait(why)) => {
+                    self.awaits_restore |= RefusalKind::AwaitsRestore.is_in(&why);
+                    reasons.push(why);
+                }
                 Ok(Reply::WaitForCluster(why)) => {
                     self.existing_cluster_hint = Some(format!("{why}. {LOST_MAJORITY}"));
                     reasons.push(why);
@@ -266,9 +292,6 @@ impl Joining<'_> {
             Some(Err(why)) => reasons.push(why),
             None => {}
         }
-        if are_all_empty {
-            reasons.extend(self.auto_init().err());
-        }
         self.wrong_token_peers.retain(|_, at| at.elapsed() < PEER_TIMEOUT);
         reasons.extend(self.wrong_token_peers.keys().map(|address| {
             format!(
@@ -276,6 +299,10 @@ impl Joining<'_> {
                  machine: start the misconfigured node with the cluster's value"
             )
         }));
+        self.peer_status = reasons.join("; ");
+        if are_all_empty {
+            reasons.extend(self.archive.lost_database().or_else(|| self.auto_init().err()));
+        }
         let status = reasons.join("; ");
         if status != self.last_status && !status.is_empty() {
             tracing::info!("joining the cluster: {status}");
@@ -328,27 +355,49 @@ impl Joining<'_> {
     /// Serves `NODES INIT`, and tells other clients why the server is not ready.
     fn serve_clients(&mut self, clients: &mut Reception) -> std::io::Result<()> {
         let mut why = format!("This node {AWAITS_CLUSTER}: quoring-ctl init or grow forms it");
+        let lost_database = self.archive.lost_database().filter(|_| !self.waiting_peers.is_empty());
         if self.waiting_peers.is_empty() && !self.last_status.is_empty() {
             // No peer is waiting too, or it would have sent a request.
             why = format!("This node {AWAITS_CLUSTER}: {}", self.last_status);
         } else if let Some(existing) = &self.existing_cluster_hint {
             why = format!("This node {AWAITS_CLUSTER}: {existing}");
+        } else if let Some(advice) = lost_database {
+            why = format!("This node {AWAITS_CLUSTER}: {advice}");
+        } else if self.awaits_restore {
+            why = format!("This node {AWAITS_CLUSTER}: quoring-ctl restore --cluster forms it");
         } else if let Some((auto_init_failure, _)) = &self.auto_init_failure {
             why = format!("This node {AWAITS_CLUSTER}: {auto_init_failure}");
         }
         clients.hear(&why, |args| {
             let is = |at: usize, name: &str| args[at].eq_ignore_ascii_case(name.as_bytes());
-            match args {
-                [_, _] if is(0, "nodes") && is(1, "init") => Some(match self.init() {
-                    Ok(identity) => {
-                        self.formed = Some(identity);
-                        "+OK".into()
-                    }
-                    Err(why) => format!("-ERR {why}"),
-                }),
-                _ => None,
+            let for_restore = args.len() == 3 && is(2, "restore");
+            if !(args.len() == 2 || for_restore) || !is(0, "nodes") || !is(1, "init") {
+                return None;
             }
+            Some(
+                self.on_init(for_restore)
+                    .map_or_else(|why| format!("-ERR {why}"), |()| "+OK".into()),
+            )
         })
+    }
+
+    /// NODES INIT, and NODES INIT RESTORE, which forms a cluster that begins incomplete.
+    fn on_init(&mut self, for_restore: bool) -> Result<(), String> {
+        if self.awaits_restore && !for_restore {
+            return Err(format!(
+                "this node {}: run quoring-ctl restore --cluster. To form an empty cluster \
+                 instead, stop all nodes, remove the setting awaits-restore, and empty their data \
+                 directories",
+                RefusalKind::AwaitsRestore.text()
+            ));
+        }
+        if for_restore && !self.awaits_restore {
+            // A cluster that cannot be formed must not mark its nodes.
+            self.init()?;
+            self.awaits_restore = true;
+        }
+        self.formed = Some(self.init()?);
+        Ok(())
     }
 
     /// Forms a cluster of the waiting servers, numbered in address order.
@@ -361,11 +410,11 @@ impl Joining<'_> {
         };
         let missing: Vec<&String> =
             self.join.named.iter().filter(|name| !is_present(name)).collect();
-        if self.waiting_peers.is_empty() && !missing.is_empty() && !self.last_status.is_empty() {
+        if self.waiting_peers.is_empty() && !missing.is_empty() && !self.peer_status.is_empty() {
             // An existing cluster may have refused this server.
             return Err(format!(
                 "no other node is waiting to form a cluster. Peer status: {}",
-                self.last_status
+                self.peer_status
             ));
         }
         if let Some(existing) = self.existing_cluster_hint.as_ref().filter(|_| !missing.is_empty())
@@ -388,6 +437,11 @@ impl Joining<'_> {
             return Err(format!("{at} cannot take part: {why}"));
         }
         let version = self.initial_version()?;
+        self.archive.allow_forming()?;
+        let has_heard = |peer| self.restore_notices.get(peer).is_some_and(|count| *count > 1);
+        if self.awaits_restore && !self.waiting_peers.keys().all(has_heard) {
+            return Err(RefusalKind::Busy.because("the other nodes are learning of the restore"));
+        }
         let mut members: Vec<(SocketAddr, DirectoryId)> =
             self.waiting_peers.iter().map(|(at, (request, _))| (*at, request.directory)).collect();
         members.push((self.local_request.address, self.local_request.directory));

@@ -6,6 +6,7 @@
 //! - [`space`]: checks disk space. [`starts`]: assigns shards and logs to the cores.
 //! - `tls`: certificates, and the TLS layers around each core. `banner`: the startup banner.
 //! - `encryption`: core dumps, swap, and key rotation.
+//! - `lost_data`: keeps empty nodes from replacing the database of their archive.
 //! - `wiped`: detects a cluster member whose directory was emptied.
 //! - `unattended`: records an automatic founding, and sets a removed directory aside.
 //! - `split`: increases the number of shards. `tiering`: value files.
@@ -18,6 +19,7 @@ mod encryption;
 pub mod founding;
 pub mod join_requests;
 pub mod joining;
+mod lost_data;
 pub mod next_start;
 pub mod own_address;
 pub mod peer_sessions;
@@ -214,6 +216,10 @@ fn open_directory(
     }
     wiped::check(config, &mut reception, tls.nodes.as_ref())?;
     founding::settle_cluster(config, &mut reception, tls.nodes.as_ref())?;
+    lost_data::check_standalone(config)?;
+    if lost_data::is_restore_awaited(&config.dir) {
+        config.await_restore();
+    }
     let address = reception.address().ok().map(tracing::field::display);
     tracing::info!(address, "listening; loading data");
     let responder = reception.hear_meanwhile();

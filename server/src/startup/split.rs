@@ -34,6 +34,11 @@ pub fn choose_shard_count(config: &Config, identity: &Identity) -> Result<usize,
         tracing::warn!("--shards {wanted} is ignored: the shards were split into {current}");
         return Ok(current);
     }
+    let has_joined = config.join.is_some() && !identity.voters.contains(&identity.node);
+    if wanted < current && has_joined {
+        tracing::warn!("--shards {wanted} is ignored: the cluster has {current} shards");
+        return Ok(current);
+    }
     let copy_advice = format!(
         "For {wanted} shards, copy the keys by quoring-ctl export --format redis-8.8 and import"
     );

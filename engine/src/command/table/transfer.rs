@@ -102,6 +102,13 @@ commands! {
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
+            "verify" "secret" {
+                summary: "Tells whether a cluster token is the current one.",
+                group: "server", since: "7.2.4", cost: "O(1)",
+                arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
+                run: Server(NodeToken), place: Node,
+                help: ["VERIFY <secret>", "    Returns 1 if this secret was derived from the current token."],
+            }
         },
     }
     "exportbegin" "" {
@@ -126,6 +133,35 @@ commands! {
         arity: -6, flags: [WRITE NOSCRIPT NO_MULTI], acl: [KEYSPACE DANGEROUS],
         keys: [one(3) [RW ACCESS DELETE], behind("KEYS", -2) [RW ACCESS DELETE INCOMPLETE]],
         run: Server(Migrate), place: Primary, frees: Something, tips: ["nondeterministic_output"],
+    }
+    "loading" "" {
+        summary: "Keeps applications out of a database while a restore or a copy fills it.",
+        group: "server", since: "7.2.4", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        properties: [ForOperators],
+        run: Container, place: Primary,
+        subcommands: {
+            "begin" "work" {
+                summary: "Marks the database as incomplete, so that applications get LOADING.",
+                group: "server", since: "7.2.4", cost: "O(N), N the number of clients",
+                arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
+                run: Server(Standby), place: Primary,
+                help: ["BEGIN <work>", "    Serves only clients named quoring-loader, until END."],
+            }
+            "end" "" {
+                summary: "Opens the database to applications, with the data that it has.",
+                group: "server", since: "7.2.4", cost: "O(N), N the number of clients",
+                arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
+                run: Server(Standby), place: Primary,
+                help: ["END", "    Opens the database to applications."],
+            }
+            "help" "" {
+                summary: "Shows the forms of LOADING.",
+                group: "server", since: "7.2.4", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+        },
     }
     "standby" "" {
         summary: "Shows and changes whether the database is a standby.",

@@ -42,6 +42,15 @@ impl Config {
         self.multicore.join_checks_capacity
     }
 
+    /// Whether a new database begins incomplete, so that it serves no application.
+    pub fn awaits_restore(&self) -> bool {
+        self.multicore.awaits_restore
+    }
+
+    pub fn await_restore(&mut self) {
+        self.multicore.awaits_restore = true;
+    }
+
     /// The setting `polling`: whether a core polls for an event that it expects soon.
     #[inline]
     pub fn polls(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The configured cluster membership. It is identical on all nodes except for the local node id.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use engine::rng::Rng;
 use replication::group::roster::{Duty, Roster, RosterEntry};
@@ -46,6 +46,16 @@ impl Cluster {
         node: Option<u64>,
         nodes: Option<&str>,
     ) -> Result<Option<Cluster>, String> {
+        Cluster::parse_for(&[], token, node, nodes)
+    }
+
+    /// As [`Cluster::parse`]. Names are resolved as by [`address_for`].
+    pub(super) fn parse_for(
+        bind: &[IpAddr],
+        token: Option<&str>,
+        node: Option<u64>,
+        nodes: Option<&str>,
+    ) -> Result<Option<Cluster>, String> {
         let (token, node, nodes) = match (token, node, nodes) {
             (None, None, None) => return Ok(None),
             (Some(token), Some(node), Some(nodes)) => (token, node, nodes),
@@ -53,7 +63,7 @@ impl Cluster {
         };
         // Provisional, until the data directory or a peer supplies the id.
         let id = id_of_token(token)?;
-        let (nodes, names) = parse_nodes(nodes)?;
+        let (nodes, names) = parse_nodes(nodes, bind)?;
         let mut cluster = Cluster { names, ..Cluster::of(id, NodeId(node), nodes) };
         cluster.told = cluster.founders.clone();
         let founders = cluster.founders.iter().copied().chain(cluster.nameless().map(|(id, _)| id));
@@ -195,7 +205,7 @@ pub fn id_of_token(token: &str) -> Result<u128, String> {
 }
 
 /// Parses `1=10.0.0.1:16379,2=db-2.example:16379,…` into resolved addresses and host names.
-fn parse_nodes(text: &str) -> Result<(Addresses, Names), String> {
+fn parse_nodes(text: &str, bind: &[IpAddr]) -> Result<(Addresses, Names), String> {
     let (mut nodes, mut names) = (Addresses::new(), Names::new());
     let mut ids = Vec::new();
     for part in text.split(',') {
@@ -213,7 +223,7 @@ fn parse_nodes(text: &str) -> Result<(Addresses, Names), String> {
         }
     }
     // An unresolved name may resolve once its host starts.
-    let resolved = names.iter().filter_map(|(id, name)| Some((*id, address_of(name)?)));
+    let resolved = names.iter().filter_map(|(id, name)| Some((*id, address_for(bind, name)?)));
     nodes.extend(resolved.collect::<Vec<_>>());
     nodes.sort_unstable();
     ids.sort_unstable();
@@ -236,7 +246,18 @@ type Names = Vec<(NodeId, String)>;
 
 /// The first address that HOST:PORT has.
 pub fn address_of(name: &str) -> Option<SocketAddr> {
-    name.to_socket_addrs().ok()?.next()
+    address_for(&[], name)
+}
+
+/// The first address of HOST:PORT in a family that this node listens on, or else the first of all.
+/// The nodes of a cluster listen on the same families.
+pub fn address_for(bind: &[IpAddr], name: &str) -> Option<SocketAddr> {
+    name.to_socket_addrs().ok()?.min_by_key(|address| !has_family(bind, *address))
+}
+
+/// Whether one of these addresses has the family of `address`.
+pub fn has_family(addresses: &[IpAddr], address: SocketAddr) -> bool {
+    addresses.iter().any(|it| it.is_ipv4() == address.is_ipv4())
 }
 
 fn fnv1a_128(bytes: &[u8]) -> u128 {

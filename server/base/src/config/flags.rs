@@ -301,24 +301,31 @@ fn parse_redis_conf(text: &str) -> Result<NamedValues, String> {
     Ok(parsed.settings)
 }
 
-/// Expands an `include` path or glob, in sorted order.
+/// Expands an `include` path or glob, in sorted order. A glob may match nothing.
 fn expand_include(pattern: &str) -> std::io::Result<Vec<PathBuf>> {
-    let path = Path::new(pattern);
-    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-    if !name.iter().any(|byte| b"*?[".contains(byte)) {
-        return Ok(vec![path.into()]);
+    let is_glob = |text: &OsStr| text.as_encoded_bytes().iter().any(|byte| b"*?[".contains(byte));
+    if !is_glob(pattern.as_ref()) {
+        return Ok(vec![pattern.into()]);
     }
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder.unwrap_or(Path::new(".")))? {
-        let path = entry?.path();
-        let file_name = path.file_name().unwrap_or_default().as_encoded_bytes();
-        if !file_name.starts_with(b".") && glob::matches(name, file_name) {
-            files.push(path);
+    let mut paths = vec![PathBuf::from(".")];
+    for part in Path::new(pattern) {
+        if !is_glob(part) {
+            paths.iter_mut().for_each(|path| path.push(part));
+            continue;
+        }
+        for folder in std::mem::take(&mut paths).into_iter().filter(|path| path.is_dir()) {
+            for entry in std::fs::read_dir(folder)? {
+                let path = entry?.path();
+                let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+                if !name.starts_with(b".") && glob::matches(part.as_encoded_bytes(), name) {
+                    paths.push(path);
+                }
+            }
         }
     }
-    files.sort();
-    Ok(files)
+    paths.retain(|path| path.exists());
+    paths.sort();
+    Ok(paths)
 }
 
 /// Parses a TOML configuration file.
@@ -394,7 +401,7 @@ impl Config {
         self.token_told = token.map(Token::of);
         // With only a token, the data directory supplies the membership.
         if nodes.is_some() || node.is_some() {
-            self.set_cluster(Cluster::parse(token, node, nodes.as_deref())?);
+            self.set_cluster(Cluster::parse_for(&self.bind, token, node, nodes.as_deref())?);
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ pub struct Multicore {
     pub cpus: Vec<usize>,
     pub(super) unix_socket: UnixSocket,
     pub(super) polls: bool,
+    pub(super) awaits_restore: bool,
     /// Whether a connection's writes to different shards survive as a prefix (ADR 90).
     pub orders_writes: bool,
     /// Commands for one other core after which a connection moves there (ADR 93). 0: never.
@@ -38,6 +39,7 @@ impl Default for Multicore {
             cpus: Vec::new(),
             unix_socket: UnixSocket::default(),
             polls: true,
+            awaits_restore: false,
             orders_writes: true,
             client_move_threshold: 1000,
             event_streams: EventStreams::default(),

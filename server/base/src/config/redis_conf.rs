@@ -2,6 +2,10 @@
 //! ignored, or rejected if ignoring them would weaken access control or put data in an unexpected
 //! place.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
 use super::access::{USER, join_rules};
 use super::nearest::{is_misspelling, nearest};
 use super::{fixed, settings};
@@ -30,6 +34,8 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
     ("import-mode", "quoring-ctl import needs none"),
     ("io-threads", "--cores says how many threads there are"),
     ("key-memory-", ""),
+    ("list-max-ziplist-entries", ""),
+    ("list-max-ziplist-value", ""),
     ("locale-collate", ""),
     ("log-format", "the log has one format"),
     ("log-timestamp-", "the log has one format"),
@@ -62,6 +68,7 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
     ("tls-", "docs/operate/encryption.md lists the settings of TLS"),
     ("unixsocketgroup", "the socket takes the group of a setgid directory"),
     ("vset-", ""),
+    ("watchdog-period", ""),
 ];
 
 /// Unsupported settings that are rejected, because a deployment would depend on them.
@@ -95,7 +102,11 @@ pub fn is_redis_conf(text: &str) -> bool {
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
     first.is_some_and(|line| {
         let rest = line.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
-        rest.len() < line.len() && !rest.trim_start().starts_with('=')
+        // A Redis password may begin with `=`. No TOML value is a bare word.
+        let is_password = line.starts_with("requirepass ")
+            && !rest.contains(['"', '\'', '['])
+            && rest.trim().strip_prefix('=').is_some_and(|it| !it.contains(' '));
+        rest.len() < line.len() && (is_password || !rest.trim_start().starts_with('='))
     })
 }
 
@@ -145,11 +156,16 @@ fn parse_into(
         let (name, value) = (String::from_utf8_lossy(name).to_lowercase(), values.join(&b' '));
         if name == "include" {
             for file in values {
+                // Redis has changed into each `dir` by now.
+                let directories = parsed.settings.iter().filter(|(name, _)| name == "dir");
+                let parts = directories.map(|(_, value)| value).chain([file]);
+                let moved: PathBuf = parts.map(|part| OsStr::from_bytes(part)).collect();
                 let file = &String::from_utf8_lossy(file);
                 let Some(left) = includes_left.checked_sub(1) else {
                     return Err(line_error("include cycle"));
                 };
-                for text in read(file).map_err(|why| line_error(&why))? {
+                let texts = read(&moved.to_string_lossy()).ok().filter(|it| !it.is_empty());
+                for text in texts.map_or_else(|| read(file), Ok).map_err(|why| line_error(&why))? {
                     parse_into(parsed, &text, is_setting, read, left)
                         .map_err(|why| format!("{file}: {why}"))?;
                 }
@@ -195,7 +211,7 @@ pub fn take(
             false => Ok(Some("the module is built in")),
         };
     }
-    let is_unset = value.is_empty() || name.ends_with("of") && value == "no one";
+    let is_unset = value.is_empty() || name.ends_with("of") && value.eq_ignore_ascii_case("no one");
     if let Some((_, why)) = REJECTED.iter().find(|(known, _)| *known == name) {
         return match is_unset {
             true => Ok(Some("")),
@@ -326,7 +342,9 @@ mod tests {
 
     #[test]
     fn redis_conf_is_distinguished_from_toml() {
-        for text in ["port 7000", "# a\n\nsave \"\"", "requirepass a=b", "\tbind * -::*"] {
+        for text in
+            ["port 7000", "# a\n\nsave \"\"", "requirepass a=b", "requirepass =pw", "\tbind * -::*"]
+        {
             assert!(is_redis_conf(text), "{text}");
         }
         for text in ["", "# port 7000", "port = 7000", "port=7000", "[a]", "'a b' = 1"] {

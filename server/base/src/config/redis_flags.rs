@@ -34,12 +34,13 @@ pub fn split(
         };
         // A value, such as a password or an address, may begin with one dash.
         let is_value = |next: &OsString| !next.to_string_lossy().starts_with("--");
-        let arity = flag_arity(name);
+        let name = name.to_lowercase();
+        let arity = flag_arity(&name);
         let values_max = if arity == Some(Words::One) { 1 } else { usize::MAX };
         let values = std::iter::from_fn(|| arguments.next_if(is_value)).take(values_max);
         let values: Vec<_> = values.collect();
         if arity.is_some() {
-            let mut flag = argument;
+            let mut flag = OsString::from(format!("--{name}"));
             if !values.is_empty() {
                 flag.push("=");
                 flag.push(values.join(OsStr::new(" ")));
@@ -47,7 +48,6 @@ pub fn split(
             supported.push(flag);
             continue;
         }
-        let name = name.to_lowercase();
         let text: Vec<_> = values.iter().map(|value| value.to_string_lossy()).collect();
         match redis_conf::take(&name, &text.join(" "), &|name| flag_arity(name).is_some()) {
             Ok(Some("")) => {}

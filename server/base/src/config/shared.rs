@@ -95,6 +95,9 @@ pub struct Report {
     /// The node's `maxmemory`, if its data would exceed that without tiering.
     #[serde(skip_serializing_if = "Option::is_none")]
     exceeded_limit: Option<u64>,
+    /// The node has joined with another password than the cluster's, and its file is unedited.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_foreign_password: bool,
     /// The id of the node's last `Order`, so that a resent one is applied once.
     pub order: u64,
 }
@@ -190,7 +193,8 @@ impl ClusterSettings {
             };
             self.edited.extend(DEFAULTS.keys().copied().filter(is_edited));
         }
-        self.nodes.insert(node, Report { order: id, ..report });
+        let has_foreign_password = self.is_foreign_password(node, report.file_value(PASSWORD));
+        self.nodes.insert(node, Report { order: id, has_foreign_password, ..report });
         for (name, value) in request.iter().filter(|_| id != last_id) {
             let known = self.file_values(name);
             let entry = match value.clone() {
@@ -280,6 +284,16 @@ impl ClusterSettings {
         self.entries.get(name).is_some_and(|it| it.is_ordered && it.known.contains(file_value))
     }
 
+    /// Whether the password in a node's file came with the node, and so is no edit at a member. It
+    /// may be one that the cluster has revoked.
+    fn is_foreign_password(&self, node: u64, hash: &str) -> bool {
+        let is_unedited = |it: &Report| it.has_foreign_password && it.file_value(PASSWORD) == hash;
+        self.is_complete
+            && !hash.is_empty()
+            && self.value(PASSWORD).is_some_and(|shared| !shared.is_empty() && shared != hash)
+            && self.nodes.get(&node).is_none_or(is_unedited)
+    }
+
     fn file_values(&self, name: &str) -> BTreeSet<String> {
         self.nodes.values().map(|report| report.file_value(name).into()).collect()
     }
@@ -290,7 +304,13 @@ impl ClusterSettings {
             true => report.file_value(ARCHIVE) == self.value(ARCHIVE).unwrap_or_default(),
             false => !report.local.contains_key(name),
         };
-        electorate.voters.iter().filter_map(|node| self.nodes.get(node)).filter(can_vote).collect()
+        let is_foreign = |report: &Report| {
+            name == PASSWORD
+                && report.has_foreign_password
+                && self.value(name) != Some(report.file_value(name))
+        };
+        let reports = electorate.voters.iter().filter_map(|node| self.nodes.get(node));
+        reports.filter(|report| can_vote(report) && !is_foreign(report)).collect()
     }
 
     /// One voter suffices to turn tiering on, since a leader without it would evict keys.

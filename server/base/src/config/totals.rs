@@ -5,22 +5,57 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use engine::keyspace::event_stream::EventCounts;
 
 #[derive(Debug, Default)]
-pub struct NodeTotals(Mutex<Vec<CoreTotals>>);
+pub struct NodeTotals {
+    cores: Mutex<Vec<CoreTotals>>,
+    excess: Mutex<Excess>,
+}
+
+/// The time for which memory has exceeded `maxmemory`.
+#[derive(Debug, Default)]
+struct Excess {
+    since_ns: Option<u64>,
+    earlier_ns: u64,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct CoreTotals {
     data_bytes: u64,
     events: EventCounts,
+    largest_buffers: [usize; 2],
 }
 
 impl NodeTotals {
     /// Records the memory of a core's shards, and its counts since the last call.
     pub fn record(&self, core: u16, data_bytes: u64, events: EventCounts) {
-        let (mut cores, core) = (self.lock(), usize::from(core));
-        if cores.len() <= core {
-            cores.resize(core + 1, CoreTotals::default());
-        }
-        cores[core] = CoreTotals { data_bytes, events: cores[core].events + events };
+        self.update(core, |it| (it.data_bytes, it.events) = (data_bytes, it.events + events));
+    }
+
+    /// Records the sizes of the largest input buffer and output buffer of a core's clients.
+    pub fn record_largest_buffers(&self, core: u16, sizes: [usize; 2]) {
+        self.update(core, |it| it.largest_buffers = sizes);
+    }
+
+    pub fn largest_buffers(&self) -> [usize; 2] {
+        let largest = |kind: usize| self.lock().iter().map(|it| it.largest_buffers[kind]).max();
+        [0, 1].map(|kind| largest(kind).unwrap_or(0))
+    }
+
+    /// Call when memory begins or ceases to exceed the limit.
+    pub fn record_excess(&self, is_over_limit: bool, now_ns: u64) {
+        let mut excess = self.lock_excess();
+        excess.earlier_ns += excess.since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
+        excess.since_ns = is_over_limit.then_some(now_ns);
+    }
+
+    /// The length of the present excess, and of all since the statistics were reset.
+    pub fn time_over_limit_ns(&self, now_ns: u64) -> [u64; 2] {
+        let excess = self.lock_excess();
+        let current_ns = excess.since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
+        [current_ns, excess.earlier_ns + current_ns]
+    }
+
+    pub fn reset_excess(&self) {
+        self.lock_excess().earlier_ns = 0;
     }
 
     pub fn data_bytes(&self) -> u64 {
@@ -35,8 +70,20 @@ impl NodeTotals {
         self.lock().iter_mut().for_each(|core| core.events = EventCounts::default());
     }
 
+    fn update(&self, core: u16, change: impl FnOnce(&mut CoreTotals)) {
+        let (mut cores, core) = (self.lock(), usize::from(core));
+        if cores.len() <= core {
+            cores.resize(core + 1, CoreTotals::default());
+        }
+        change(&mut cores[core]);
+    }
+
+    fn lock_excess(&self) -> MutexGuard<'_, Excess> {
+        self.excess.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<CoreTotals>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cores.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -59,7 +59,6 @@ const PLACEHOLDER_STATS: &str = "\
     io_threaded_reads_processed:0\r\nio_threaded_writes_processed:0\r\n\
     reply_buffer_shrinks:0\r\nreply_buffer_expands:0\r\n\
     expired_stale_perc:0.00\r\nexpired_time_cap_reached_count:0\r\n\
-    total_eviction_exceeded_time:0\r\ncurrent_eviction_exceeded_time:0\r\n\
     slave_expires_tracked_keys:0\r\nunexpected_error_replies:0\r\n";
 
 pub(crate) fn info(
@@ -150,6 +149,7 @@ pub(crate) fn info_text(
                     + &totals.scripts.info_stats()
                     + &totals.defrag.info_stats()
                     + &info_features(context)
+                    + &info_excess(context)
                     + PLACEHOLDER_STATS
             }
             "tls" => info_tls(context),
@@ -185,6 +185,9 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
     let version = context.config.discovery.version_text();
     let uptime_s =
         context.now.mono_ns.saturating_sub(context.config.started.mono_ns) / 1_000_000_000;
+    let unfinished = super::loading::unfinished(context).map_or(String::new(), |work| {
+        format!("quoring_unfinished:{}\r\n", String::from_utf8_lossy(work))
+    });
     format!(
         "# Server\r\nredis_version:{version}\r\n\
          redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nquoring_version:{}\r\n\
@@ -195,7 +198,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
          uptime_in_days:{}\r\ncores:{}\r\nshards:{}\r\nrun_id:{}\r\nhz:10\r\n\
          configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
          executable:{}\r\nconfig_file:{}\r\navailability_zone:{}\r\n\
-         quoring_restart_obstacle:{}\r\n{}",
+         quoring_restart_obstacle:{}\r\n{unfinished}{}",
         env!("CARGO_PKG_VERSION"),
         context.config.discovery.mode(),
         context.config.io.unwrap_or_default().name(),
@@ -233,11 +236,12 @@ fn info_tls(context: &Context) -> String {
 }
 
 fn info_clients(context: &Context, totals: &Snapshot) -> String {
+    let [input, output] = context.config.totals().largest_buffers();
     format!(
         "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
          total_blocking_keys:{}\r\ntotal_blocking_keys_on_nokey:{}\r\n\
          pubsub_clients:{}\r\ncluster_connections:0\r\n\
-         client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n\
+         client_recent_max_input_buffer:{input}\r\nclient_recent_max_output_buffer:{output}\r\n\
          clients_in_timeout_table:{}\r\n",
         totals.clients,
         context.clients_max(),
@@ -251,7 +255,7 @@ fn info_clients(context: &Context, totals: &Snapshot) -> String {
 
 fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> String {
     format!(
-        "# Persistence\r\nloading:0\r\nasync_loading:0\r\naof_enabled:{}\r\ndurability:{}\r\n\
+        "# Persistence\r\nloading:{}\r\nasync_loading:0\r\naof_enabled:{}\r\ndurability:{}\r\n\
          aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0\r\n\
          aof_last_bgrewrite_status:ok\r\naof_last_rewrite_time_sec:-1\r\n\
          aof_current_rewrite_time_sec:-1\r\naof_last_cow_size:0\r\n\
@@ -260,6 +264,7 @@ fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> Stri
          rdb_last_load_keys_expired:0\r\naof_rewrites:0\r\naof_rewrites_consecutive_failures:0\r\n\
          current_cow_peak:0\r\ncurrent_cow_size:0\r\ncurrent_cow_size_age:0\r\n\
          current_fork_perc:0.00\r\nmodule_fork_in_progress:0\r\nmodule_fork_last_cow_size:0\r\n",
+        u8::from(context.auth.bars_logins),
         u8::from(store.log.is_some()),
         context.config.durability.name(),
         totals.shards.changes.saturating_sub(totals.shards.changes_saved),
@@ -359,6 +364,14 @@ fn info_features(context: &Context) -> String {
         events.trimmed,
         events.lost,
         u8::from(!config.series_links().is_empty()),
+    )
+}
+
+fn info_excess(context: &Context) -> String {
+    let [current_ms, total_ms] =
+        context.config.totals().time_over_limit_ns(context.now.mono_ns).map(|ns| ns / 1_000_000);
+    format!(
+        "total_eviction_exceeded_time:{total_ms}\r\ncurrent_eviction_exceeded_time:{current_ms}\r\n"
     )
 }
 

@@ -10,6 +10,7 @@
 //! - [`cluster`], [`sentinel`]: discovery of the leader by clients.
 //! - [`nodes`], with [`shards`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`]. [`migrate`].
 //! - [`hotkeys`]. [`node_token`], [`encryption`]: rotation of secrets.
+//! - `loading`: keeps applications out of an incomplete database.
 
 pub mod acl_command;
 pub mod answers;
@@ -29,6 +30,7 @@ pub mod hello;
 pub mod hotkeys;
 pub mod info;
 pub mod latency;
+pub(crate) mod loading;
 pub mod login;
 pub mod lolwut;
 pub mod memory_command;

@@ -24,6 +24,11 @@ pub(crate) fn token_command(
     let error = match parse(args) {
         _ if !context.config.has_port_for_nodes() => "ERR A standalone server has no cluster token",
         None => "ERR NODETOKEN takes a key of 32 bytes, and COMMIT also a node number",
+        Some(TokenRotationStep::Add(key)) if args.is(1, "verify") => {
+            let keys = context.config.cluster.as_ref().and_then(|cluster| cluster.keys);
+            let is_current = keys.is_some_and(|keys| keys.newest == key);
+            return connection.reply(|reply| reply.integer(is_current.into()));
+        }
         Some(request) => {
             audit_admin_command(context, connection, args.iter_from(0).take(2));
             return fan_outs.ask(CoreRequest::Token(Box::new(request)), ReplyKind::Members);
@@ -59,7 +64,7 @@ pub(crate) fn handle_token_request(
 
 fn parse(args: Args<'_>) -> Option<TokenRotationStep> {
     let key = Key(args.at(2).try_into().ok()?);
-    if args.is(1, "add") {
+    if !args.is(1, "commit") {
         return Some(TokenRotationStep::Add(key));
     }
     Some(TokenRotationStep::Commit(key, NodeId(str::from_utf8(args.at(3)).ok()?.parse().ok()?)))

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use base::acl::check::{Reason, Request};
 use base::acl::log::Refusal;
-use base::acl::table::Users;
 use base::acl::user::User;
 use base::limits::ACL_LOGGED_BYTES_MAX;
 use engine::args::Args;
@@ -16,9 +15,11 @@ use engine::keyspace::Shards;
 use engine::types::series;
 
 use super::client::client_line;
+use super::loading::{LOADING_ERROR, is_barred};
 use crate::connection::Connection;
 use crate::connection::session::SessionChange;
 use crate::connection::subscriptions::Kind;
+use crate::context::auth::Auth;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::message::Message;
 use crate::mesh::routing::fan_out::CoreRequest;
@@ -64,9 +65,11 @@ fn check_restricted_user(
     args: Args<'_>,
     call_site: CheckSite,
 ) -> CommandResult {
-    if call_site == CheckSite::Direct
-        && (is_checked_by_follower(connection, spec) || is_part_of_sync(connection, spec, args))
-    {
+    if call_site == CheckSite::Direct && is_checked_by_follower(connection, spec) {
+        return Ok(());
+    } else if is_barred(connection, spec) {
+        return Err(CommandError::new(LOADING_ERROR));
+    } else if call_site == CheckSite::Direct && is_part_of_sync(connection, spec, args) {
         return Ok(());
     }
     let is_queued = call_site == CheckSite::Direct && connection.transaction.is_some();
@@ -156,7 +159,8 @@ pub(crate) fn is_permitted(
     db: u16,
 ) -> bool {
     !connection.login.is_limited()
-        || Request { spec, args, db }.check(connection.login.user()).is_ok()
+        || !is_barred(connection, spec)
+            && Request { spec, args, db }.check(connection.login.user()).is_ok()
 }
 
 /// As [`check_permissions`] for a command that runs now, without a connection. Nothing is logged.
@@ -223,8 +227,9 @@ pub(super) fn check_indirect_keys(
 
 /// Refreshes a connection's permissions. False if its user is gone or a subscription is now
 /// forbidden.
-pub(crate) fn refresh_login(users: &Users, connection: &mut Connection) -> bool {
-    let old_user = connection.login.user();
+pub(crate) fn refresh_login(auth: &Auth, connection: &mut Connection) -> bool {
+    connection.login.set_barred(auth.bars_logins);
+    let (users, old_user) = (&auth.users, connection.login.user());
     let Some(user) = users.get_again(&old_user.name, old_user.generation) else { return false };
     if Arc::ptr_eq(old_user, user) {
         return true;

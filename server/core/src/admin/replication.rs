@@ -128,7 +128,12 @@ pub(super) fn info_replication(
     let mut text = match replication.leadership.leads() {
         true if replication.leadership.routes_by_slot() => info_leader(&[]),
         true => info_leader(&peers),
-        false => info_follower(&peers, leader, groups.applied),
+        false => {
+            let since_ns =
+                replication.leadership.serving_since_ns.max(context.config.started.mono_ns);
+            let unchanged_s = context.now.mono_ns.saturating_sub(since_ns) / 1_000_000_000;
+            info_follower(&peers, leader, groups.applied, unchanged_s)
+        }
     };
     let (state, last) = groups.failover.unwrap_or_default();
     text += &format!(
@@ -324,11 +329,22 @@ fn info_leader(peers: &[PeerStatus]) -> String {
     text
 }
 
-fn info_follower(peers: &[PeerStatus], leader: Option<NodeId>, applied: u64) -> String {
+/// `unchanged_s`: how long this node has had its present leader, or none.
+fn info_follower(
+    peers: &[PeerStatus],
+    leader: Option<NodeId>,
+    applied: u64,
+    unchanged_s: u64,
+) -> String {
     let leader = peers.iter().find(|peer| Some(peer.node) == leader);
     let host = leader.map_or("", |peer| &peer.host);
     let port = leader.map_or(0, |peer| peer.port);
-    let status = if leader.is_some_and(|peer| peer.is_connected) { "up" } else { "down" };
+    let down_s = leader.and_then(|peer| peer.idle_s).unwrap_or(unchanged_s);
+    // Monitors expect the second field whenever the link is down.
+    let status = match leader.is_some_and(|peer| peer.is_connected) {
+        true => "up".into(),
+        false => format!("down\r\nmaster_link_down_since_seconds:{down_s}"),
+    };
     let silent = leader.and_then(|peer| peer.idle_s).map_or(-1, |seconds| seconds as i64);
     format!(
         "# Replication\r\nrole:slave\r\nmaster_host:{host}\r\nmaster_port:{port}\r\n\

@@ -9,6 +9,8 @@ pub struct Login {
     /// Replaced whenever the core's users change.
     user: Arc<User>,
     is_limited: bool,
+    /// The database is incomplete.
+    is_barred: bool,
     /// Whether the client has authenticated. If not, the user is `default`.
     pub is_proven: bool,
     /// The delay of its next login is over.
@@ -24,6 +26,7 @@ impl Login {
         Login {
             user: Arc::clone(user),
             is_limited: user.is_limited(),
+            is_barred: false,
             is_proven,
             has_waited: false,
             awaits_keys_until_ns: None,
@@ -42,6 +45,15 @@ impl Login {
     }
 
     pub fn set_user(&mut self, user: &Arc<User>) {
-        (self.user, self.is_limited) = (Arc::clone(user), user.is_limited());
+        (self.user, self.is_limited) = (Arc::clone(user), user.is_limited() || self.is_barred);
+    }
+
+    #[inline]
+    pub(crate) fn is_barred(&self) -> bool {
+        self.is_barred
+    }
+
+    pub(crate) fn set_barred(&mut self, is_barred: bool) {
+        (self.is_barred, self.is_limited) = (is_barred, is_barred || self.user.is_limited());
     }
 }

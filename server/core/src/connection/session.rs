@@ -56,7 +56,10 @@ impl Connection {
         match change {
             Database(db) => self.db = db,
             Protocol(protocol) => self.protocol = protocol,
-            Login(login) => self.login = login,
+            Login(mut login) => {
+                login.set_barred(self.login.is_barred());
+                self.login = login;
+            }
             Rights(user) => self.login.set_user(&user),
             Name(name) => self.name = name,
             LibraryName(name) => self.library_name = name,

@@ -13,6 +13,8 @@ pub struct Auth {
     pub failed_logins: Failures,
     pub acl_log: Log,
     pub tokens: Tokens,
+    /// The database is incomplete.
+    pub(crate) bars_logins: bool,
 }
 
 impl Auth {
@@ -22,6 +24,7 @@ impl Auth {
             failed_logins: Failures::default(),
             acl_log: Log::default(),
             tokens: Tokens::default(),
+            bars_logins: false,
         }
     }
 
@@ -33,6 +36,8 @@ impl Auth {
 
     /// The login of a new connection.
     pub(crate) fn initial_login(&self) -> Login {
-        Login::new(self.users.default_user(), self.users.is_open())
+        let mut login = Login::new(self.users.default_user(), self.users.is_open());
+        login.set_barred(self.bars_logins);
+        login
     }
 }

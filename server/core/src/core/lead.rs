@@ -162,6 +162,7 @@ impl Core {
         }
         let serving = self.replication.serving_at(&self.context, self.context.lease_now_ns());
         if self.replication.leadership.set_serving(serving) {
+            self.replication.leadership.serving_since_ns = self.context.now.mono_ns;
             self.on_serving_changed();
         }
     }

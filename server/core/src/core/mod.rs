@@ -21,6 +21,7 @@ pub(crate) mod final_cut;
 mod growth;
 pub mod lead;
 mod light;
+pub(crate) mod loading;
 mod notices;
 pub(crate) mod role;
 pub(crate) mod settings;

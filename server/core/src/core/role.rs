@@ -16,14 +16,13 @@ use replication::fault::{Fault, is_injected};
 use replication::version::Version;
 
 use super::{Core, standby, system};
+use crate::admin::loading::LOADING_ERROR;
 use crate::connection::Connection;
 use crate::fan_outs::ReplyKind;
 use crate::mesh::events::EventKind;
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 use crate::mesh::standby::StandbyMessage;
 use crate::replica::lead::serving::READ_ONLY;
-
-pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 
 impl Core {
     /// As STANDBY SET, without a client.
@@ -189,7 +188,7 @@ pub(crate) fn reject_on_standby(
     let error = match () {
         _ if !context.pause.is_read_only() => return false,
         _ if spec.is(Property::ReloadsData) => READ_ONLY,
-        _ if store.shards_needed(spec, args).iter().any(is_loading) => LOADING,
+        _ if store.shards_needed(spec, args).iter().any(is_loading) => LOADING_ERROR,
         _ => return false,
     };
     context.count_rejected(spec, error.as_bytes());

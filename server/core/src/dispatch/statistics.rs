@@ -34,12 +34,19 @@ impl Core {
                 table_bytes[db] += bytes;
             }
         }
+        let (mut pubsub_clients, mut input, mut output) = (0, 0, 0);
+        for client in self.clients.connections.iter() {
+            pubsub_clients += usize::from(client.is_subscribed());
+            input = input.max(client.query.capacity());
+            output = output.max(client.replies.unsent_bytes());
+        }
+        context.config.totals().record_largest_buffers(context.id, [input, output]);
         Snapshot {
             stats: context.stats.clone(),
             per_second: context.measures.rates.per_second(context.now.mono_ns, &context.stats),
             shards,
             clients: self.clients.connections.len(),
-            pubsub_clients: self.clients.connections.iter().filter(|c| c.is_subscribed()).count(),
+            pubsub_clients,
             tracked: self.pubsub.tables.counts(),
             blocked: waiting.blocked_count(),
             blocked_with_timeout: waiting.deadline_count(),
@@ -107,6 +114,7 @@ impl Core {
     pub(crate) fn reset_stats(&mut self) {
         self.record_totals();
         self.context.config.totals().reset_events();
+        self.context.config.totals().reset_excess();
         self.memory.defrag.reset_stats();
         self.cold.stats = Default::default();
         self.scripts.reset_figures();

@@ -44,6 +44,8 @@ pub struct Memory {
     pub pressed: bool,
     awaits_eviction: bool,
     awaits_offload: bool,
+    /// As of the last report.
+    is_over_limit: bool,
 }
 
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -67,6 +69,7 @@ impl Memory {
             pressed: false,
             awaits_eviction: false,
             awaits_offload: false,
+            is_over_limit: false,
         }
     }
 
@@ -313,8 +316,15 @@ impl Memory {
 
     /// Reports this core's usage to the other cores, if it has changed enough.
     pub(crate) fn report_memory(&mut self, context: &mut Context) {
-        if self.account.limit_bytes() == 0 {
+        let has_limit = self.account.limit_bytes() != 0;
+        if !has_limit && !self.is_over_limit {
             return;
+        }
+        if self.is_over_limit != (has_limit && self.account.excess_bytes() > 0) {
+            self.is_over_limit ^= true;
+            if context.is_coordinator() {
+                context.config.totals().record_excess(self.is_over_limit, context.now.mono_ns);
+            }
         }
         let Some(report) = self.account.next_report() else { return };
         let local_core = context.id;

@@ -43,6 +43,8 @@ pub struct Leadership {
     pub(super) leader_view: Lead,
     /// The present or a former leader that no longer sends, as the coordinator has announced it.
     pub(crate) silent_leader: Option<SilentLeader>,
+    /// The time at which `serving` last changed.
+    pub(crate) serving_since_ns: u64,
     pub(super) contact: LeaderContact,
     pub(super) settling: Settling,
 

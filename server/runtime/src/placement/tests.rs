@@ -80,6 +80,8 @@ fn a_limited_container_does_not_claim_its_host() {
         (v2, &[("cpu.max", "200000 100000")], 2),
         (v2, &[("cpu.max", "50000 100000")], 1),
         (v2, &[("cpu.weight", "157")], 4),
+        (v2, &[("cpu.weight", "303")], 4),
+        (v2, &[("cpu.weight", "532")], 8),
         (v2, &[("cpu.weight", "1")], 2),
         (v1, &[("cpu/cpu.cfs_quota_us", "400000"), period, ("cpu/cpu.shares", "2")], 3),
         (v1, &[("cpu/cpu.cfs_quota_us", "-1"), period, ("cpu/cpu.shares", "8192")], 8),

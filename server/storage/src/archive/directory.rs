@@ -2,6 +2,7 @@
 //!
 //! Invariant: a file gets its final name only once it is complete and durable.
 
+use std::collections::BinaryHeap;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind, Read, Write};
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use archive::Result;
+use archive::catalogue::{LOG_PREFIX, log_name, log_number};
 use archive::store::ObjectStore;
 
 /// Holds temporary files. Only `open` creates it, so writes fail if the volume is unmounted.
@@ -25,6 +27,9 @@ const TEMP_FILE_AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// A file in the data directory, with the location of the archive that the node last opened.
 const LAST_OPENED: &str = "archive-location";
+
+/// A listing looks up this many log objects by name, and tolerates as many absent ones.
+const PROBED_NAMES_MAX: usize = 1000;
 
 const MOUNT_HINT: &str = "Mount the volume again, or make its folder `drafts`";
 
@@ -101,7 +106,24 @@ impl Directory {
         Ok(is_new)
     }
 
-    fn walk(&self, folder: &str, names: &mut Vec<String>) -> io::Result<()> {
+    /// The log objects that follow `after`, without reading a folder that may have millions of
+    /// names. `None` if there are too few nearby.
+    fn nearby_logs(&self, after: &str, limit: usize) -> io::Result<Option<Vec<String>>> {
+        let Some(end) = log_number(after).filter(|_| limit <= PROBED_NAMES_MAX) else {
+            return Ok(None);
+        };
+        let mut names = Vec::new();
+        for name in (0..end).rev().take(limit + PROBED_NAMES_MAX).map(log_name) {
+            if names.len() == limit {
+                break;
+            } else if self.0.join(&name).try_exists()? {
+                names.push(name);
+            }
+        }
+        Ok(Some(names).filter(|names| names.len() == limit))
+    }
+
+    fn walk(&self, folder: &str, visit: &mut dyn FnMut(String)) -> io::Result<()> {
         let Some(entries) = ignore_error(ErrorKind::NotFound, fs::read_dir(self.0.join(folder)))?
         else {
             return fs::metadata(&self.0).map(drop);
@@ -110,8 +132,8 @@ impl Directory {
             let entry = entry?;
             let name = format!("{folder}{}", entry.file_name().display());
             match entry.file_type()?.is_dir() {
-                true => self.walk(&(name + "/"), names)?,
-                false => names.push(name),
+                true => self.walk(&(name + "/"), visit)?,
+                false => visit(name),
             }
         }
         Ok(())
@@ -153,12 +175,23 @@ impl ObjectStore for Directory {
     }
 
     fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
-        let mut names = Vec::new();
-        self.walk(prefix, &mut names).map_err(failure("list", &self.0.join(prefix)))?;
-        names.retain(|name| name.as_str() > after);
-        names.sort_unstable();
-        names.truncate(limit);
-        Ok(names)
+        let path = self.0.join(prefix);
+        if prefix == LOG_PREFIX
+            && let Some(names) = self.nearby_logs(after, limit).map_err(failure("list", &path))?
+        {
+            return Ok(names);
+        }
+        let mut first = BinaryHeap::new();
+        let mut keep = |name: String| {
+            if name.as_str() > after {
+                first.push(name);
+            }
+            if first.len() > limit {
+                first.pop();
+            }
+        };
+        self.walk(prefix, &mut keep).map_err(failure("list", &path))?;
+        Ok(first.into_sorted_vec())
     }
 
     fn delete(&self, name: &str) -> Result<()> {

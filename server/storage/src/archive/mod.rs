@@ -104,6 +104,16 @@ pub fn is_unused(settings: &Archive) -> Result<bool> {
     Ok(Catalogue::newest_number(&*open(settings, true)?)?.is_none())
 }
 
+/// Whether the location holds an archive. Unlike [`is_unused`], it creates no directory.
+pub fn has_data(settings: &Archive) -> Result<bool> {
+    if open_url(settings)?.is_none()
+        && Path::new(&settings.location).try_exists().ok() == Some(false)
+    {
+        return Ok(false);
+    }
+    Ok(Catalogue::newest_number(&*open(settings, false)?)?.is_some())
+}
+
 /// `None` for a directory. A mistyped URL must not be treated as a path.
 fn open_url(settings: &Archive) -> Result<Option<S3>> {
     let url = settings.location.trim().split_once(':').filter(|(scheme, _)| !scheme.contains('/'));

@@ -231,3 +231,48 @@ fn script_that_outlasts_its_followers_election_causes_no_eviction() {
     };
     check_scene(6, scene, ExtraFault::ElectedNodeEvicts, "another had");
 }
+
+#[test]
+fn incomplete_database_serves_only_its_loader_through_failovers_and_restarts() {
+    fn expect_loading(world: &mut World, client: usize) -> Result<(), String> {
+        world.send_commands(
+            client,
+            "SET a 1; MSET a 1 b 2 c 3; GET a; EVAL return(1) 1 b; DBSIZE",
+        )?;
+        (0..5).try_for_each(|_| match world.next_reply(client)? {
+            Reply::Error(text) if text.starts_with("LOADING ") => Ok(()),
+            reply => Err(format!("an application gets {reply:?}")),
+        })
+    }
+    let scene = |seed| {
+        let mut world = World::with_leader(Plan { shards: 4, cores: 4, ..quiet_plan(seed) })?;
+        let earlier = [0, 1, 2].map(|machine| world.open_client(machine));
+        earlier.iter().try_for_each(|client| world.run_ok(*client, "MULTI"))?;
+        earlier.iter().try_for_each(|it| world.run_command(*it, "INCR a").map(drop))?;
+        let operator = world.open_client(seed as usize % 3);
+        world.run_ok(operator, "LOADING BEGIN restore")?;
+        for client in earlier {
+            world.run_command(client, "EXEC")?;
+            expect_loading(&mut world, client)?;
+        }
+        for stopped in [vec![leader(&world)], vec![0, 1, 2]] {
+            stopped.into_iter().for_each(|machine| world.stop(machine, false, 1_000 * MS));
+            world.pass_time(4_000 * MS)?;
+            for machine in 0..3 {
+                let [application, loader] = [machine; 2].map(|it| world.open_client(it));
+                expect_loading(&mut world, application)?;
+                world.run_ok(loader, "CLIENT SETNAME quoring-loader")?;
+                world.run_ok(loader, "MSET b 2 c 3")?;
+            }
+        }
+        let clients = [0, 1, 2].map(|machine| world.open_client(machine));
+        world.run_ok(clients[seed as usize % 3], "LOADING END")?;
+        clients.into_iter().try_for_each(|client| {
+            match world.run_command(client, "EXISTS a b c")? {
+                Reply::Integer(2) => Ok(()),
+                reply => Err(format!("the opened database answers {reply:?}")),
+            }
+        })
+    };
+    check_scene(6, scene, ExtraFault::IncompleteDatabaseServes, "an application gets");
+}

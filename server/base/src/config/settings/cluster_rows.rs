@@ -83,6 +83,13 @@ pub static CLUSTERS: &[Setting] = &[
         Text(|c, v| put(&mut c.discovery.healing.auto_init, AutoInit::parse(v))),
     ),
     Setting::new(
+        "awaits-restore",
+        "yes|no",
+        "A new database answers applications with `LOADING` until a restore or copy has filled it",
+        |c| yes_no(c.awaits_restore()),
+        Text(|c, v| put(&mut c.multicore.awaits_restore, switch(v))),
+    ),
+    Setting::new(
         "auto-rejoin",
         "yes|no",
         "A removed node that starts with `join` renames its directory and exits, to join anew",

@@ -182,7 +182,9 @@ static CLIENTS: &[Setting] = &[
         "Longest argument of a command, and longest string",
         |c| c.proto_max_bulk_len.to_string(),
         Text(|c, v| {
-            put(&mut c.proto_max_bulk_len, memory(v, 1 << 20, STRING_BYTES_CEILING as u64))
+            // The ceiling is one byte below 1 GiB, which Redis's files name.
+            let bytes = memory(v, 1 << 20, STRING_BYTES_CEILING as u64 + 1);
+            put(&mut c.proto_max_bulk_len, bytes.map(|it: usize| it.min(STRING_BYTES_CEILING)))
         }),
     )
     .changes_everywhere(),
@@ -463,17 +465,26 @@ static MONITORING: &[Setting] = &[
 /// Defines a compact encoding limit, or its alias from before Redis 7.0.
 macro_rules! packed {
     ($name:literal, $field:ident, $help:literal) => {
-        Setting::new(
-            $name,
-            "COUNT",
-            $help,
-            |c| c.encoding.$field.to_string(),
-            Text(|c, v| put(&mut c.encoding.$field, number(v, 0, i64::MAX))),
-        )
-        .changes_everywhere()
+        packed!($name, $field, $help, "COUNT", |v| number(v, 0, i64::MAX))
+    };
+    ($name:literal, $field:ident, bytes $help:literal) => {
+        packed!($name, $field, $help, "BYTES", |v| memory(v, 0, i64::MAX as u64))
     };
     ($name:literal, $field:ident, of $newer:literal) => {
         packed!($name, $field, "Its older name").alias_of($newer)
+    };
+    ($name:literal, $field:ident, bytes of $newer:literal) => {
+        packed!($name, $field, bytes "Its older name").alias_of($newer)
+    };
+    ($name:literal, $field:ident, $help:literal, $form:literal, $parse:expr) => {
+        Setting::new(
+            $name,
+            $form,
+            $help,
+            |c| c.encoding.$field.to_string(),
+            Text(|c, v| put(&mut c.encoding.$field, $parse(v))),
+        )
+        .changes_everywhere()
     };
 }
 
@@ -503,10 +514,10 @@ static PACKED: &[Setting] = &[
     packed!(
         "hash-max-listpack-value",
         hash_max_listpack_value,
-        "Longest value in a listpack hash, in bytes"
+        bytes "Longest value in a listpack hash, in bytes"
     ),
-    packed!("hash-max-ziplist-value", hash_max_listpack_value, of "hash-max-listpack-value"),
-    packed!("hll-sparse-max-bytes", hll_sparse_max_bytes, "Longest sparse HyperLogLog, in bytes"),
+    packed!("hash-max-ziplist-value", hash_max_listpack_value, bytes of "hash-max-listpack-value"),
+    packed!("hll-sparse-max-bytes", hll_sparse_max_bytes, bytes "Longest sparse HyperLogLog"),
     packed_lists!("list-max-listpack-size"),
     packed_lists!("list-max-ziplist-size").alias_of("list-max-listpack-size"),
     packed!("list-compress-depth", list_compress_depth, "Uncompressed nodes at each end; 0: all"),
@@ -530,9 +541,9 @@ static PACKED: &[Setting] = &[
     packed!(
         "zset-max-listpack-value",
         zset_max_listpack_value,
-        "Longest member of a packed sorted set, in bytes"
+        bytes "Longest member of a packed sorted set, in bytes"
     ),
-    packed!("zset-max-ziplist-value", zset_max_listpack_value, of "zset-max-listpack-value"),
+    packed!("zset-max-ziplist-value", zset_max_listpack_value, bytes of "zset-max-listpack-value"),
     packed!(
         "stream-node-max-entries",
         stream_node_max_entries,
@@ -541,7 +552,7 @@ static PACKED: &[Setting] = &[
     packed!(
         "stream-node-max-bytes",
         stream_node_max_bytes,
-        "Maximum size of a stream node; 0: 64 KiB"
+        bytes "Maximum size of a stream node; 0: 64 KiB"
     ),
 ];
 

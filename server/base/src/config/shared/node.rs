@@ -97,7 +97,8 @@ impl NodeSettings {
     }
 
     /// A password in a node's file applies there until CONFIG SET replaces it, so a rolling restart
-    /// can change it. A node without one uses the cluster's.
+    /// can change it. A node without one uses the cluster's, and so does one that joins with
+    /// another.
     pub fn apply_password(&self, config: &mut Config, users: &mut Users) {
         let Some(shared) = self.cluster.value(PASSWORD) else { return };
         let (file_value, plaintext) =
@@ -108,8 +109,10 @@ impl NodeSettings {
         if is_local {
             return;
         }
-        let file_applies =
-            !file_value.is_empty() && !self.cluster.overrides_file_value(PASSWORD, file_value);
+        let node = config.cluster.as_ref().map(|cluster| cluster.node.0);
+        let file_applies = !file_value.is_empty()
+            && !self.cluster.overrides_file_value(PASSWORD, file_value)
+            && !node.is_some_and(|node| self.cluster.is_foreign_password(node, file_value));
         let hash_hex = if file_applies { file_value } else { shared };
         let hash = Hash::parse(hash_hex.as_bytes());
         let offered = self.offered_passwords.iter().find(|it| Some(Hash::of(it)) == hash);

@@ -229,3 +229,20 @@ fn tiering_follows_a_node_of_version_0_4() {
         assert_eq!(tiering_at_plain_node(&nodes), mode);
     }
 }
+
+#[test]
+fn password_changes_by_edits_at_members_and_never_by_joining() {
+    let hash = |password: &str| crate::acl::password::Hash::of(password.as_bytes()).to_string();
+    let mut nodes = Nodes::found(&["requirepass=new"; 3], false);
+    // Each node in turn is replaced by one with an outdated file, and that one restarts.
+    for node in 4..7 {
+        assert!(nodes.shared.is_foreign_password(node, &hash("old")));
+        nodes.electorate.voters = Vec::from_iter(node - 2..=node);
+        (0..2).for_each(|_| nodes.start(node, "requirepass=old"));
+        assert!(nodes.shared.is_foreign_password(node, &hash("old")));
+        assert_eq!(nodes.shared.value(PASSWORD), Some(&*hash("new")));
+    }
+    assert!(!nodes.shared.is_foreign_password(4, &hash("edited")));
+    (4..7).for_each(|node| nodes.start(node, "requirepass=edited"));
+    assert_eq!(nodes.shared.value(PASSWORD), Some(&*hash("edited")));
+}

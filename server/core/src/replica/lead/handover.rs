@@ -15,8 +15,8 @@
 //! coordinator allows it.
 
 use base::limits::{
-    HANDOVER_CLOSE_ENTRIES, HANDOVER_DELAY_NS_MAX, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX,
-    HANDOVER_QUIET_NS, HANDOVER_SYNC_NS_MAX,
+    HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX, HANDOVER_QUIET_NS,
+    HANDOVER_SYNC_NS_MAX,
 };
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{ExtraFault, Fault, is_injected};
@@ -36,6 +36,9 @@ use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
+
+/// How far long turns may postpone a hand-over's deadlines: the longest turn that peers tolerate.
+const HANDOVER_DELAY_NS_MAX: u64 = 5_000_000_000;
 
 impl Replication {
     /// Handles SIGTERM or SHUTDOWN. A leader first transfers leadership if a candidate is

@@ -92,12 +92,13 @@ impl Replication {
         if context.system.role.standby().is_some() && context.system.role.is_loading {
             return Some("this standby is loading its data; see INFO standby");
         }
+        let incomplete = context.auth.bars_logins.then_some(RefusalKind::Incomplete.text());
         match self.leadership.serving() {
             // With per-shard leaders, other shards are served even while shard 0 has no leader.
-            _ if self.has_any_shard_leader() => None,
+            _ if self.has_any_shard_leader() => incomplete,
             Serving::AsReplica(None) => Some("no node leads"),
             Serving::Waits => Some("this node cannot tell whether it still leads"),
-            Serving::Everything | Serving::AsReplica(Some(_)) => None,
+            Serving::Everything | Serving::AsReplica(Some(_)) => incomplete,
         }
     }
 

@@ -364,7 +364,9 @@ impl Replication {
         request: &join_protocol::JoinRequest,
     ) -> join_protocol::JoinResponse {
         let shards = context.shard_count() as u16;
-        if request.shards != 0 && request.shards != shards {
+        // The setting may predate a split. Older binaries could not start with it after joining.
+        let takes_more = request.shards < shards && request.applied.most >= Version::LOADING;
+        if request.shards != 0 && request.shards != shards && !takes_more {
             let requested = request.shards;
             return join_protocol::Answer::Wait(format!(
                 "the cluster has {shards} shards, not {requested}: leave out --shards"

@@ -44,7 +44,6 @@ use self::redirect::{old_leader_scope_error, redirect_to_leader};
 use self::session::session_of;
 use self::upstream::resume_upstream;
 use crate::admin::hello::apply_login;
-use crate::connection::login::Login;
 use crate::connection::query::QueryBuffer;
 use crate::connection::tunnel::listens::UpstreamObserver;
 use crate::connection::tunnel::queue::{Kind, ProxiedCommand, write_transaction};
@@ -464,7 +463,8 @@ impl Core {
         context.outputs.push(Output::AllowBackpressure { conn });
         context.stats.connections_received += 1;
         let (id, address) = (clients.next_client_id(context), arrival.address);
-        let login = Login::new(context.auth.users.default_user(), true);
+        let mut login = context.auth.initial_login();
+        login.is_proven = true;
         let mut connection = Connection::new(conn, id, address, address, login, context.now);
         connection.speaker = Some(arrival.node);
         connection.farewell = Some(CLOSE);

@@ -53,7 +53,7 @@ pub fn session_of(connection: &Connection) -> Vec<u8> {
     let args = [SESSION, db.as_bytes(), protocol, &connection.name, name, version, flags];
     let (user, mut args) = (connection.login.user(), args.to_vec());
     let generation = user.generation.to_string();
-    if user.name != DEFAULT || connection.login.is_limited() {
+    if user.name != DEFAULT || user.is_limited() {
         args.extend([&user.name, generation.as_bytes()]);
     }
     write_command(&mut out, args.into_iter());

@@ -185,12 +185,18 @@ impl ObjectStore for S3 {
         self.send(("read", name), &request, |reply, _| match (reply.status, offset) {
             (200, 0) | (206, _) => {
                 reply.body.truncate(len as usize);
-                Some(Some(std::mem::take(&mut reply.body)))
+                Some(Ok(Some(std::mem::take(&mut reply.body))))
             }
             // The object ends before the range.
-            (416, _) => Some(Some(Vec::new())),
-            _ => (reply.code() == "NoSuchKey").then_some(None),
-        })
+            (416, _) => Some(Ok(Some(Vec::new()))),
+            // A restore would have to wait for hours, so the archive must not rely on this object.
+            (403, _) if reply.code() == "InvalidObjectState" => Some(Err(format!(
+                "{}: it has moved to an archival storage class. Exclude the archive from lifecycle \
+                 transitions, and restore its objects in S3",
+                archive::failure::Loss::Missing.of_object(name)
+            ))),
+            _ => (reply.code() == "NoSuchKey").then_some(Ok(None)),
+        })?
     }
 
     fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {

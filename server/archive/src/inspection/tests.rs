@@ -1,0 +1,133 @@
+//! The cost and the findings of inspections and sweeps, in an archive of 35 days.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use super::*;
+use crate::catalogue::{Point, log_number};
+use crate::expiry::{Sweep, Swept};
+use crate::store::MemoryStore;
+
+const DAYS: u64 = 35;
+/// With `archive-every 1s`.
+const OBJECTS_PER_DAY: u64 = 86_400;
+const PARTS: usize = 8;
+
+/// Its log objects exist only as numbers. It counts requests as S3 would need them.
+#[derive(Default)]
+struct AgedStore {
+    bases: MemoryStore,
+    absent_logs: Mutex<BTreeSet<u64>>,
+    unreadable: Mutex<Option<String>>,
+    request_count: AtomicUsize,
+}
+
+impl ObjectStore for AgedStore {
+    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        self.bases.create(name, bytes)
+    }
+
+    fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
+        self.request_count.fetch_add(1, Relaxed);
+        match self.unreadable.lock().unwrap().as_deref() == Some(name) {
+            true => Err(Loss::Missing.of_object(name)),
+            false => self.bases.get(name, first_bytes),
+        }
+    }
+
+    fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
+        let absent = self.absent_logs.lock().unwrap();
+        let names: Vec<_> = match log_number(after) {
+            Some(end) => {
+                (0..end).rev().filter(|it| !absent.contains(it)).take(limit).map(log_name).collect()
+            }
+            None => self.bases.list(prefix, after, limit)?,
+        };
+        self.request_count.fetch_add(names.len().div_ceil(1000).max(1), Relaxed);
+        Ok(names)
+    }
+
+    fn delete(&self, name: &str) -> Result<()> {
+        self.request_count.fetch_add(1, Relaxed);
+        self.absent_logs.lock().unwrap().extend(log_number(name));
+        self.bases.delete(name)
+    }
+}
+
+fn aged_archive() -> (AgedStore, Catalogue) {
+    let store = AgedStore::default();
+    let base = |day: u64| {
+        let first_object = day * OBJECTS_PER_DAY;
+        let (name, from) = (
+            format!("base/{first_object:016x}-0"),
+            Point { object: first_object, ..Point::default() },
+        );
+        let parts = Vec::from_iter((0..PARTS).map(|part| format!("{name}/{part}")));
+        parts.iter().for_each(|part| _ = store.create(part, b"data").unwrap());
+        let base = Base { name, first_object, bytes: 0, from };
+        let manifest =
+            crate::object::seal(&base.manifest_name(), &[Image { parts, ..Image::default() }], b"");
+        store.create(&base.manifest_name(), &manifest).unwrap();
+        base
+    };
+    let bases = (0..DAYS).map(base).collect();
+    (store, Catalogue { object: DAYS * OBJECTS_PER_DAY - 1, bases, ..Catalogue::default() })
+}
+
+/// Runs rounds until the damaged bases change, and returns the number of rounds.
+fn inspect(inspection: &mut Inspection, store: &AgedStore, catalogue: &mut Catalogue) -> usize {
+    let has_changed = |_: &usize| {
+        store.request_count.store(0, Relaxed);
+        inspection.run(store, catalogue).unwrap();
+        assert!(store.request_count.load(Relaxed) <= 10);
+        inspection.record_findings(catalogue)
+    };
+    (1..200).find(has_changed).expect("the inspection finds the change")
+}
+
+#[test]
+fn rounds_are_bounded_and_find_a_missing_log_object() {
+    for (day, rounds_max) in [(DAYS - 1, 44), (1, 88)] {
+        let (store, mut catalogue) = aged_archive();
+        let lost = day * OBJECTS_PER_DAY + 1;
+        store.absent_logs.lock().unwrap().insert(lost);
+        let mut inspection = Inspection::default();
+        assert!(inspect(&mut inspection, &store, &mut catalogue) <= rounds_max);
+        assert_eq!(catalogue.damaged, [catalogue.bases[day as usize].name.clone()]);
+        assert_eq!(inspection.last_fault, Some(Loss::Missing.of_object(log_name(lost))));
+    }
+}
+
+#[test]
+fn listed_part_that_cannot_be_read_damages_its_base_until_it_can() {
+    let (store, mut catalogue) = aged_archive();
+    catalogue.bases.drain(..DAYS as usize - 1);
+    catalogue.object = catalogue.bases[0].first_object;
+    *store.unreadable.lock().unwrap() = Some(format!("{}/{}", catalogue.bases[0].name, PARTS - 1));
+    assert_eq!(
+        inspect(&mut Inspection::default(), &store, &mut catalogue),
+        PARTS / PROBES_PER_ROUND
+    );
+    let mut successor = Inspection::default();
+    assert!((0..2 * PARTS).all(|_| !successor.run(&store, &catalogue).unwrap()));
+    *store.unreadable.lock().unwrap() = None;
+    inspect(&mut successor, &store, &mut catalogue);
+    assert!(catalogue.damaged.is_empty());
+}
+
+#[test]
+fn sweep_of_an_expired_day_is_bounded_and_outruns_the_writer() {
+    let (store, mut catalogue) = aged_archive();
+    catalogue.bases.remove(0);
+    let mut sweep = Sweep::default();
+    let is_done = |_| {
+        catalogue.object += 1;
+        store.request_count.store(0, Relaxed);
+        let swept = sweep.step(&store, &catalogue, 0).unwrap();
+        assert!(store.request_count.load(Relaxed) <= 16);
+        swept == Swept::All
+    };
+    assert!((0..OBJECTS_PER_DAY / 8).any(is_done));
+    assert_eq!(*store.absent_logs.lock().unwrap(), BTreeSet::from_iter(0..OBJECTS_PER_DAY));
+    assert_eq!(store.bases.objects().len(), (DAYS as usize - 1) * (PARTS + 1));
+}
