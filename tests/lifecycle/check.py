@@ -95,17 +95,36 @@ def is_removed(cgroup: Path) -> bool:
     return not cgroup.exists()
 
 
-def limited_cgroup(stack: ExitStack, name: str, limit_bytes: int) -> Path | None:
-    """A new child of this process's cgroup, if one with a memory limit can be made."""
+def parent_of_limited_cgroups() -> tuple[Path, str]:
+    """A cgroup whose children can have a memory limit, and the name of the limit's file."""
     own = dict(it.split(":", 2)[1:] for it in Path("/proc/self/cgroup").read_text().splitlines())
-    for controller, limit in (("memory", "memory.limit_in_bytes"), ("", "memory.max")):
-        with suppress(OSError, KeyError):
-            path = Path(f"/sys/fs/cgroup/{controller}{own[controller]}/{name}")
-            path.mkdir()
-            stack.callback(until, f"the removal of {path}", partial(is_removed, path))
-            if (path / limit).exists():
-                (path / limit).write_text(str(limit_bytes))
-                return path
+    root = Path("/sys/fs/cgroup")
+    if "memory" in own:
+        return Path(f"{root}/memory{own['memory']}"), "memory.limit_in_bytes"
+    # In version 2, a group with processes cannot pass a controller on. So look above this one.
+    group = Path(f"{root}{own['']}")
+    for parent in (group, *group.parents):
+        control = parent / "cgroup.subtree_control"
+        if control.exists() and "memory" in control.read_text().split():
+            return parent, "memory.max"
+    # A container's own root has its processes. They move into a leaf first.
+    (root / "leaf").mkdir(exist_ok=True)
+    for process in (root / "cgroup.procs").read_text().split():
+        with suppress(OSError):
+            (root / "leaf/cgroup.procs").write_text(process)
+    (root / "cgroup.subtree_control").write_text("+memory")
+    return root, "memory.max"
+
+
+def limited_cgroup(stack: ExitStack, name: str, limit_bytes: int) -> Path | None:
+    """A new cgroup with a memory limit, if one can be made."""
+    with suppress(OSError, KeyError):
+        parent, limit = parent_of_limited_cgroups()
+        path = parent / name
+        path.mkdir()
+        stack.callback(until, f"the removal of {path}", partial(is_removed, path))
+        (path / limit).write_text(str(limit_bytes))
+        return path
     return None
 
 

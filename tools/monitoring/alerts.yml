@@ -71,6 +71,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot write checkpoints. Its log grows."
+      - alert: QuoringDiskNearlyFull
+        expr: >-
+          quoring_disk_available_bytes < quoring_memory_dataset_bytes
+          or predict_linear(quoring_disk_available_bytes[6h], 6 * 3600) < 0
+          and quoring_disk_available_bytes offset 1h
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has less free disk space than its next checkpoints need, or will have none in six hours."
       - alert: QuoringMemoryNearlyFull
         expr: >-
           quoring_memory_led_used_bytes > 0.9 * (quoring_memory_led_max_bytes > 0)

@@ -26,6 +26,20 @@ tests:
           - { labels: '{alertname="QuoringArchiveBehind",job="older-empty"}', value: 1 }
           - { labels: '{alertname="QuoringArchiveOff",job="off"}', value: 1 }
           - { labels: '{alertname="QuoringArchiveShrunk",job="shrunk"}', value: 1 }
+  - name: the disk is short, or fills
+    interval: 5m
+    input_series:
+      - { series: 'quoring_disk_available_bytes{job="well"}', values: 9000-1x24 }
+      - { series: 'quoring_disk_available_bytes{job="short"}', values: 90x24 }
+      - { series: 'quoring_disk_available_bytes{job="filling"}', values: 9000-200x24 }
+      - { series: 'quoring_memory_dataset_bytes{job="well"}', values: 100x24 }
+      - { series: 'quoring_memory_dataset_bytes{job="short"}', values: 100x24 }
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 2h
+        exp_samples:
+          - { labels: '{alertname="QuoringDiskNearlyFull",job="short"}', value: 1 }
+          - { labels: '{alertname="QuoringDiskNearlyFull",job="filling"}', value: 1 }
   - name: nobody rehearses
     interval: 5m
     input_series:

@@ -86,7 +86,7 @@ fn restore_brings_tiering_along_or_refuses() {
         assert!(refusal.contains("3.0 MiB") && refusal.contains("tiering"), "{refusal}");
     }
     assert_eq!(ask(&server, "DBSIZE"), "0");
-    site.run(&server, "restore @a --latest --cluster", true);
+    site.run(&server, "restore @a --latest --cluster --drill", true);
     assert_complete(&server);
 }
 

@@ -1,6 +1,7 @@
 //! Cluster tests of the real binary, one module per topic. `QUORING_BIN` overrides the binary.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
+mod apply;
 mod archives;
 mod capacity;
 mod catchup;
@@ -15,6 +16,7 @@ mod events;
 mod exports;
 mod extensions;
 mod failover;
+mod families;
 mod growth;
 mod handover;
 mod healing;
@@ -28,6 +30,7 @@ mod network;
 mod online_splits;
 mod order;
 mod plan;
+mod recovery;
 mod safeguards;
 mod scripts;
 mod search;

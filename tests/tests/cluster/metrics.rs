@@ -77,3 +77,16 @@ fn stopped_followers_show_as_the_quorum_stage_and_then_as_a_lost_lead() {
     signal(libc::SIGCONT);
     assert!(is_shown);
 }
+
+#[test]
+fn follower_without_a_leader_tells_since_when() {
+    let mut cluster = harness::Cluster::start(3).unwrap();
+    let survivor = (cluster.leader().unwrap() + 1) % 3;
+    cluster.await_info(survivor, |info| !info.contains("master_link_down_since_seconds")).unwrap();
+    (0..3).filter(|node| *node != survivor).for_each(|node| cluster.kill(node).unwrap());
+    let seconds = |info: &str| {
+        let rest = info.split_once("master_link_status:down\r\nmaster_link_down_since_seconds:")?.1;
+        rest.lines().next()?.parse::<u64>().ok()
+    };
+    cluster.await_info(survivor, |info| seconds(info) >= Some(1)).unwrap();
+}

@@ -1,49 +1,89 @@
 //! Tests `quoring-ctl plan`, `install` and `init`. `tests/platforms` has the case of the package.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::time::{Duration, Instant};
 
 use harness::archive::Archive;
 use harness::cases::converse;
 use harness::certificates::Authority;
 use harness::ports::Port;
+use harness::server::ctl;
 use harness::site::Site;
 use harness::{Client, Server, encryption};
 use server::machine::tls::TlsSettings;
 use server::runtime::tls::client::Connector;
 
-const PROFILE: &str = "--profile @plan/profile.toml";
+pub const PROFILE: &str = "--profile @plan/profile.toml";
 
 #[track_caller]
-fn plan(site: &Site, flags: &str, succeeds: bool) -> String {
+pub fn plan(site: &Site, flags: &str, succeeds: bool) -> String {
     site.ctl(&format!("plan --out @plan {flags}"), succeeds)
 }
 
-fn ports() -> (Vec<Port>, String) {
+pub fn ports() -> (Vec<Port>, String) {
     let ports = Port::reserve_row(2).unwrap();
     let flags = format!("--set tls-port={} --set peer-port={}", ports[0].number, ports[1].number);
     (ports, flags)
 }
 
 #[track_caller]
-fn install(site: &Site, node: u8) -> String {
+pub fn install(site: &Site, node: u8) -> String {
     site.ctl(&format!("install @plan/127.0.0.{node}.bundle --prefix @{node}"), true)
 }
 
-fn start(site: &Site, node: u8) -> Server {
+pub fn start(site: &Site, node: u8) -> Server {
     install(site, node);
     let config = site.expand(&format!("@{node}/quoring.toml"));
     Server::start_waiting(&site.path(&format!("{node}/data")), &["--config", &config]).unwrap()
 }
 
-fn log_in(site: &Site, server: &Server) -> Client {
+pub fn connector(site: &Site) -> Connector {
     let settings = TlsSettings { ca_file: site.expand("@plan/kit/ca.crt"), ..Default::default() };
-    let tls = Connector::new(&settings, None, false).unwrap();
-    let mut client = Client::connect_with(server.address(), Some(&tls)).unwrap();
+    Connector::new(&settings, None, false).unwrap()
+}
+
+pub fn secret(site: &Site, name: &str) -> String {
+    fs::read_to_string(site.path("plan/kit").join(name)).unwrap().trim().into()
+}
+
+pub fn log_in(site: &Site, server: &Server) -> Client {
+    let mut client = Client::connect_with(server.address(), Some(&connector(site))).unwrap();
     assert!(client.run("GET k").unwrap().flat().starts_with("NOAUTH"));
-    let password = fs::read_to_string(site.path("plan/kit/password")).unwrap();
-    converse(&mut client, &format!("AUTH {} => OK", password.trim()));
+    converse(&mut client, &format!("AUTH {} => OK", secret(site, "password")));
     client
+}
+
+/// Starts a member again. It becomes ready once a majority runs.
+pub fn restart(site: &Site, node: u8) -> Server {
+    let (config, data) = (site.expand(&format!("@{node}/quoring.toml")), format!("{node}/data"));
+    Server::start_loading(&site.path(&data), &["--config", &config]).unwrap()
+}
+
+/// A formed cluster on 127.0.0.1 to 127.0.0.3, with the archive `first`.
+pub fn formed(site: &Site, flags: &str) -> (Vec<Port>, [Server; 3]) {
+    let (ports, port_flags) = ports();
+    let small = "--set shards=2 --set cores=2 --set archive-every=200ms";
+    let hosts = "127.0.0.1 127.0.0.2 127.0.0.3";
+    plan(site, format!("{hosts} --archive @first {port_flags} {small} {flags}").trim(), true);
+    let nodes = [1, 2, 3].map(|node| start(site, node));
+    site.ctl(&format!("{PROFILE} init"), true);
+    (ports, nodes)
+}
+
+/// Repeats a command of the profile until its output has this part.
+#[track_caller]
+pub fn await_output(site: &Site, command: &str, part: &str) -> String {
+    let (line, began) = (site.expand(&format!("{PROFILE} {command}")), Instant::now());
+    loop {
+        let (_, output) = ctl(&Vec::from_iter(line.split(' ').map(OsStr::new))).unwrap();
+        if output.contains(part) {
+            return output;
+        }
+        assert!(began.elapsed() < Duration::from_secs(60), "{command}: no {part}: {output}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 #[test]
@@ -75,7 +115,8 @@ fn planned_cluster_grows_and_is_restored_from_its_kit() {
     site.copy("plan/kit", &new_site.expand("@plan/kit"));
     let output = plan(&new_site, "127.0.0.4 --recover --archive @second", true);
     let successor = start(&new_site, 4);
-    new_site.ctl(output.trim().rsplit_once("quoring-ctl ").unwrap().1, true);
+    let restore = output.trim().rsplit_once("quoring-ctl ").unwrap().1;
+    new_site.ctl(&format!("{restore} --fence"), true);
     let restored = "GET k => confidential; ACL USERS => app default; FT._LIST => i";
     converse(&mut log_in(&new_site, &successor), restored);
 
@@ -162,7 +203,7 @@ fn install_refuses_a_machine_that_is_in_use() {
     site.ctl(&format!("plan 127.0.0.1 --archive @archive --out @other {ports}"), true);
     fs::copy(site.path("plan/127.0.0.1.bundle"), site.path("stale")).unwrap();
     // A certificate's times are in whole seconds.
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    std::thread::sleep(Duration::from_secs(1));
     plan(&site, "--renew", true);
     install(&site, 1);
     site.start("used/data", "").unwrap().stop().unwrap();

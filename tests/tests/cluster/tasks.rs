@@ -165,7 +165,7 @@ fn restore_forms_a_cluster_with_the_keys_users_and_settings_of_the_archive() {
         let flags: Vec<_> = flags.split(' ').chain(["--cluster-token", TOKEN]).collect();
         Server::start_waiting(&site.path(&number.to_string()), &flags).unwrap()
     });
-    let said = site.run(&nodes[0], "restore @old --to-mark end --cluster", true);
+    let said = site.run(&nodes[0], "restore @old --to-mark end --cluster --fence", true);
     assert!(said.contains("default is NOT CHANGED") && said.contains("archive is OFF"), "{said}");
     let mut client = nodes[0].client().unwrap();
     assert_eq!(client.run("MGET a b").unwrap().flat(), "1 2");

@@ -124,3 +124,87 @@ fn only_the_clients_of_valkey_get_its_search_replies() {
         }
     }
 }
+
+#[test]
+fn lines_that_redis_accepts_or_writes_are_accepted() {
+    let site = Site::new().unwrap();
+    fs::create_dir_all(site.path("data/parts-1")).unwrap();
+    fs::write(site.path("data/parts-1/more.conf"), "zset-max-ziplist-value 1kb").unwrap();
+    let text = "requirepass =pw\nstream-node-max-bytes 4kb\nhll-sparse-max-bytes 2k\n\
+                hash-max-listpack-value 1mb\nproto-max-bulk-len 1gb\nlist-max-ziplist-entries 512\n\
+                list-max-ziplist-value 64\nwatchdog-period 0\nslaveof NO ONE\ndir @data\n\
+                include parts-*/more.conf\ninclude absent/*.conf\n";
+    fs::write(site.path("redis.conf"), site.expand(text)).unwrap();
+    let server = site.start("data", "--config @redis.conf --MAXCLIENTS 77").unwrap();
+    let mut client = server.client().unwrap();
+    converse(&mut client, "AUTH =pw => OK");
+    for (name, value) in [
+        ("stream-node-max-bytes", 4096),
+        ("hll-sparse-max-bytes", 2000),
+        ("hash-max-listpack-value", 1 << 20),
+        ("zset-max-listpack-value", 1024),
+        ("maxclients", 77),
+    ] {
+        converse(&mut client, &format!("CONFIG GET {name} => {name} {value}"));
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn file_that_redis_has_rewritten_is_accepted() {
+    let (site, port) = (Site::new().unwrap(), Port::reserve().unwrap());
+    let text =
+        format!("bind 127.0.0.1\nport {}\nsave \"\"\nstream-node-max-bytes 4096\n", port.number);
+    fs::write(site.path("redis.conf"), text).unwrap();
+    let mut command = Command::new("redis-server");
+    let mut redis = command
+        .arg("redis.conf")
+        .current_dir(site.path(""))
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut log = BufReader::new(redis.stdout.take().unwrap()).lines();
+    assert!(log.any(|line| line.unwrap().contains("Ready to accept")));
+    let replies = talk(
+        TcpStream::connect(("127.0.0.1", port.number)).unwrap(),
+        "CONFIG SET hash-max-ziplist-value 2048 proto-max-bulk-len 1gb; CONFIG REWRITE",
+    );
+    redis.kill().and_then(|()| redis.wait()).unwrap();
+    assert_eq!(replies, "+OK\r\n".repeat(3));
+    assert!(fs::read_to_string(site.path("redis.conf")).unwrap().contains("4kb"));
+    start_in(&site, "redis.conf").unwrap();
+}
+
+#[test]
+fn info_measures_what_monitors_watch() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "").unwrap();
+    let (mut client, mut stalled) = (server.client().unwrap(), server.client().unwrap());
+    let await_field = |client: &mut harness::Client, name: &str, is_expected: fn(u64) -> bool| {
+        let is_met = |_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            let info = client.run("INFO").unwrap().flat();
+            is_expected(
+                info.split(&format!("{name}:"))
+                    .nth(1)
+                    .unwrap()
+                    .lines()
+                    .next()
+                    .unwrap()
+                    .parse()
+                    .unwrap(),
+            )
+        };
+        assert!((0..2000).any(is_met), "{name}");
+    };
+    converse(&mut client, "SETRANGE large 30000000 x");
+    stalled.send(&["GET", "large"]).unwrap();
+    await_field(&mut client, "client_recent_max_output_buffer", |bytes| bytes > 1_000_000);
+    drop(stalled);
+    await_field(&mut client, "total_eviction_exceeded_time", |ms| ms == 0);
+    converse(&mut client, "CONFIG SET maxmemory 10mb => OK");
+    await_field(&mut client, "current_eviction_exceeded_time", |ms| ms >= 50);
+    converse(&mut client, "CONFIG SET maxmemory 0 => OK");
+    await_field(&mut client, "current_eviction_exceeded_time", |ms| ms == 0);
+    await_field(&mut client, "total_eviction_exceeded_time", |ms| ms >= 50);
+}

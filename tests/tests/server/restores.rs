@@ -119,6 +119,7 @@ fn other_data_and_an_older_copy_are_refused() {
     let copy = site.start("copy", "").unwrap();
     (0..50).for_each(|_| drop(ask(&copy, "MSET k 5 x 6")));
     copy.stop().unwrap();
+    site.start("other", "").unwrap().stop().unwrap();
     for (name, error) in [("other", "other data"), ("copy", "this server lacks")] {
         let server = site.start(name, "--archive @archive").unwrap();
         server.client().unwrap().await_reply("INFO archive", error).unwrap();
@@ -356,7 +357,11 @@ fn interrupted_restore_is_named_and_finishes_without_overwriting() {
     // The restore fails in the middle of the long string.
     ask(&target, "ACL SETUSER default -append");
     site.run(&target, "restore @archive --latest --all", false);
-    assert_eq!(ask(&target, "EXISTS long"), "0");
+    assert!(ask(&target, "SET k early").starts_with("LOADING"));
+    let refusal = site.run(&target, "restore @archive --latest --keys k", false);
+    assert!(refusal.contains("the database is incomplete"), "{refusal}");
+    // An operator opens it as it is.
+    assert_eq!(["LOADING END", "EXISTS long"].map(|command| ask(&target, command)), ["OK", "0"]);
     assert!(site.run(&target, "status", false).contains("restore --latest --all"));
     ask(&target, "ACL SETUSER default +append");
     ask(&target, "SET k newer");

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use super::client::{Server, command};
 use super::health::{Problem, node_findings};
 use super::members::{Addresses, check_identity, node_of};
-use super::nodes::{field, find_node};
+use super::nodes::{field, find_node, list};
 use super::status::Info;
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
@@ -33,19 +33,13 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let (began, mut printed) = (Instant::now(), String::new());
     loop {
         let is_last = began.elapsed().as_secs() >= options.wait.unwrap_or(0);
-        let why = match command(server, &["NODES"]) {
+        let why = match list(server) {
             Ok(nodes) if !nodes.starts_with("node=") => {
-                let why = options.restart_obstacle(server, &nodes, 1);
+                let why = restart_obstacle(&options.addresses, server, &nodes, 1);
                 Some(why.context("this server is not part of a cluster")?)
             }
             Ok(nodes) => {
-                let node = find_node(&nodes, &options.node)?;
-                let restart = || options.restart_obstacle(server, &nodes, node);
-                match command(server, &["NODES", "SHARDS"]) {
-                    Ok(shards) => find_blocker(&nodes, &shards, node).or_else(restart),
-                    Err(error) if is_temporary(&error) => Some(format!("{error:#}")),
-                    Err(error) => return Err(error),
-                }
+                obstacle(&options.addresses, server, &nodes, find_node(&nodes, &options.node)?)?
             }
             Err(error) if !is_last && is_temporary(&error) => Some(format!("{error:#}")),
             Err(error) => return Err(error),
@@ -66,19 +60,36 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     }
 }
 
-impl Options {
-    /// Why `node` could not start again. A node that cannot be asked may be down already, or be
-    /// closed to this user, so it counts as having no obstacle.
-    fn restart_obstacle(&self, seed: &Server, nodes: &str, node: u64) -> Option<String> {
-        let fetch =
-            |server: &Server| command(server, &["INFO"]).ok().map(|text| Info::parse(&text));
-        let at_seed = fetch(seed)?;
-        let server = self.addresses.resolve(seed, node_of(&at_seed), nodes).remove(&node)??;
-        let info = fetch(&server)?;
-        check_identity(&info, node, at_seed.text("master_replid").ok()?).ok()?;
-        let mut findings = node_findings(&info).into_iter();
-        findings.find(|it| it.problem == Problem::RestartWouldFail).map(|it| it.detail)
+/// Why a member must keep running, given the reply to NODES.
+pub(super) fn obstacle(
+    addresses: &Addresses,
+    server: &Server,
+    nodes: &str,
+    node: u64,
+) -> Result<Option<String>> {
+    let restart = || restart_obstacle(addresses, server, nodes, node);
+    match command(server, &["NODES", "SHARDS"]) {
+        Ok(shards) => Ok(find_blocker(nodes, &shards, node).or_else(restart)),
+        Err(error) if is_temporary(&error) => Ok(Some(format!("{error:#}"))),
+        Err(error) => Err(error),
     }
+}
+
+/// Why `node` could not start again. A node that cannot be asked may be down already, or be
+/// closed to this user, so it counts as having no obstacle.
+fn restart_obstacle(
+    addresses: &Addresses,
+    seed: &Server,
+    nodes: &str,
+    node: u64,
+) -> Option<String> {
+    let fetch = |server: &Server| command(server, &["INFO"]).ok().map(|text| Info::parse(&text));
+    let at_seed = fetch(seed)?;
+    let server = addresses.resolve(seed, node_of(&at_seed), nodes).remove(&node)??;
+    let info = fetch(&server)?;
+    check_identity(&info, node, at_seed.text("master_replid").ok()?).ok()?;
+    let mut findings = node_findings(&info).into_iter();
+    findings.find(|it| it.problem == Problem::RestartWouldFail).map(|it| it.detail)
 }
 
 /// Why `node` must keep running, given the replies to NODES and NODES SHARDS.
@@ -112,7 +123,7 @@ pub fn find_blocker(nodes: &str, shards: &str, node: u64) -> Option<String> {
 }
 
 /// Why the node of this NODES line does not count towards a majority.
-fn unhealthy_reason(line: Option<&str>) -> Option<&'static str> {
+pub(super) fn unhealthy_reason(line: Option<&str>) -> Option<&'static str> {
     let field = |name| field(line?, name);
     let is_close =
         field("lag").and_then(|lag| lag.parse().ok()).is_some_and(|it: u64| it <= LAG_MAX);

@@ -134,13 +134,15 @@ pub(super) fn is_silence(error: &anyhow::Error) -> bool {
 pub(super) fn command(server: &Server, args: &[&str]) -> Result<String> {
     let name = format!("{}:{}", server.host, server.port);
     let mut link = Link::connect(server, COMMAND_TIMEOUT)?;
-    let mut ask = |args: &[&str]| link.send(args).and_then(|()| read_reply(&mut link.0));
+    let ask =
+        |link: &mut Link, args: &[&str]| link.send(args).and_then(|()| read_reply(&mut link.0));
     if let Some(login) = server.login() {
-        ask(&login).with_context(|| format!("{name}: AUTH"))?;
+        ask(&mut link, &login).with_context(|| format!("{name}: AUTH"))?;
     }
+    link.greet().with_context(|| name.clone())?;
     // Keep the cluster token out of error messages.
     let shown = if args.starts_with(&["NODES", "GROW"]) { &args[..2] } else { args };
-    ask(args).with_context(|| format!("{name}: {}", shown.join(" ")))
+    ask(&mut link, args).with_context(|| format!("{name}: {}", shown.join(" ")))
 }
 
 /// `timeout` bounds each read and write.
@@ -193,7 +195,13 @@ impl Link {
         if let Some(login) = server.login() {
             link.ask(&login).context("AUTH")?;
         }
-        Ok(link)
+        link.greet().map(|()| link)
+    }
+
+    /// Names the connection if this process is a loader. A refusal shows at the next command.
+    pub(super) fn greet(&mut self) -> Result<()> {
+        let Some(greeting) = super::loading::greeting() else { return Ok(()) };
+        self.send(&greeting).and_then(|()| self.read()).map(drop)
     }
 
     /// Sends a command and returns its reply. An error reply becomes `Err`.

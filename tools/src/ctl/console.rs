@@ -7,12 +7,12 @@
 //! - `health`: findings and remedies. `plots`: time series. `activity`: slow commands and keys.
 
 mod activity;
-mod health;
-mod nodes;
+pub(super) mod health;
+pub(super) mod nodes;
 mod pages;
 mod plots;
 mod site;
-mod snapshot;
+pub(super) mod snapshot;
 
 use std::io::Write;
 use std::net::SocketAddr;

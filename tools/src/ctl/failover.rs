@@ -5,9 +5,10 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use anyhow::{Error, Result, anyhow, ensure};
+use anyhow::{Error, Result, anyhow, bail, ensure};
 
 use super::client::{Link, Server, command, is_transient, refusal_of};
+use super::loading;
 use super::members::{Addresses, node_of};
 use super::status::Info;
 
@@ -30,6 +31,9 @@ impl Failover {
     /// Fails at once if `server` does not answer, since its address may be wrong.
     pub fn open(server: &Server) -> Result<Failover> {
         let info = Info::parse(&command(server, &["INFO"])?);
+        if let Some(work) = info.unfinished_work().filter(|_| loading::greeting().is_none()) {
+            bail!(loading::advice(work));
+        }
         let (node, mut servers) = (node_of(&info), vec![server.clone()]);
         // A user who may not list the nodes still has the given one, and redirects.
         let list = info.text("quoring_node").and_then(|_| command(server, &["NODES", "LIST"]));

@@ -287,7 +287,8 @@ pub fn standby_state(info: &Info) -> Option<Finding> {
     let state = match (text("standby_role"), text("standby_status")) {
         ("" | "primary", _) => return None,
         ("sealed", _) => {
-            let detail = "SEALED: a standby was promoted; move the clients there. \
+            let detail = "SEALED: a standby was promoted, or a recovery has replaced this \
+                database; move the clients there. \
                 quoring-ctl follow makes this its standby";
             return Some(finding(Problem::StandbyUnhealthy, detail));
         }

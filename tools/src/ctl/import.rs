@@ -46,6 +46,7 @@ use super::client::{self, Server, is_silence, is_transient};
 use super::destination::Destination;
 use super::event_streams::{self, MERGE_SCRIPT, is_stream_key};
 use super::failover::Failover;
+use super::loading::{self, Closes, Loading};
 use super::masters::Masters;
 use super::operator::{hint_at_interrupt, require_consent};
 use super::status::Info;
@@ -138,6 +139,7 @@ struct Transfer {
 
 /// Imports the file. Returns false if it is refused, or if keys or unread events were lost.
 pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    loading::act_as_loader();
     let paths: Vec<_> = options.paths().collect();
     if paths.iter().any(|path| aof::is_aof(path)) {
         ensure!(paths.len() == 1, "an AOF is imported alone; name its directory or manifest");
@@ -182,8 +184,17 @@ pub(super) fn import_sources(
     }
     let is_sound = sources.len() == options.paths().count();
     let Some(target) = target.filter(|_| is_sound) else { return Ok(is_sound) };
-    Ok(options.accept_size(&demand, target, out)?
-        && load(options, sources, (&total, support), target, out)?)
+    if !options.accept_size(&demand, target, out)? {
+        return Ok(false);
+    }
+    let is_addition = options.replace || options.resume;
+    let closes = if is_addition { Closes::NoOpenDatabase } else { Closes::EmptyDatabase };
+    let loading = match options.is_restore {
+        true => Loading::default(),
+        false => Loading::begin(target, "import", closes)?,
+    };
+    let outcome = load(options, sources, (&total, support), target, out);
+    loading.conclude(target, outcome)
 }
 
 fn load(

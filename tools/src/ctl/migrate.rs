@@ -33,13 +33,17 @@ use survey::{require_supported, require_waiver};
 
 use super::client::{self, Link, Server};
 use super::event_streams::count_existing;
+use super::failover::Failover;
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
 use super::import::support::Support;
 use super::import::{has_keys, source::skip_value, stores::spool_file};
+use super::loading::{self, Closes, Loading};
 use super::masters::require_together;
 use super::operator::Interrupt;
 use super::status::Info;
 use super::unfinished;
+
+const WORK: &str = "a migration, which migrate --flush-target starts over";
 
 const IDLE_WAIT: Duration = Duration::from_millis(5);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
@@ -65,6 +69,8 @@ struct Migration<'a, W> {
     /// Caught only during a cut-over, which must not leave the source paused.
     interrupt: Interrupt,
     reported_at: Instant,
+    /// `None` until the target's data begins to change.
+    loading: Option<Loading>,
     out: W,
 }
 
@@ -74,10 +80,22 @@ pub fn migrate(options: &Options, server: &Server, out: &mut impl Write) -> Resu
 }
 
 fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
+    loading::act_as_loader();
     let shards = check(options, server)?;
     let start = |shard: &Shard| Scan::start(shard.clone(), options.trust_events);
     let scans = shards.iter().filter(|_| options.scan).map(start).collect::<Result<_>>()?;
-    let mut replay = Replay::open(server, options.hold.unwrap_or(HOLD_MS_DEFAULT), options.rate)?;
+    let closes = if options.flush_target { Closes::AnyDatabase } else { Closes::EmptyDatabase };
+    let mut target = Failover::open(server)?.allowing_lossy_restarts();
+    // Existing data stays in service until the source's snapshots are checked.
+    let mut loading = None;
+    if !has_keys(server)? {
+        loading = Some(Loading::begin(&mut target, WORK, closes)?);
+    }
+    let mut replay =
+        match Replay::open(server, options.hold.unwrap_or(HOLD_MS_DEFAULT), options.rate) {
+            Ok(replay) => replay,
+            Err(error) => return loading.unwrap_or_default().conclude(&mut target, Err(error)),
+        };
     let (feeds, primaries, reported_at) = (Vec::new(), Vec::new(), Instant::now());
     let mut migration = Migration {
         options,
@@ -88,12 +106,14 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
         paused_at: None,
         interrupt: Interrupt::default(),
         reported_at,
+        loading,
         out,
     };
     let outcome = migration.start(scans, &mut replay).and_then(|()| migration.follow(&mut replay));
     let outcome = outcome.inspect_err(|_| migration.unpause());
     let last = replay.failover().server().clone();
-    if let Err(error) = replay.end(outcome) {
+    let loading = migration.loading.take().unwrap_or_default();
+    if let Err(error) = loading.conclude(&mut target, replay.end(outcome)) {
         migration.unpause();
         return Err(anyhow!("{error:#}\nThere was no cut-over. Clients stay at the source."));
     }
@@ -126,6 +146,7 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
         let info = shard::info(&mut link, "default")?;
         ensure!(info.data_id().ok() != Some(target.data_id()?), "the source is the target");
         let is_quoring = info.text("quoring_version").is_ok();
+        ensure!(info.unfinished_work().is_none(), "the source's database is incomplete");
         ensure!(options.scan || !is_quoring, "Quoring serves no PSYNC: use --scan");
         if !options.no_pause {
             let paused = link.ask(&["CLIENT", "PAUSE", "0", "WRITE"]);
@@ -218,8 +239,11 @@ impl<W: Write> Migration<'_, W> {
     }
 
     /// The target's data stays as it is until all snapshots are checked.
-    fn begin_changes(&self, refused_count: u64, replay: &mut Replay) -> Result<()> {
+    fn begin_changes(&mut self, refused_count: u64, replay: &mut Replay) -> Result<()> {
         require_supported(refused_count)?;
+        if self.loading.is_none() {
+            self.loading = Some(Loading::begin(replay.failover(), WORK, Closes::AnyDatabase)?);
+        }
         if self.options.flush_target {
             replay.clear()?;
         }
@@ -285,6 +309,9 @@ impl<W: Write> Migration<'_, W> {
             if !std::mem::replace(&mut is_checked, true) {
                 replay.settle()?;
                 check_omissions(self.options, &mut self.shards, target_support(replay)?)?;
+                for shard in self.shards.iter_mut().filter(|_| self.options.scan) {
+                    events::prove_hidden_setting(shard).with_context(|| shard.name())?;
+                }
             }
             if self.is_ready(replay)? {
                 return self.cut_over(replay);

@@ -15,6 +15,7 @@
 //! - [`memory`]: restores of more data than fits in memory.
 //! - `capacity`: whether data fits a server. `event_streams`, `rules`: keys that need special care.
 //! - [`undo_flush`]: reverts FLUSHALL. `unfinished`: markers of interrupted work.
+//! - `loading`: keeps applications out of a database that is being filled.
 //! - [`owner`]: makes root write as the directory's owner. [`tls`]: TLS flags.
 //! - [`rescue`]: a login for an operator who is locked out. `access`: warnings of open servers.
 //! - [`status`]: a server's health; [`cluster`]: its cluster section. `health`: the findings.
@@ -44,6 +45,7 @@ pub mod grow;
 mod health;
 pub mod import;
 mod indexes;
+mod loading;
 pub mod log;
 pub mod masters;
 pub mod members;

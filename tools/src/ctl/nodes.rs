@@ -10,7 +10,7 @@ use anyhow::{Result, bail};
 use base::refusal::RefusalKind;
 use replication::version::Version;
 
-use super::client::{Server, command};
+use super::client::{Server, command, refusal_of};
 use super::masters::are_spread;
 use super::owner::write_as_owner_of;
 use super::shards::{Change, WaitFlags};
@@ -48,7 +48,7 @@ fn send_and_await(
     let began = Instant::now();
     let (mut answered_at, mut is_reported) = (began, false);
     loop {
-        match command(server, &["NODES"]) {
+        match list(server) {
             Ok(nodes) if is_done(&nodes) => return Ok(true),
             Ok(_) => answered_at = Instant::now(),
             // The queried node is the one that was removed.
@@ -75,7 +75,7 @@ fn send_and_await(
 
 /// Prints a line for each node.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
-    tell(server, &["NODES"], out)?;
+    writeln!(out, "{}", list(server)?.trim_end().replace('\r', ""))?;
     if is_spread(server) {
         writeln!(
             out,
@@ -87,13 +87,21 @@ pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
 
 /// The number of the node that the operator gave by number or by name.
 pub fn resolve(server: &Server, node: &str) -> Result<u64> {
-    node.parse().or_else(|_| find_node(&command(server, &["NODES"])?, node))
+    node.parse().or_else(|_| find_node(&list(server)?, node))
 }
 
-/// Looks up a number or a name in the reply to NODES.
+/// Looks up a number, a name or a host in the reply to NODES.
 pub(super) fn find_node(nodes: &str, node: &str) -> Result<u64> {
     let key = if node.parse::<u64>().is_ok() { "node" } else { "name" };
-    let lines = nodes.lines().filter(|line| field(line, key) == Some(node));
+    let mut lines = Vec::from_iter(nodes.lines().filter(|line| field(line, key) == Some(node)));
+    if lines.is_empty() {
+        // By default a node's name is its host and its peer port.
+        let host_of = |name| Some(str::rsplit_once(name, ':')?.0.trim_matches(['[', ']']));
+        lines.extend(
+            nodes.lines().filter(|line| field(line, "name").and_then(host_of) == Some(node)),
+        );
+    }
+    let lines = lines.into_iter();
     match lines.filter_map(|line| field(line, "node")).collect::<Vec<_>>()[..] {
         [] => bail!("there is no node {node}: see quoring-ctl nodes"),
         [number] => Ok(number.parse()?),
@@ -150,11 +158,20 @@ fn is_spread(server: &Server) -> bool {
 /// Forms a cluster, and waits until it serves clients.
 pub fn init(server: &Server, out: &mut impl Write) -> Result<bool> {
     let reply = command(server, &["NODES", "INIT"])?;
+    await_formed(server)?;
+    writeln!(out, "{}", reply.trim_end())?;
+    Ok(true)
+}
+
+/// Waits until a new cluster serves clients, or lacks only its restore.
+pub(super) fn await_formed(server: &Server) -> Result<()> {
     let began = Instant::now();
     let is_ready = || {
         let info = command(server, &["INFO", "server"]);
         // An older server lacks the field, and answers INFO only once it is a node.
-        info.is_ok_and(|info| !info.contains("quoring_ready:0"))
+        info.is_ok_and(|info| {
+            !info.contains("quoring_ready:0") || RefusalKind::Incomplete.is_in(&info)
+        })
     };
     while !is_ready() {
         if began.elapsed() > RETRY_TIMEOUT {
@@ -166,8 +183,17 @@ pub fn init(server: &Server, out: &mut impl Write) -> Result<bool> {
         }
         std::thread::sleep(RETRY_INTERVAL);
     }
-    writeln!(out, "{}", reply.trim_end())?;
-    Ok(true)
+    Ok(())
+}
+
+/// The reply to NODES. A user who may only look has NODES LIST.
+pub(super) fn list(server: &Server) -> Result<String> {
+    command(server, &["NODES"]).or_else(|error| match refusal_of(&error) {
+        Some(text) if text.starts_with("NOPERM") => {
+            command(server, &["NODES", "LIST"]).map_err(|_| error)
+        }
+        _ => Err(error),
+    })
 }
 
 /// Whether NODES shows a node with this duty.
@@ -212,8 +238,8 @@ pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write
 /// The lines of `status` about all nodes' drains and settings. False if a setting is unmet.
 pub(super) fn print_settings(server: &Server, out: &mut impl Write) -> Result<bool> {
     // A monitoring user may not be allowed NODES.
-    let [nodes, differences] = [&["NODES"][..], &["NODES", "SETTINGS"]]
-        .map(|args| command(server, args).unwrap_or_default());
+    let nodes = list(server).unwrap_or_default();
+    let differences = command(server, &["NODES", "SETTINGS"]).unwrap_or_default();
     for line in nodes.lines() {
         let Some(node) = field(line, "node") else { continue };
         if field(line, "duty") == Some("drained") {

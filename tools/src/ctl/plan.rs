@@ -4,16 +4,21 @@
 //! - `kit`: the plan and its secrets. `certificates`: its authority. `files`: private files.
 //! - `bundle`: what one node gets. [`install`]: sets a machine up from it, and tries the `store`.
 //! - [`profile`]: the tool's connection. [`init`]: forms the cluster, and rehearses a restore.
+//! - `folder`: the plan's directory, and its comparison with the cluster. [`apply`]: brings the
+//!   cluster into line with the kit. `standby`: the kit of a standby.
 //!
 //! Invariant: bundles and the profile follow from the kit alone.
 
+pub mod apply;
 mod bundle;
 mod certificates;
 mod files;
+pub(super) mod folder;
 pub mod init;
 pub mod install;
 mod kit;
 pub mod profile;
+mod standby;
 mod store;
 
 use std::io::Write;
@@ -22,12 +27,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bundle::Bundle;
-use kit::{Kit, Plan};
+use folder::Folder;
+use kit::{AWAITS_RESTORE, Kit, Plan, STANDBY_OF, Texts};
 use profile::Profile;
 
 use super::client::{Link, Server};
 use super::operator::require_consent;
+use super::status::Info;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -39,10 +45,35 @@ pub struct Options {
     /// An unused s3://BUCKET/PREFIX, or a directory that all nodes mount
     #[arg(long, value_name = "URL")]
     archive: Option<String>,
+    #[command(flatten)]
+    changes: Changes,
+    /// Take a host out of the plan, after `remove-node`; may be repeated
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
+    remove: Vec<String>,
+    /// Plan a standby of the cluster with this kit. It shares key, password and authority
+    #[arg(long, value_name = "KIT", requires = "archive", conflicts_with = "recover")]
+    standby_of: Option<PathBuf>,
+    /// Plan the successor of a lost cluster. Any hosts replace the earlier ones
+    #[arg(long, requires = "archive")]
+    recover: bool,
+    /// With --recover: this is a drill, so its restore leaves the old cluster as it is
+    #[arg(long, requires = "recover")]
+    drill: bool,
+    /// With --recover: replace the plan although its cluster still answers, as a drill
+    #[arg(long, requires = "recover")]
+    yes: bool,
+    /// The plan's directory
+    #[arg(long, value_name = "DIRECTORY", default_value = "quoring-plan")]
+    out: PathBuf,
+}
+
+/// The changes of a kit that both `plan` and `apply` take.
+#[derive(clap::Args)]
+struct Changes {
     /// The nodes' access key for S3, as the [default] profile of an AWS credentials file
     #[arg(long, value_name = "FILE")]
     archive_credentials: Option<PathBuf>,
-    /// A setting of the server, such as maxmemory=6gb or archive-region=eu-west-1; may be repeated
+    /// A setting of the server, such as maxmemory=6gb, or db1/zone=a for one host; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting)]
     set: Vec<(String, String)>,
     /// A further name in every certificate, such as that of a load balancer; may be repeated
@@ -54,90 +85,142 @@ pub struct Options {
     /// Issue new certificates for all nodes
     #[arg(long)]
     renew: bool,
-    /// Plan the successor of a lost cluster. Any hosts replace the earlier ones
-    #[arg(long, requires = "archive")]
-    recover: bool,
-    /// With --recover: replace the plan although its nodes still answer
-    #[arg(long, requires = "recover")]
-    yes: bool,
-    /// The plan's directory
-    #[arg(long, value_name = "DIRECTORY", default_value = "quoring-plan")]
-    out: PathBuf,
 }
 
 pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     let kit = Kit(options.out.join(kit::DIRECTORY));
     let before = kit.load()?;
     let is_new = before.is_none();
-    let plan = options.apply(before.clone())?;
+    let primary = options.standby_of.as_deref().map(standby::Primary::load).transpose()?;
+    let mut plan = options.apply(before.clone(), primary.as_ref())?;
     plan.check()?;
-    let mut given = certificates::check(options, &kit, &plan)?;
-    given.extend(kit.check_credentials(&plan, options.archive_credentials.as_deref())?);
-    let replaced = before.filter(|it| it.archive != plan.archive);
-    if let Some(lost) = replaced.as_ref().filter(|_| !options.yes) {
-        check_lost(lost)?;
+    ensure!(
+        !is_new
+            || primary.is_some()
+            || kit.has(kit::DATA_KEY)
+            || !plan.settings.contains_key(STANDBY_OF),
+        "a standby needs the key of its primary: give --standby-of KIT"
+    );
+    let is_given =
+        |name: &str| options.changes.archive_credentials.is_some() && name == kit::CREDENTIALS;
+    if let Some(primary) = primary.as_ref().filter(|_| is_new) {
+        primary.share_secrets(&kit, &plan, is_given)?;
+    }
+    let given = options.changes.check(&kit, &plan)?;
+    let replaced = before.as_ref().filter(|it| it.archive != plan.archive);
+    if let Some(lost) = replaced {
+        plan.drill = options.drill | check_lost(&kit, lost, options)?;
     }
 
     kit.create_secrets()?;
-    kit.check_secrets()?;
-    given.iter().try_for_each(|(name, text)| files::supersede(&kit.path(name), text))?;
-    certificates::issue(&kit, &plan, options.renew)?;
+    options.changes.write(&kit, &plan, &given)?;
     // These bundles would no longer be renewed.
-    for host in replaced.iter().flat_map(|it| it.hosts.difference(&plan.hosts)) {
+    for host in before.iter().flat_map(|it| it.hosts.difference(&plan.hosts)) {
         files::set_aside(&options.out.join(format!("{host}.bundle")))?;
     }
-    kit.save(&plan)?;
-    for host in &plan.hosts {
-        let path = options.out.join(format!("{host}.bundle"));
-        files::replace(&path, &toml::to_string(&Bundle::of(&kit, &plan, host)?)?)?;
-        let expiry = certificates::expiry(&kit, host)?;
-        writeln!(out, "bundle   {}, with a certificate until {expiry}", path.display())?;
-    }
-    let profile = options.out.join("profile.toml");
-    files::replace(&profile, &toml::to_string(&Profile::of(&kit, &plan)?)?)?;
-    writeln!(out, "profile  {}\nkit      {}\n", profile.display(), kit.0.display())?;
+    let folder = Folder { path: options.out.clone(), kit, plan };
+    folder.write(out)?;
+    let Folder { kit, plan, .. } = &folder;
+    writeln!(out, "kit      {}\n", kit.0.display())?;
 
-    if plan.hosts.len() < 3 {
-        writeln!(out, "warning: with fewer than three nodes, the loss of one stops the cluster")?;
-    }
+    warnings(plan).iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
     writeln!(out, "Keep a copy of the kit elsewhere: the archive cannot be read without it.")?;
     writeln!(out, "On each machine:  sudo quoring-ctl install HOST.bundle")?;
     let last_step = match plan.earlier_archives.last() {
-        Some(archive) if options.recover => format!("restore {archive} --latest --cluster"),
+        Some(archive) if plan.settings.contains_key(AWAITS_RESTORE) => {
+            format!(
+                "restore {archive} --latest --cluster{}",
+                if plan.drill { " --drill" } else { "" }
+            )
+        }
         _ if is_new => "init".into(),
         _ => "nodes    # or init, if the cluster is not formed yet".into(),
     };
+    let profile = options.out.join(folder::PROFILE);
     writeln!(out, "Then here:        quoring-ctl --profile {} {last_step}", profile.display())?;
     Ok(true)
 }
 
-/// A recovery replaces the plan, which a cluster that still runs would need.
-fn check_lost(plan: &Plan) -> Result<()> {
-    let port = plan.config()?.tls.port;
-    let answers = |host: &&String| {
-        let server = Server { host: host.to_string(), port, user: None, password: None, tls: None };
-        Link::connect(&server, PROBE_TIMEOUT).is_ok()
+fn warnings(plan: &Plan) -> Vec<String> {
+    let count = plan.hosts.len();
+    let of_count = match count {
+        ..3 => Some("with fewer than three nodes, the loss of one stops the cluster".into()),
+        _ if count.is_multiple_of(2) => {
+            Some(format!("{count} nodes tolerate no more losses than {}", count - 1))
+        }
+        _ => None,
     };
-    let Some(host) = plan.hosts.iter().find(answers) else { return Ok(()) };
+    let names = plan.hosts.iter().chain(&plan.shared_names).filter(|name| name.contains('_'));
+    let of_names = names.map(|name| format!("Java's TLS refuses the underscore in {name}"));
+    of_count.into_iter().chain(of_names).collect()
+}
+
+/// A recovery replaces the plan, which a cluster that still runs would need. Returns whether one
+/// runs. Nodes that have lost their data only wait, and do not count.
+fn check_lost(kit: &Kit, plan: &Plan, options: &Options) -> Result<bool> {
+    let port = plan.config()?.tls.port;
+    let login = Profile::of(kit, plan)?.beside(&options.out.join(folder::PROFILE)).login()?;
+    let runs = |host: &&String| {
+        let server = Server { host: host.to_string(), port, ..login.clone() };
+        let ask = || Link::open_within(&server, PROBE_TIMEOUT)?.ask(&["INFO"])?.text();
+        Link::connect(&Server { tls: None, ..server.clone() }, PROBE_TIMEOUT).is_ok()
+            && !ask().is_ok_and(|info| Info::parse(&info).awaits_cluster())
+    };
+    let Some(host) = plan.hosts.iter().find(runs) else { return Ok(false) };
     let harm = format!(
         "{host} still answers, and --recover replaces the plan of its cluster. For a drill, use a \
-         copy of the kit with --out"
+         copy of the kit with --out and --drill"
     );
-    require_consent(false, &harm)
+    // A drill's copy of the kit has no bundles beside it.
+    let is_copy = options.drill && !options.out.join(format!("{host}.bundle")).exists();
+    require_consent(options.yes || is_copy, &harm).map(|()| true)
+}
+
+impl Changes {
+    fn edit(&self, plan: &mut Plan) {
+        plan.shared_names.extend(self.shared_name.iter().cloned());
+        for (name, value) in &self.set {
+            match name.split_once('/') {
+                Some((host, name)) => plan
+                    .host_settings
+                    .entry(host.into())
+                    .or_default()
+                    .insert(name.into(), value.clone()),
+                None => plan.settings.insert(name.clone(), value.clone()),
+            };
+        }
+    }
+
+    /// Returns the user's files, by their names in the kit.
+    fn check(&self, kit: &Kit, plan: &Plan) -> Result<Texts> {
+        let mut given = certificates::check(self, kit, plan)?;
+        given.extend(kit.check_credentials(plan, self.archive_credentials.as_deref())?);
+        Ok(given)
+    }
+
+    fn write(&self, kit: &Kit, plan: &Plan, given: &Texts) -> Result<()> {
+        kit.check_secrets()?;
+        given.iter().try_for_each(|(name, text)| files::supersede(&kit.path(name), text))?;
+        certificates::issue(kit, plan, self.renew)
+    }
 }
 
 impl Options {
-    fn apply(&self, before: Option<Plan>) -> Result<Plan> {
+    fn apply(&self, before: Option<Plan>, primary: Option<&standby::Primary>) -> Result<Plan> {
         let archive = self.archive.as_deref().map(|it| it.trim_end_matches('/'));
         let mut plan = match (before, archive) {
             (Some(plan), _) => plan,
-            (None, Some(archive)) if !self.recover && !self.renew => Plan::new(archive),
+            (None, Some(archive)) if !self.recover && !self.changes.renew => match primary {
+                Some(primary) => primary.plan_standby(archive)?,
+                None => Plan::new(archive),
+            },
             (None, _) => anyhow::bail!(
                 "{} has no plan. Put your kit there, or begin one: plan HOST… --archive URL",
                 self.out.join(kit::DIRECTORY).display()
             ),
         };
         let archive = archive.unwrap_or(&plan.archive).to_owned();
+        primary.map_or(Ok(()), |primary| primary.check_follower(&plan))?;
         if self.recover {
             if let Some(lost) = plan.earlier_archives.last().filter(|_| archive == plan.archive) {
                 anyhow::bail!(
@@ -152,6 +235,8 @@ impl Options {
             );
             plan.earlier_archives.push(std::mem::replace(&mut plan.archive, archive));
             plan.hosts.retain(|_| self.hosts.is_empty());
+            plan.settings.retain(|name, _| !name.starts_with("standby-"));
+            plan.settings.insert(AWAITS_RESTORE.into(), "yes".into());
         } else {
             ensure!(
                 archive == plan.archive,
@@ -162,8 +247,15 @@ impl Options {
             );
         }
         plan.hosts.extend(self.hosts.iter().cloned());
-        plan.shared_names.extend(self.shared_name.iter().cloned());
-        plan.settings.extend(self.set.iter().cloned());
+        for host in &self.remove {
+            ensure!(plan.hosts.remove(host), "the plan has no host {host}");
+        }
+        plan.host_settings.retain(|host, _| plan.hosts.contains(host));
+        self.changes.edit(&mut plan);
+        // An earlier release planned a standby by a recovery with this setting.
+        if plan.settings.contains_key(STANDBY_OF) {
+            plan.settings.remove(AWAITS_RESTORE);
+        }
         Ok(plan)
     }
 }

@@ -2,17 +2,21 @@
 
 pub(super) mod cluster;
 pub(super) mod delivery;
+mod fence;
 
 use std::io::Write;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::{Error, Result, anyhow, ensure};
 use archive::catalogue::{Catalogue, End};
 use archive::plan::{Plan, Target};
 use archive::standby::role::TIERING_RECORD;
 use archive::store::ObjectStore;
+use base::loading::unfinished_work;
+use clap::builder::FalseyValueParser;
 use delivery::Delivery;
 use engine::checkpoint::packer::Packer;
 use engine::command::glob::matches;
@@ -28,8 +32,11 @@ use super::client::Server;
 use super::destination::{self, Destination};
 use super::failover::Failover;
 use super::import::Existing;
+use super::loading::{self, Closes, Loading};
 use super::memory::MemoryFlags;
+use super::operator::require_consent;
 use super::parallel;
+use super::plan::folder::Folder;
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("moment").required(true).args(["to", "to_mark", "latest"])))]
@@ -61,6 +68,12 @@ pub struct Options {
     /// Rebuild a lost cluster on new nodes: form it, and restore settings, users and all data
     #[arg(long, conflicts_with_all = ["dir", "keys", "only_missing"])]
     cluster: bool,
+    /// With --cluster: this is a drill or a clone, so leave the old cluster as it is
+    #[arg(long, env = "QUORING_DRILL", hide_env = true, value_parser = FalseyValueParser::new())]
+    drill: bool,
+    /// With --cluster: make the old cluster read-only even if it still writes its archive
+    #[arg(long, requires = "cluster")]
+    fence: bool,
     /// Keep the keys and libraries that the server has. With this, --all needs no empty server
     #[arg(long, conflicts_with = "dir")]
     only_missing: bool,
@@ -93,13 +106,19 @@ enum Ttl {
 /// Returns false if the moment is not restorable.
 pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let (store, catalogue, keys) = options.location.open_with_keys()?;
+    let opened_at = Instant::now();
+    if options.all {
+        loading::act_as_loader();
+    }
     let mut fetcher = Fetcher { store, cache: None, megabytes_per_second: options.rate };
     let path = options.destination.dir.as_deref();
     let is_online = path.is_none() && !options.dry_run;
     let is_unformed = is_online && options.cluster && cluster::awaits_init(server)?;
     let mut target = (is_online && !is_unformed).then(|| Failover::open(server)).transpose()?;
     let command = options.describe(&catalogue);
-    let (has_keys, resumed) = delivery::inspect(target.as_mut(), &command)?;
+    let (has_keys, marked) = delivery::inspect(target.as_mut(), &command)?;
+    let work = target.as_mut().map(|it| it.retry(loading::unfinished_work)).transpose()?.flatten();
+    let resumed = marked.or(work.filter(|_| has_keys).and_then(|work| cut_of(&work, &command)));
     let Some(plan) = find_and_print_plan(options, &fetcher, &catalogue, resumed, out)? else {
         return Ok(false);
     };
@@ -125,6 +144,10 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         fetcher.cache = Some(keys.as_ref().map_or(Arc::clone(&cache), |keys| keys.around(cache)));
     }
     let shards = load(options, &fetcher, &plan, directory.as_ref().zip(path))?;
+    if let Some(work) = unfinished_work(shards[0].system.records(), false) {
+        let harm = format!("at that moment the database was incomplete: {}", work.escape_ascii());
+        require_consent(options.yes, &harm)?;
+    }
     let shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
     if let Some(directory) = directory.zip(path) {
         return fill_directory(options, directory, shards, &plan, out);
@@ -137,22 +160,58 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     } else if options.dry_run {
         return delivery::list_keys(wanted(), out);
     }
-    let form = || cluster::form(server, out).and_then(|()| Failover::open(server));
-    let (target, records) = (&mut target.map_or_else(form, Ok)?, shards[0].system.records());
-    // Settings and users precede the marker, so a resumed restore has them already.
-    if options.cluster && resumed.is_none() {
-        target.retry_printing(out, |server, out| cluster::restore_system(records, server, out))?;
+    let (records, cut) = (shards[0].system.records(), plan.cut.point.number);
+    if options.cluster {
+        cluster::check_password(records, server, options.yes, out)?;
+        let old = fence::OldCluster::new(&*fetcher.store, (&catalogue, opened_at), records)?;
+        old.fence(options, cut, out)?;
     }
-    let keeps = options.all || options.only_missing;
-    let existing = if keeps { Existing::Keep } else { Existing::Overwrite };
-    let (cut, is_encrypted, ignores_capacity) =
-        (plan.cut.point.number, keys.is_some(), options.yes);
-    let memory = &options.memory;
-    let mut delivery =
-        Delivery { target, command, cut, existing, is_encrypted, memory, ignores_capacity };
-    let is_sent = delivery.send(wanted, options.all.then_some(records), out)?;
-    let is_archived = !options.cluster || target.retry_printing(out, cluster::report_archive)?;
-    Ok(is_sent && is_archived)
+    let form = || cluster::form_for_restore(server, out).and_then(|()| Failover::open(server));
+    let target = &mut target.map_or_else(form, Ok)?;
+    let closes = if options.only_missing { Closes::NoOpenDatabase } else { Closes::EmptyDatabase };
+    let loading = match options.all {
+        true => Loading::begin(target, &name_of_work(&command, cut), closes)?,
+        false => Loading::default(),
+    };
+    let mut send = || {
+        // Settings and users precede the marker, so a restore that has one has them already.
+        if options.cluster && marked.is_none() {
+            target.retry_printing(out, |it, out| cluster::restore_system(records, it, out))?;
+        }
+        let keeps = options.all || options.only_missing;
+        let mut delivery = Delivery {
+            target,
+            command: command.clone(),
+            cut,
+            existing: if keeps { Existing::Keep } else { Existing::Overwrite },
+            is_encrypted: keys.is_some(),
+            memory: &options.memory,
+            ignores_capacity: options.yes,
+        };
+        delivery.send(wanted, options.all.then_some(records), out)
+    };
+    let is_sent = send();
+    if !matches!(is_sent, Ok(true)) {
+        loading.abandon(target.server());
+        return is_sent;
+    }
+    loading.end(target)?;
+    if !options.cluster {
+        return Ok(true);
+    }
+    Folder::update_for(target.server(), out, |folder| folder.end_recovery())?;
+    target.retry_printing(out, cluster::report_archive)
+}
+
+/// The name includes the cut, so that a repeated command restores the same moment.
+fn name_of_work(command: &str, cut: u64) -> String {
+    format!("{command}, cut {cut}")
+}
+
+/// The cut of an unfinished work, if that work is this command.
+fn cut_of(work: &str, command: &str) -> Option<u64> {
+    let cut = work.rsplit_once(", cut ")?.1.parse().ok()?;
+    (loading::work_name(&name_of_work(command, cut)) == work).then_some(cut)
 }
 
 fn load(
@@ -207,12 +266,13 @@ fn pack(shards: Vec<Box<Shard>>, count: usize, saves_memory: bool) -> Vec<Packer
     packers.collect()
 }
 
-/// A restored database is a primary, whatever the original was.
+/// A restored database is an open primary, whatever the original was.
 fn prepare_system(first: &mut Shard, out: &mut impl Write) -> Result<()> {
     if first.system.records().get(Section::Settings, TIERING_RECORD).is_some() {
         writeln!(out, "The original had tiering. With its maxmemory, give --tiering yes too.")?;
     }
-    let removal = vec![(archive::standby::role::RECORD.into(), None)];
+    let records = [archive::standby::role::RECORD, base::loading::RECORD];
+    let removal = records.map(|name| (name.into(), None)).into();
     let result = first.edit_system(&Default::default(), Section::Settings, removal);
     result.map_err(|error| anyhow!("{}", error.0.escape_ascii()))
 }

@@ -1,7 +1,7 @@
 //! `quoring-ctl rotate-token` and `rotate-key`: replace a secret on all running nodes (ADR 77).
 //!
-//! Both keep no state and write no configuration. Every step can be repeated, and the old secret
-//! keeps working until all members have the new one.
+//! Both keep no state and write no node's configuration. Every step can be repeated, and the old
+//! secret keeps working until all members have the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -16,6 +16,7 @@ use replication::link::proof::Key;
 
 use super::client::{Link, Refusal, Server, command};
 use super::members::{Addresses, check_identity, node_of};
+use super::plan::folder::Folder;
 use super::status::Info;
 use super::token::read_token;
 
@@ -44,7 +45,7 @@ pub struct KeyOptions {
 }
 
 #[derive(clap::Args)]
-struct Common {
+pub(super) struct Common {
     /// Time to wait for nodes that are down or not ready
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     wait: u64,
@@ -52,14 +53,37 @@ struct Common {
     addresses: Addresses,
 }
 
+impl Common {
+    pub(super) fn within(wait_s: u64) -> Common {
+        Common { wait: wait_s, addresses: Addresses::default() }
+    }
+}
+
 /// Returns false if the rotation is unfinished.
 pub fn token(options: &TokenOptions, server: &Server, out: &mut impl Write) -> Result<bool> {
     let token = read_token(options.file.as_deref(), "--file")?;
-    id_of_token(&token).map_err(Error::msg)?;
+    let is_done = replace_token(&token, &options.common, server, out)?;
+    if is_done {
+        writeln!(
+            out,
+            "Done. Put the new token into the configuration: new nodes need it to join."
+        )?;
+        Folder::update_for(server, out, |folder| folder.set_token(&token))?;
+    }
+    Ok(is_done)
+}
+
+pub(super) fn replace_token(
+    token: &str,
+    common: &Common,
+    server: &Server,
+    out: &mut impl Write,
+) -> Result<bool> {
+    id_of_token(token).map_err(Error::msg)?;
     let Key(key) = Key::of_token(token.as_bytes());
-    let mut rotation = Rotation::new(&options.common, server, out)?;
+    let mut rotation = Rotation::new(common, server, out)?;
     ensure!(rotation.info.text("quoring_node").is_ok(), "a standalone server has no cluster token");
-    let is_done = rotation.retry(|rotation| {
+    rotation.retry(|rotation| {
         let mut links = rotation.connect_all()?;
         // Probe for support first: an older server's unknown-command error would quote the key.
         for (node, link) in &mut links {
@@ -69,14 +93,7 @@ pub fn token(options: &TokenOptions, server: &Server, out: &mut impl Write) -> R
         rotation.run_on_all(&mut links, &[b"NODETOKEN", b"ADD", &key], "accepts the new token")?;
         let commit: [&[u8]; 4] = [b"NODETOKEN", b"COMMIT", &key, last.as_bytes()];
         rotation.run_on_all(&mut links, &commit, "has revoked the old token")
-    })?;
-    if is_done {
-        writeln!(
-            out,
-            "Done. Put the new token into the configuration: new nodes need it to join."
-        )?;
-    }
-    Ok(is_done)
+    })
 }
 
 /// Returns false if the rotation is unfinished.
@@ -87,13 +104,44 @@ pub fn key(options: &KeyOptions, server: &Server, out: &mut impl Write) -> Resul
     };
     let expected = options.new_key.as_deref().map(name_of).transpose();
     let expected = expected.map_err(Error::msg).context("--new-key")?;
-    let mut rotation = Rotation::new(&options.common, server, out)?;
+    let (is_done, is_new) = replace_key(expected, &options.common, server, out)?;
+    match (is_done, is_new) {
+        (true, true) => writeln!(
+            out,
+            "Done. Remove the old key from the key source. Keep it for older copies and archives."
+        )?,
+        (true, false) => writeln!(
+            out,
+            "No node was offered a new key. If one is still on its way, repeat with --new-key."
+        )?,
+        (false, _) => writeln!(out, "Keep the old key in the key source.")?,
+    }
+    Ok(is_done)
+}
+
+/// Returns whether the rotation has finished, and whether it has met a new key.
+pub(super) fn replace_key(
+    expected: Option<String>,
+    common: &Common,
+    server: &Server,
+    out: &mut impl Write,
+) -> Result<(bool, bool)> {
+    let folder = Folder::for_server(server)?;
+    let mut unknown_key = None;
+    let mut rotation = Rotation::new(common, server, out)?;
     let has_archive = rotation.info.text("archive_status").is_ok();
     let mut is_new = expected.is_some();
     let is_done = rotation.retry(|rotation| {
         let mut links = rotation.connect_all()?;
         let before = key_states(&mut links)?;
         check_sources(&before, expected.as_deref(), has_archive)?;
+        let mut checks = before
+            .iter()
+            .flat_map(|it| folder.iter().map(|kit| kit.check_offered_key(&it.offered)));
+        unknown_key = checks.find_map(Result::err);
+        if unknown_key.is_some() {
+            return Ok(());
+        }
         is_new |= before.iter().any(|state| state.stored != state.offered);
         rotation.run_on_all(
             &mut links,
@@ -108,18 +156,7 @@ pub fn key(options: &KeyOptions, server: &Server, out: &mut impl Write) -> Resul
         }
         Ok(())
     })?;
-    match (is_done, is_new) {
-        (true, true) => writeln!(
-            out,
-            "Done. Remove the old key from the key source. Keep it for older copies and archives."
-        )?,
-        (true, false) => writeln!(
-            out,
-            "No node was offered a new key. If one is still on its way, repeat with --new-key."
-        )?,
-        (false, _) => writeln!(out, "Keep the old key in the key source.")?,
-    }
-    Ok(is_done)
+    unknown_key.map_or(Ok((is_done, is_new)), Err)
 }
 
 /// Names of key-encrypting keys.

@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use archive::split::source_count_in;
+use replication::version::Version;
 
 use super::client::{CLOSED, Link, Server, command};
 use super::members::{Addresses, node_of};
 use super::nodes::tell;
 use super::operator::require_consent;
+use super::plan::folder::Folder;
 use super::rules;
 use super::status::{Info, bytes};
 
@@ -58,6 +60,10 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             false => why,
         })?;
     }
+    let is_online = info.number("shards").is_ok_and(|it| u64::from(count).is_multiple_of(it))
+        && !info
+            .number("quoring_cluster_version")
+            .is_ok_and(|it| it < Version::ONLINE_SPLITS.0.into());
     // Without Raft, a server shows the request at once, and forgets it at a restart.
     let (began, mut was_requested, mut shown) = (Instant::now(), !has_raft, None);
     loop {
@@ -76,11 +82,12 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
                 let Some(Err(why)) = is_member.then(|| check_members(options, server, &info))
                 else {
                     writeln!(out, "the {subject} has {count} shards")?;
+                    Folder::update_for(server, out, |folder| folder.set_shards(count.into()))?;
                     return Ok(true);
                 };
                 Some(format!("waiting: {why:#}"))
             }
-            Ok(state) => describe_progress(state),
+            Ok(state) => describe_progress(state, is_online),
             Err(_) => Some(format!("waiting for {}, which does not answer", server.address())),
         };
         if let Some(line) = progress.as_ref().filter(|_| progress != shown) {
@@ -156,7 +163,7 @@ fn index_shortage(mut node: Link, info: &Info) -> Option<String> {
     })
 }
 
-fn describe_progress(state: &str) -> Option<String> {
+fn describe_progress(state: &str, is_online: bool) -> Option<String> {
     let percent = state.split_once(" prepared=").and_then(|it| it.1.trim_end().strip_suffix('%'));
     Some(match percent.and_then(|it| it.parse::<u8>().ok()) {
         Some(100) => "switching, once no long command or script is running".into(),
@@ -165,6 +172,9 @@ fn describe_progress(state: &str) -> Option<String> {
         }
         None if state.contains(" checkpoints=pending") => {
             "serving the new shards, and writing their checkpoints".into()
+        }
+        None if state.contains(" split=asked ") && is_online => {
+            "waiting for all nodes to agree".into()
         }
         None if state.contains(" split=asked ") => {
             "once all nodes agree they restart, and answer LOADING for a while".into()

@@ -1,23 +1,66 @@
 //! `quoring-ctl status`: a read-only health summary of a running server, from its INFO.
 
 pub(super) mod tiers;
+mod verdict;
 
 use std::collections::HashMap;
 use std::io::Write;
 
 use anyhow::{Context, Result, bail};
+use base::refusal::RefusalKind;
 
 use super::client::command;
 pub use super::client::{Server, read_reply};
 use super::cluster;
 use super::health::{self, Finding, Problem, Severity};
 use super::members::{node_of, reachable_members};
+use super::unfinished;
+use verdict::Verdict;
 
-/// Prints the status. Returns false if there is a failure, or a cluster setting is unmet.
+/// Prints the status of one node. Returns false if there is a failure, or a cluster setting is
+/// unmet.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
     let info = fetch_info(server)?;
-    let is_healthy = report(&format!("{}:{}", server.host, server.port), &info, out)?;
-    for finding in survey_members(server, &Info::parse(&info)) {
+    print_node(server, &info, out)
+}
+
+/// Prints the status of one node, its unfinished work, and the verdict on the whole cluster.
+/// Returns false if any of them has a failure.
+pub fn print_all(server: &Server, out: &mut impl Write) -> Result<bool> {
+    let mut info = fetch_info(server)?;
+    let is_serving = Info::parse(&info).text("master_replid").is_ok();
+    let verdict = is_serving.then(|| Verdict::of(server));
+    // A follower reads the archive only now and then. Of two lines, the later one counts.
+    let source = verdict.iter().flatten().find_map(|verdict| verdict.source.as_ref());
+    for name in ["archive_lag_seconds", "archive_behind"] {
+        info.extend(source.and_then(|it| it.text(name).ok()).map(|it| format!("\n{name}:{it}")));
+    }
+    let mut is_healthy = print_node(server, &info, out)? & unfinished::print(server, out)?;
+    match verdict {
+        Some(Ok(verdict)) => {
+            verdict.print(out)?;
+            is_healthy &= !verdict.health.has_failure;
+        }
+        Some(Err(why)) => writeln!(out, "{:<17} only this node was judged: {why:#}", "verdict")?,
+        None => {}
+    }
+    Ok(is_healthy)
+}
+
+/// Prints the verdict, the findings, the nodes and the shards as one JSON document.
+pub fn print_json(server: &Server, out: &mut impl Write) -> Result<bool> {
+    let verdict = Verdict::of(server)?;
+    let unfinished = unfinished::describe(server).unwrap_or_default();
+    let is_healthy = !verdict.health.has_failure && unfinished.is_empty();
+    let mut document = serde_json::to_value(&verdict)?;
+    (document["ok"], document["unfinished"]) = (is_healthy.into(), unfinished.into());
+    writeln!(out, "{document:#}")?;
+    Ok(is_healthy)
+}
+
+fn print_node(server: &Server, info: &str, out: &mut impl Write) -> Result<bool> {
+    let is_healthy = report(&format!("{}:{}", server.host, server.port), info, out)?;
+    for finding in survey_members(server, &Info::parse(info)) {
         writeln!(out, "{:<17} {}", "WARNING", finding.detail)?;
     }
     let are_settings_met =
@@ -214,6 +257,16 @@ impl Info {
     pub fn data_id(&self) -> Result<&str> {
         let id = self.text("master_replid")?;
         if id.bytes().all(|digit| digit == b'0') { self.text("run_id") } else { Ok(id) }
+    }
+
+    /// Whether the node has started without data, and belongs to no cluster yet.
+    pub fn awaits_cluster(&self) -> bool {
+        self.text("quoring_waits_for").is_ok_and(|why| RefusalKind::AwaitsCluster.is_in(why))
+    }
+
+    /// The restore or copy that keeps applications out.
+    pub fn unfinished_work(&self) -> Option<&str> {
+        self.fields.get("quoring_unfinished").map(String::as_str)
     }
 
     /// Whether each shard has a leader of its own.

@@ -6,6 +6,8 @@ use anyhow::{Result, bail};
 
 use super::client::{Link, Refusal, Server, Value, command, escape_controls};
 use super::import::pipeline::{Moved, parse_redirect};
+use super::loading;
+use super::status::Info;
 
 /// A string. A migration and the import of an AOF count their batches in it.
 pub const MIGRATION: &str = "quoring-ctl:unfinished";
@@ -67,9 +69,11 @@ pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
     Ok(lines.is_empty())
 }
 
-fn describe(server: &Server) -> Result<Vec<String>> {
+pub(super) fn describe(server: &Server) -> Result<Vec<String>> {
     let mut lines = Vec::new();
-    if !command(server, &["INFO", "server"])?.contains("quoring_ready:1") {
+    let info = Info::parse(&command(server, &["INFO", "server"])?);
+    lines.extend(info.unfinished_work().map(loading::advice));
+    if info.number("quoring_ready")? == 0 {
         return Ok(lines);
     }
     if has_migration(server)? {

@@ -115,7 +115,7 @@ fn a_migration_checks_the_dictionaries_of_its_snapshot_first() {
         [(&target.server, true, TOO_LARGE, "Rod hut"), (old, false, TOO_OLD, "")]
     {
         let (from, to) = (source_with(file(has_large), redis.address), server.address());
-        let client = &mut server.client().unwrap();
+        let client = &mut crate::as_loader(server.client().unwrap());
         converse(client, "FLUSHALL => OK");
         Migration::start(from, to, "").ends(2, refusal);
         converse(client, "EXISTS k => 0");

@@ -88,7 +88,7 @@ fn each_command_of_a_restore_may_be_refused_or_lose_its_reply() {
         let expected = state();
         ask(&server, "FLUSHALL");
         // The first contact must succeed.
-        let mut seen = BTreeSet::from(["INFO", "INFO server"].map(String::from));
+        let mut seen = BTreeSet::from(["HELLO 2", "INFO", "INFO server"].map(String::from));
         let at = relay(server.address(), move |name| seen.insert(name.into()).then_some(fault));
         let said = site.ctl(&format!("{command} --at {at}"), true);
         assert!(said.contains("imported 5 keys of 5"), "{said}");
@@ -99,7 +99,7 @@ fn each_command_of_a_restore_may_be_refused_or_lose_its_reply() {
     std::thread::scope(|scope| {
         for command in [
             "import @all.rdb",
-            "restore @a --to-mark m --cluster",
+            "restore @a --to-mark m --cluster --drill",
             "restore @a --to-mark m --keys *",
             "undo-flush @a",
         ] {

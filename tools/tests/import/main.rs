@@ -32,12 +32,18 @@ struct Target {
     relay: Option<SocketAddr>,
 }
 
+/// Lets a client see an incomplete database.
+fn as_loader(mut client: Client) -> Client {
+    assert_eq!(client.run("CLIENT SETNAME quoring-loader").unwrap(), Value::ok());
+    client
+}
+
 impl Target {
     fn start() -> Target {
         let directory = tempfile::tempdir().unwrap();
         let flags = ["--cores", "2", "--enable-debug-command", "yes"];
         let server = Server::start(&directory.path().join("data"), &flags).unwrap();
-        Target { client: server.client().unwrap(), server, directory, relay: None }
+        Target { client: as_loader(server.client().unwrap()), server, directory, relay: None }
     }
 
     fn run(&mut self, line: &str) -> Value {
@@ -197,7 +203,7 @@ fn an_interrupted_import_resumes_at_the_key_that_failed() {
     assert!(!target.directory.path().join("dump.rdb.progress").exists());
 }
 
-/// A relay that deletes `k` before the third command of each connection, as an eviction may.
+/// A relay that deletes `k` before the fourth command of each connection, as an eviction may.
 fn start_deleting_relay(server: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -208,7 +214,7 @@ fn start_deleting_relay(server: SocketAddr) -> SocketAddr {
             std::thread::spawn(move || std::io::copy(&mut from, &mut to));
             for line in BufReader::new(near).split(b'\n').map_while(Result::ok) {
                 count += usize::from(line.starts_with(b"*"));
-                if count == 3 && line.starts_with(b"*") {
+                if count == 4 && line.starts_with(b"*") {
                     far.write_all(b"CLIENT REPLY SKIP\r\nDEL k\r\n").unwrap();
                 }
                 far.write_all(&[&line[..], b"\n"].concat()).unwrap();

@@ -142,7 +142,7 @@ fn a_failover_of_the_target_neither_repeats_nor_skips_a_write() {
     let address = cluster.addresses()[(leader + 1) % 3];
     let migration = Migration::following(redis.address, address, WIPE);
     let writer = count_up(redis.address);
-    cluster.reader(leader).unwrap().await_reply("EXISTS counter", "1").unwrap();
+    crate::as_loader(cluster.reader(leader).unwrap()).await_reply("EXISTS counter", "1").unwrap();
     cluster.kill(leader).unwrap();
     redis.run(WRITES);
     migration.cut_over(&mut [&mut redis], &mut Client::connect(address).unwrap());
@@ -371,13 +371,36 @@ fn an_interrupted_migration_is_named_and_a_finished_one_is_not_wiped() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
+fn trusted_events_are_observed_at_the_start_and_at_the_cut_over() {
+    let (mut redis, target) = (Redis::start(""), Target::start());
+    redis.run("SET k 1; ACL SETUSER u on >p ~* &* +@all -config");
+    let (from, to) = (redis.address, target.server.address());
+    let flags = "--from-user u --from-password p --scan --trust-events --no-pause";
+    for (letters, missing) in [("Ex", "set, rpush"), ("KA", "set, rpush"), ("Eg$lszt", "for hset,")]
+    {
+        redis.run(&format!("CONFIG SET notify-keyspace-events {letters}"));
+        Migration::start(from, to, flags).ends(2, missing);
+    }
+    redis.run("CONFIG SET notify-keyspace-events EA");
+    let migration = Migration::following(from, to, flags);
+    redis.run("CONFIG SET notify-keyspace-events Ex; SET k 2");
+    migration.ask_for_cut_over();
+    migration.ends(2, "changes would be lost");
+    assert_eq!(redis.client.run("DBSIZE").unwrap().flat(), "1");
+    assert!(target.server.client().unwrap().run("GET k").unwrap().flat().starts_with("LOADING"));
+}
+
+#[test]
 fn scan_brings_bloom_filters_that_changed_without_events() {
     let (mut source, mut target) = (Target::start(), Target::start());
-    source.run("ACL SETUSER default -config");
+    source.run("CONFIG SET notify-keyspace-events EA");
     source.run("BF.ADD old a");
     let (from, to) = (source.server.address(), target.server.address());
-    let migration = Migration::following(from, to, "--scan --trust-events");
-    for line in ["BF.ADD old b", "SELECT 2", "BF.ADD new a"] {
+    let migration = Migration::following(from, to, "--scan");
+    source.run("CONFIG SET notify-keyspace-events E");
+    for line in ["BF.ADD old b", "SELECT 2", "BF.ADD new a", "CONFIG SET notify-keyspace-events EA"]
+    {
         source.run(line);
     }
     let expected = source.run("DEBUG DIGEST");

@@ -37,7 +37,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- $flags := dict
   "dir" "/data/node"
-  "bind" "0.0.0.0"
+  "bind" "0.0.0.0 -::*"
   "metrics-port" 9121
   "node-name" "$(POD_NAME)"
   "advertise" (printf "$(POD_NAME).%s" $domain)

@@ -7,7 +7,8 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use groups::{ArchiveAction, ShardAction};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tools::ctl::encryption::KeyFlags;
@@ -16,7 +17,7 @@ use tools::ctl::server_flags::ServerFlags;
 use tools::ctl::shards::{self, WaitFlags};
 use tools::ctl::{
     console, delete, dev, doctor, encryption, events, export, grow, import, log, migrate, nodes,
-    plan, promote, rescue, restore, rotate, status, token, undo_flush, unfinished, verify,
+    plan, promote, rescue, restore, rotate, status, token, undo_flush, verify,
 };
 
 #[global_allocator]
@@ -125,8 +126,11 @@ enum Action {
     /// Rotate, rewrap or retire a node's encryption keys
     #[command(subcommand)]
     Encryption(encryption::Action),
-    /// Show the health of a running server
+    /// Show the health of a running server, and of all members of its cluster
     Status {
+        /// Print the verdict, the findings, the nodes and the shards as JSON
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         at: ServerFlags,
         /// As in --at
@@ -159,6 +163,8 @@ enum Action {
     Install(plan::install::Options),
     /// Form a cluster from waiting nodes; with --profile, also rehearse a restore
     Init(ServerFlags),
+    /// Compare a cluster with its kit, and apply the differences one node at a time
+    Apply(Box<plan::apply::Options>),
     /// Convert a running standalone server into the first node of a cluster
     Grow {
         #[command(flatten)]
@@ -298,7 +304,7 @@ const SHOWN_BYTES_MAX: usize = 64;
 
 /// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
 const GROUPS: [(&str, &[&str]); 11] = [
-    ("Setup", &["plan", "install", "init"]),
+    ("Setup", &["plan", "install", "init", "apply"]),
     ("Status", &["status", "ready", "nodes", "shards", "doctor"]),
     ("Cluster", &["add-node", "can-stop", "remove-node", "drain", "undrain", "raise-version"]),
     ("Scaling", &["grow", "leaders", "move-shard", "balance", "split"]),
@@ -325,6 +331,30 @@ fn command() -> clap::Command {
     command.help_template(template + "\nOptions:\n{options}")
 }
 
+/// With a profile, a command that needs an archive defaults to the plan's.
+fn with_planned_archive(command: clap::Command) -> clap::Command {
+    fn set_default(command: clap::Command, archive: &'static str) -> clap::Command {
+        let is_archive =
+            |arg: &Arg| arg.get_id() == "archive" && arg.is_positional() && arg.is_required_set();
+        let has_archive = command.get_arguments().any(is_archive);
+        command
+            .allow_missing_positional(has_archive)
+            .mut_args(|arg| {
+                if is_archive(&arg) { arg.required(false).default_value(archive) } else { arg }
+            })
+            .mut_subcommands(|inner| set_default(inner, archive))
+    }
+    let Ok(early) = command.clone().ignore_errors(true).try_get_matches() else { return command };
+    let is_recovery = early
+        .subcommand_matches("restore")
+        .is_some_and(|restore| restore.value_source("cluster") == Some(ValueSource::CommandLine));
+    let profile = early.get_one::<OsString>("profile").filter(|path| !path.is_empty());
+    match profile.and_then(|path| profile::default_archive(path.as_ref(), is_recovery)) {
+        Some(archive) => set_default(command, archive.leak()),
+        None => command,
+    }
+}
+
 impl Action {
     /// Whether the output is the command's only result.
     fn only_prints(&self) -> bool {
@@ -342,7 +372,7 @@ impl Action {
 }
 
 fn main() -> ExitCode {
-    let matches = command().get_matches();
+    let matches = with_planned_archive(command()).get_matches();
     let flags = Flags::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());
     // Each value file stays open.
     let maximum = getrlimit(Resource::Nofile).maximum;
@@ -400,6 +430,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Doctor { directory } => doctor::run(&directory, out),
         Action::Plan(options) => plan::run(&options, out),
         Action::Install(options) => plan::install::run(&options, out),
+        Action::Apply(options) => plan::apply::run(&options, out),
         Action::Dev(options) => dev::run(&options, out),
         Action::RotateToken { options, at } => rotate::token(&options, &at.server()?, out),
         Action::RotateKey { options, at } => rotate::key(&options, &at.server()?, out),
@@ -408,10 +439,10 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Log { paths, full, key } => {
             log::print(&paths, &key, if full { usize::MAX } else { SHOWN_BYTES_MAX }, out)
         }
-        Action::Status { at, host, port } => at.server().and_then(|mut server| {
+        Action::Status { json, at, host, port } => at.server().and_then(|mut server| {
             server.host = host.unwrap_or(server.host);
             server.port = port.unwrap_or(server.port);
-            Ok(status::print(&server, out)? & unfinished::print(&server, out)?)
+            if json { status::print_json(&server, out) } else { status::print_all(&server, out) }
         }),
         Action::Import { options, at } => import::import(&options, &at.server()?, out),
         Action::Migrate { options, at } => migrate::migrate(&options, &at.server()?, out),

@@ -6,13 +6,14 @@ use serde::Serialize;
 use super::nodes::Nodes;
 use super::snapshot::{NodeView, Snapshot};
 use crate::ctl::health::{self, Problem, Severity};
+use crate::ctl::loading;
 use crate::ctl::status::Info;
 
 const EXPORT: &str = "export backup.rdb --format redis-8.8";
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Level {
+pub enum Level {
     Bad,
     Warn,
     Note,
@@ -26,14 +27,16 @@ use Level::{Bad, Good, Note, Warn};
 #[derive(Default, Serialize)]
 pub struct Health {
     level: Level,
-    title: &'static str,
+    pub title: &'static str,
+    /// `status` exits with 1: a node or the database has a failure. An absent minority is none.
+    pub has_failure: bool,
     /// Any this many nodes may fail. `None`: a shard lacks its majority already.
-    spare_nodes: Option<usize>,
+    pub spare_nodes: Option<usize>,
     survives_zone: bool,
     archive: Option<Archive>,
     /// The state of a database that is not a primary.
     standby: Option<String>,
-    findings: Vec<Finding>,
+    pub findings: Vec<Finding>,
 }
 
 #[derive(Serialize)]
@@ -50,10 +53,10 @@ struct Archive {
 }
 
 #[derive(Serialize)]
-struct Finding {
-    level: Level,
-    title: String,
-    detail: String,
+pub struct Finding {
+    pub level: Level,
+    pub title: String,
+    pub detail: String,
     command: String,
 }
 
@@ -88,6 +91,8 @@ impl Health {
         health.check_database(nodes, has_leaders, &source);
         health.check_procedures(nodes, &source);
         health.findings.sort_by_key(|finding| finding.level);
+        health.has_failure |= health.findings.iter().any(|finding| finding.level == Bad)
+            || snapshot.differences.iter().any(|(kind, _)| kind == "unmet");
         (health.level, health.title) = match health.findings.first().map(|it| it.level) {
             _ if snapshot.shards.is_empty() => (Bad, "Unreachable"),
             _ if leaderless == snapshot.shards.len() => (Bad, "Unavailable"),
@@ -97,6 +102,15 @@ impl Health {
             _ => (Good, "Healthy"),
         };
         health
+    }
+
+    /// Adds a difference between the kit and the cluster, which the console cannot see.
+    pub fn add_kit_fault(&mut self, detail: &str) {
+        self.add(Warn, "The kit does not match the cluster", detail, "apply --dry-run", "");
+        self.has_failure = true;
+        if self.level > Warn {
+            (self.level, self.title) = (Warn, "Degraded");
+        }
     }
 
     fn add(&mut self, level: Level, title: &str, detail: &str, action: &str, at: &str) {
@@ -218,6 +232,7 @@ impl Health {
                 problem if problem.severity() == Severity::Notice => Note,
                 _ => Warn,
             };
+            self.has_failure |= finding.problem.severity() == Severity::Failure;
             self.add(level, &format!("Node {id} {what}"), &finding.detail, action, at);
         }
     }
@@ -225,6 +240,9 @@ impl Health {
     fn check_database(&mut self, nodes: &Nodes, has_leaders: bool, at: &str) {
         let Some(info) = nodes.source_info() else { return };
         self.standby = health::standby_state(info).map(|it| it.detail);
+        if let Some(work) = info.unfinished_work() {
+            self.add(Bad, "The database is incomplete", &loading::advice(work), "status", at);
+        }
         let uneven = health::uneven_tiering(nodes.infos());
         for finding in health::database_findings(info).into_iter().chain(uneven) {
             let (title, action) = match finding.problem {
@@ -243,6 +261,7 @@ impl Health {
                 _ => continue,
             };
             let level = if finding.problem.severity() == Severity::Notice { Note } else { Warn };
+            self.has_failure |= finding.problem.severity() == Severity::Failure;
             self.add(level, title, &finding.detail, action, at);
         }
         if info.text("archive_status").is_err() {

@@ -47,7 +47,7 @@ impl Nodes {
                 anyhow::anyhow!("Wrong user name or password.")
             }
             Some(Refusal(text)) if text.starts_with("NOPERM") => {
-                anyhow::anyhow!("The console needs a user with the rights +info and +nodes|list.")
+                anyhow::anyhow!("The user needs the rights +info and +nodes|list.")
             }
             _ => error,
         })

@@ -6,6 +6,7 @@ use engine::slot::first_slot_of;
 use serde::Serialize;
 
 use super::nodes::{Nodes, Peer, subfield};
+use crate::ctl::can_stop::unhealthy_reason;
 use crate::ctl::client::Server;
 use crate::ctl::shards::placement::{Shard, field, number};
 use crate::ctl::status::{Info, tiers};
@@ -27,12 +28,13 @@ pub struct Snapshot {
 #[derive(Default, Serialize)]
 pub struct NodeView {
     pub id: u64,
+    pub name: String,
     pub zone: String,
     pub address: String,
     pub is_voter: bool,
     /// The node that supplied this snapshot has a link to it.
     pub is_up: bool,
-    /// It is catching up from a leader's disk.
+    /// It does not count towards a majority yet, by the rule of `can-stop`.
     pub is_behind: bool,
     pub duty: String,
     /// Why the console cannot query it.
@@ -46,13 +48,13 @@ pub struct NodeView {
 
 #[derive(Serialize)]
 pub struct NodeStats {
-    version: String,
-    uptime_s: u64,
-    clients: u64,
+    pub version: String,
+    pub uptime_s: u64,
+    pub clients: u64,
     commands: u64,
-    memory: u64,
+    pub memory: u64,
     memory_max: u64,
-    disk_free: Option<u64>,
+    pub disk_free: Option<u64>,
 }
 
 #[derive(Default, Serialize)]
@@ -140,13 +142,16 @@ impl NodeView {
                 peers.filter(|it| subfield(info, it, "node") == Some(&id.to_string()));
             entries.any(|it| matches!(subfield(info, &it, "catch_up"), Some("log" | "checkpoint")))
         };
+        let has_leader = nodes.roster.contains(" leads=yes ");
         NodeView {
             id,
+            name: text("name").unwrap_or_default().into(),
             zone: text("zone").filter(|zone| *zone != "none").unwrap_or_default().into(),
             address: peer.server.as_ref().map_or("unknown address".into(), Server::address),
             is_voter: text("role") != Some("learner"),
             is_up: nodes.source.is_some() && text("link").is_none_or(|link| link == "up"),
-            is_behind: nodes.leaders().any(|(_, info)| sends_catch_up(info)),
+            is_behind: nodes.leaders().any(|(_, info)| sends_catch_up(info))
+                || has_leader && text("link") == Some("up") && unhealthy_reason(line).is_some(),
             duty: text("duty").unwrap_or("full").into(),
             error: peer.error.clone(),
             lag: line.and_then(|line| number(line, "lag")),

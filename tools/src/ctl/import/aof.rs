@@ -17,7 +17,10 @@ use super::{FileSummary, Options, check, has_keys};
 use crate::ctl::capacity::Demand;
 use crate::ctl::client::Server;
 use crate::ctl::failover::Failover;
+use crate::ctl::loading::{Closes, Loading, unfinished_work};
 use crate::ctl::masters::require_together;
+
+const WORK: &str = "import of an AOF";
 
 pub fn is_aof(path: &Path) -> bool {
     let mut first = [0];
@@ -37,7 +40,12 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     if !options.check {
         require_together(server, "an AOF")?;
     }
-    ensure!(options.check || !has_keys(server)?, "the server has keys; an AOF needs an empty one");
+    // Only an earlier attempt can have written to a database that it has closed.
+    let is_repeated = !options.check && unfinished_work(server)?.as_deref() == Some(WORK);
+    ensure!(
+        options.check || is_repeated || !has_keys(server)?,
+        "the server has keys; an AOF needs an empty one"
+    );
     let (name, mut summary) = (options.file.display(), FileSummary::default());
     let mut support = Support::of((!options.check).then_some(server))?;
     let mut demand = Demand::default();
@@ -57,12 +65,19 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     if options.check {
         return Ok(writeln!(out, "{name} is sound: {amount}").map(|()| true)?);
     }
-    let mut replay = Replay::open(server, HOLD_MS_DEFAULT, options.rate)?;
-    let sent = replay
-        .add_dictionaries(&support)
-        .and_then(|()| files.iter_mut().try_for_each(|source| send(source, &support, &mut replay)));
-    replay.end(sent).map_err(|error| anyhow!("{error:#}; FLUSHALL before the next import"))?;
-    support.create_indexes(server, out)?;
+    let target = &mut Failover::open(server)?;
+    let loading = Loading::begin(target, WORK, Closes::EmptyDatabase)?;
+    let remedy = if loading.is_closed() { "" } else { "; FLUSHALL before the next import" };
+    let mut replay_all = || {
+        let mut replay = Replay::open(server, HOLD_MS_DEFAULT, options.rate)?;
+        let cleared = if is_repeated { replay.clear() } else { Ok(()) };
+        let sent = cleared
+            .and_then(|()| replay.add_dictionaries(&support))
+            .and_then(|()| files.iter_mut().try_for_each(|it| send(it, &support, &mut replay)));
+        replay.end(sent).map_err(|error| anyhow!("{error:#}{remedy}"))?;
+        support.create_indexes(server, out)
+    };
+    loading.conclude(target, replay_all())?;
     Ok(writeln!(out, "imported {amount}").map(|()| true)?)
 }
 

@@ -74,7 +74,8 @@ impl Pipeline {
         if let Some(login) = server.login() {
             pipeline.send(&login.into_iter().map(str::as_bytes).collect::<Vec<_>>())?;
         }
-        pipeline.finish().map(|()| pipeline)
+        pipeline.finish()?;
+        pipeline.link.greet().map(|()| pipeline)
     }
 
     /// The server has acknowledged all keys before this offset.

@@ -8,9 +8,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use super::feed::lock;
+use super::shard::Shard;
+use super::survey::has_command;
 use crate::ctl::client::{Link, UNEXPECTED, Value, check_silence};
 
 const PING_EVERY: Duration = Duration::from_secs(5);
+
+/// A write of each class of events: its command, which names its event too, and its arguments.
+const PROBES: [(&str, &[&str]); 7] = [
+    ("set", &["1"]),
+    ("rpush", &["1"]),
+    ("sadd", &["1"]),
+    ("hset", &["1", "1"]),
+    ("zadd", &["1", "1"]),
+    ("xadd", &["*", "1", "1"]),
+    ("json.set", &["$", "1"]),
+];
 
 /// A database and a key.
 pub type Name = (usize, Vec<u8>);
@@ -43,6 +56,65 @@ pub fn check_setting(link: &mut Link, is_trusted: bool) -> Result<()> {
         "notify-keyspace-events is \"{letters}\" at the source, and needs the letters E and A"
     );
     Ok(())
+}
+
+/// Where the source hides its setting, observes that it announces a write of each class. The probe
+/// key exists only within one transaction. The source must not be paused.
+pub fn prove_hidden_setting(shard: &mut Shard) -> Result<()> {
+    let mut link = shard.connect()?;
+    link.send(&["CONFIG", "GET", "notify-keyspace-events"])?;
+    if link.read()?.pair().is_ok() {
+        return Ok(());
+    }
+    let nonce = storage::archive::random_hasher().hash(b"probe");
+    let mut keys = (0..).map(|number| format!("quoring-ctl:probe:{nonce:x}:{number}"));
+    let key = keys.find(|key| shard.owns(key.as_bytes())).expect("a shard has a slot");
+    let mut probes = Vec::new();
+    for probe in PROBES {
+        if has_command(&mut link, probe.0)? {
+            probes.push(probe);
+        }
+    }
+    let mut subscriber = shard.connect()?;
+    subscriber.ask(&["PSUBSCRIBE", "__keyevent@*"]).context("PSUBSCRIBE")?;
+    write_probes(&mut link, &key, &probes).context(
+        "cannot verify the source's keyspace events: allow its user to write quoring-ctl:probe:*",
+    )?;
+    let seen = events_of(&mut subscriber, &key)?;
+    let expected = probes.iter().map(|(name, _)| *name).chain(["del"]);
+    let missing = Vec::from_iter(expected.filter(|name| !seen.contains(*name)));
+    ensure!(
+        missing.is_empty(),
+        "the source sends no keyspace event for {}, so changes would be lost. Set \
+         notify-keyspace-events to EA there; in MemoryDB or ElastiCache, in a parameter group of \
+         your own",
+        missing.join(", ")
+    );
+    Ok(())
+}
+
+fn write_probes(link: &mut Link, key: &str, probes: &[(&str, &[&str])]) -> Result<()> {
+    link.ask(&["MULTI"])?;
+    for (name, arguments) in probes {
+        link.ask(&[&[name, key], *arguments].concat())?;
+        link.ask(&["DEL", key])?;
+    }
+    link.ask(&["EXEC"])?.items()?.into_iter().try_for_each(|reply| reply.checked().map(drop))
+}
+
+/// The events of a key so far. They precede the reply to a later PING.
+fn events_of(subscriber: &mut Link, key: &str) -> Result<HashSet<String>> {
+    let mut seen = HashSet::new();
+    subscriber.send(&["PING"])?;
+    loop {
+        let mut message = subscriber.read()?.items()?;
+        let (content, subject) = message.pop().zip(message.pop()).context(UNEXPECTED)?;
+        match subject.text()?.split_once("__:") {
+            Some((_, event)) if content.bytes()? == key.as_bytes() => _ = seen.insert(event.into()),
+            Some(_) => {}
+            None => return Ok(seen),
+        }
+    }
 }
 
 /// The thread ends at a failure, or when the result is dropped.

@@ -39,7 +39,7 @@ pub struct Options {
     /// Follow by SCAN, DUMP and keyspace events, where PSYNC is forbidden
     #[arg(long)]
     pub scan: bool,
-    /// The source forbids CONFIG GET, and you have set notify-keyspace-events to EA
+    /// The source forbids CONFIG GET, so verify its keyspace events by writing a probe key
     #[arg(long, requires = "scan")]
     pub trust_events: bool,
     /// Instead of SCAN, wait for these RDB files or s3:// objects, saved after this start

@@ -58,6 +58,7 @@ struct Pass {
 impl Scan {
     pub fn start(mut shard: Shard, trusts_events: bool) -> Result<Scan> {
         let mut pass = Pass::begin(&mut shard, trusts_events).context(shard.name())?;
+        events::prove_hidden_setting(&mut shard).context(shard.name())?;
         let [seconds, _] = pass.link.ask(&["TIME"])?.pair()?;
         let (outage, subscribed_at_s) = (Outage::default(), seconds.number()?);
         Ok(Scan { shard, trusts_events, outage, pass: Some(pass), subscribed_at_s })

@@ -33,7 +33,7 @@ pub const RESERVED: [&str; 12] = [
 #[serde(deny_unknown_fields)]
 pub struct Bundle {
     pub host: String,
-    settings: Texts,
+    pub settings: Texts,
     pub files: Files,
 }
 
@@ -52,7 +52,9 @@ impl Bundle {
             Ok(address) if address.is_loopback() => host,
             Ok(IpAddr::V6(_)) => "::",
             _ if host == "localhost" => "127.0.0.1",
-            _ => "0.0.0.0",
+            Ok(IpAddr::V4(_)) => "0.0.0.0",
+            // A name may have either family, or both. A machine without IPv6 skips the second.
+            _ => "0.0.0.0 -::*",
         };
         let own = [
             ("bind", bind),
@@ -66,6 +68,7 @@ impl Bundle {
         ];
         let mut settings = Texts::from(own.map(|(name, value)| (name.into(), value.into())));
         settings.extend(plan.settings.clone());
+        settings.extend(plan.host_settings.get(host).cloned().unwrap_or_default());
         let [certificate, tls_key] = certificates::files_of(host);
         let files = Files {
             aws_credentials: kit.has(CREDENTIALS).then(|| kit.read(CREDENTIALS)).transpose()?,

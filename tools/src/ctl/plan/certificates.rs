@@ -18,7 +18,7 @@ use runtime::tls::files::read_certificates;
 use runtime::tls::x509::Fields;
 
 use super::kit::{CA_CERTIFICATE, CA_KEY, Kit, NODES, Plan, Texts};
-use super::{Options, files};
+use super::{Changes, files};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const CA_DAYS: u32 = 20 * 365;
@@ -30,7 +30,7 @@ pub fn files_of(host: &str) -> [String; 2] {
 }
 
 /// Checks what [`issue`] cannot make. Returns the user's files, by their names in the kit.
-pub fn check(options: &Options, kit: &Kit, plan: &Plan) -> Result<Texts> {
+pub fn check(options: &Changes, kit: &Kit, plan: &Plan) -> Result<Texts> {
     let Some(directory) = &options.certificates else {
         if !has_authority(kit) {
             let advice = "the kit has no ca.key, so give certificates with --certificates";
@@ -114,7 +114,9 @@ fn has_authority(kit: &Kit) -> bool {
 }
 
 fn key(kit: &Kit, name: &str) -> Result<KeyPair> {
-    files::create(&kit.path(name), || Ok(KeyPair::generate()?.serialize_pem()))?;
+    // Some clients of TLS 1.2 offer no other curve than P-256.
+    let generate = || Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem());
+    files::create(&kit.path(name), generate)?;
     KeyPair::from_pem(&kit.read(name)?).with_context(|| kit.path(name).display().to_string())
 }
 

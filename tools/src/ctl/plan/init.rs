@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+use super::folder::Folder;
 use crate::ctl::archive::orders::rehearse;
 use crate::ctl::client::{Server, command};
+use crate::ctl::loading;
 use crate::ctl::members::{Addresses, node_of};
 use crate::ctl::restore::cluster;
 use crate::ctl::status::Info;
@@ -24,6 +26,9 @@ pub fn run(server: &Server, out: &mut impl Write) -> Result<bool> {
             // The cluster exists, even if slow nodes do not serve yet.
             _ => out.flush()?,
         }
+    }
+    if let Some(work) = loading::unfinished_work(server).ok().flatten() {
+        bail!(loading::advice(&work));
     }
     let began = Instant::now();
     let mut has_reported = false;
@@ -47,6 +52,13 @@ pub fn run(server: &Server, out: &mut impl Write) -> Result<bool> {
         write!(out, "rehearsal   {} ", node.address())?;
         is_proven &= rehearse(&node, out)?;
         out.flush()?;
+    }
+    // The nodes' own keys say nothing about the kit, which a recovery would use.
+    if let Some(folder) = Folder::for_server(server)? {
+        for fault in folder.faults(server).into_iter().chain(folder.archive_fault()) {
+            writeln!(out, "kit         NOT PROVEN: {fault}")?;
+            is_proven = false;
+        }
     }
     Ok(is_proven)
 }

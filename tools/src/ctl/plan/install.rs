@@ -1,6 +1,8 @@
 //! `quoring-ctl install`: sets a machine up from its bundle, or gives a member new files.
 //!
-//! Invariant: nothing is deleted, and a member is never restarted or reconfigured.
+//! Invariant: nothing is deleted, and a member is never restarted. Only `apply` reconfigures one.
+
+mod outcome;
 
 use std::fs;
 use std::io::Write;
@@ -16,10 +18,15 @@ use toml::{Table, Value};
 
 use super::bundle::{Bundle, CERTIFICATE, Files, TLS_KEY};
 use super::certificates::Validity;
-use super::kit::{CREDENTIALS, DATA_KEY, Texts, config_of};
+use super::folder::encryption_by;
+use super::kit::{CREDENTIALS, DATA_KEY, Texts, config_of, read_as_server};
 use super::{files, store};
 use crate::ctl::client::{Server, command};
 use crate::ctl::status::Info;
+
+/// The lines of `--compare`.
+pub(super) const DIFFERS: &str = "differs: ";
+pub(super) const COMPARED: &str = "compared";
 
 const CONFIG: &str = "quoring.toml";
 const PACKAGE_CONFIG: &str = include_str!("../../../package/quoring.toml");
@@ -37,6 +44,12 @@ pub struct Options {
     prefix: Option<PathBuf>,
     #[arg(long, hide = true)]
     try_store: bool,
+    /// For `apply`: name the files and settings of a member that differ, and change nothing
+    #[arg(long, hide = true)]
+    compare: bool,
+    /// For `apply`: also write the plan's settings into a member's configuration file
+    #[arg(long, hide = true)]
+    reconfigure: bool,
 }
 
 struct Installation {
@@ -69,10 +82,16 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     let installation = Installation::new(bundle, options)?;
     let state = installation.check().and_then(|it| installation.check_store(it).map(|()| it));
     let state = state.map_err(|why| anyhow!("{why:#}. Nothing was changed"))?;
+    let is_for_apply = options.compare || options.reconfigure;
+    ensure!(state == State::Member || !is_for_apply, "this machine is not a member of the cluster");
+    if options.compare {
+        return installation.print_differences(out).map(|()| true);
+    }
     installation.write_files()?;
     match state {
+        State::Member if options.reconfigure => installation.reconfigure()?,
         State::Member => installation.report_update(out)?,
-        _ => installation.set_up(state, out)?,
+        _ => return installation.set_up(state, out),
     }
     Ok(true)
 }
@@ -129,6 +148,7 @@ impl Installation {
                  move that directory away. Otherwise correct the kit's plan.toml",
                 data.display()
             );
+            self.check_directory_key(data)?;
             return Ok(State::Member);
         }
         let data = &*self.config.dir;
@@ -168,6 +188,19 @@ impl Installation {
             path.display()
         );
         Ok(true)
+    }
+
+    /// The first line of the machine's key file may be a key that no rotation has put to use yet.
+    fn check_directory_key(&self, data: &Path) -> Result<()> {
+        let mut keys = tempfile::NamedTempFile::new_in(&self.directory)?;
+        keys.write_all(self.bundle.files.data_key.as_bytes())?;
+        let unlocked = storage::keys::unlock(data, &encryption_by(keys.path()));
+        unlocked.map(drop).map_err(|why| {
+            anyhow!(
+                "the node could not start with the bundle's keys: {why}. Keep the old key in the \
+                 kit until rotate-key is done"
+            )
+        })
     }
 
     /// A stale bundle must not undo a renewal.
@@ -229,19 +262,58 @@ impl Installation {
         Some(Path::new(&self.config.archive.location)).filter(|path| path.is_absolute())
     }
 
+    /// Values count as equal if the server reads them alike, as `6gb` and `6442450944`.
     fn differs(&self, name: &str) -> bool {
         let value = self.present.as_ref().and_then(|table| table.get(name));
-        let text = value.map(|it| it.as_str().map_or_else(|| it.to_string(), String::from));
-        text.as_ref() != self.settings.get(name)
+        let text = value.map(|value| match value {
+            Value::String(text) => text.clone(),
+            Value::Boolean(is_on) => if *is_on { "yes" } else { "no" }.into(),
+            other => other.to_string(),
+        });
+        let planned = self.settings.get(name);
+        let read = |text: &String| read_as_server(name, text);
+        text.as_ref() != planned
+            && text.as_ref().and_then(read).is_none_or(|it| Some(it) != planned.and_then(read))
+    }
+
+    fn differing_settings(&self) -> impl Iterator<Item = &String> {
+        self.settings.keys().filter(|name| self.differs(name))
+    }
+
+    fn files(&self) -> impl Iterator<Item = (&str, &String)> {
+        let Files { aws_credentials, certificate, tls_key, data_key } = &self.bundle.files;
+        let credentials = aws_credentials.as_ref().map(|text| (CREDENTIALS, text));
+        let others = [(DATA_KEY, data_key), (TLS_KEY, tls_key), (CERTIFICATE, certificate)];
+        others.into_iter().chain(credentials)
     }
 
     fn write_files(&self) -> Result<()> {
-        let Files { aws_credentials, certificate, tls_key, data_key } = &self.bundle.files;
         files::create_directory(&self.directory)?;
-        let credentials = aws_credentials.as_ref().map(|text| (CREDENTIALS, text));
-        let others = [(DATA_KEY, data_key), (TLS_KEY, tls_key), (CERTIFICATE, certificate)];
-        let mut all = others.into_iter().chain(credentials);
-        all.try_for_each(|(name, text)| files::supersede(&self.directory.join(name), text))
+        self.files().try_for_each(|(name, text)| files::supersede(&self.directory.join(name), text))
+    }
+
+    /// The last line shows that the list is whole. No value is printed.
+    fn print_differences(&self, out: &mut impl Write) -> Result<()> {
+        for (name, text) in self.files() {
+            if files::read(&self.directory.join(name)).ok().as_ref() != Some(text) {
+                writeln!(out, "{DIFFERS}{name}")?;
+            }
+        }
+        self.differing_settings().try_for_each(|name| writeln!(out, "{DIFFERS}{name}"))?;
+        Ok(writeln!(out, "{COMPARED}")?)
+    }
+
+    /// Keeps the settings that the plan does not name.
+    fn reconfigure(&self) -> Result<()> {
+        let mut table = self.present.clone().unwrap_or_default();
+        let changed = self
+            .differing_settings()
+            .map(|name| (name.clone(), self.settings[name].clone().into()));
+        table.extend(changed);
+        match Some(&table) == self.present.as_ref() {
+            true => Ok(()),
+            false => files::supersede(&self.directory.join(CONFIG), &toml::to_string(&table)?),
+        }
     }
 
     fn report_update(&self, out: &mut impl Write) -> Result<()> {
@@ -249,17 +321,17 @@ impl Installation {
         let host = &self.bundle.host;
         writeln!(out, "{host} has the bundle's certificate, valid until {until}, and its keys.")?;
         let path = self.directory.join(CONFIG);
-        for name in self.settings.keys().filter(|name| *name != "join" && self.differs(name)) {
+        for name in self.differing_settings().filter(|name| *name != "join") {
             writeln!(
                 out,
-                "note: {name} differs from the plan, and stays as in {}",
+                "note: {name} differs from the plan, and stays as in {} until quoring-ctl apply",
                 path.display()
             )?;
         }
         Ok(())
     }
 
-    fn set_up(&self, state: State, out: &mut impl Write) -> Result<()> {
+    fn set_up(&self, state: State, out: &mut impl Write) -> Result<bool> {
         if self.is_packaged {
             systemctl(&["stop", UNIT])?;
         }
@@ -276,7 +348,8 @@ impl Installation {
             .map(|name| format!("AWS_SHARED_CREDENTIALS_FILE={:?} ", self.directory.join(name)));
         if !self.is_packaged {
             let variable = variable.unwrap_or_default();
-            return Ok(writeln!(out, "Start the node with:\n{variable}quoring --config {path:?}")?);
+            writeln!(out, "Start the node with:\n{variable}quoring --config {path:?}")?;
+            return Ok(true);
         }
         let mut unit = format!("[Unit]\nRequiresMountsFor={:?}\n", self.config.dir);
         unit.extend(variable.map(|it| format!("[Service]\nEnvironment={it}\n")));
@@ -285,7 +358,17 @@ impl Installation {
         file.write_all(unit.as_bytes()).and_then(|()| file.sync_all())?;
         systemctl(&["daemon-reload"])?;
         systemctl(&["enable", "--now", UNIT])?;
-        Ok(writeln!(out, "{} runs. It joins its cluster, or waits for init.", self.bundle.host)?)
+        let host = &self.bundle.host;
+        match outcome::await_start(&self.config) {
+            Ok(state) => {
+                writeln!(out, "{host} runs. It joins its cluster, or waits for init.\n{state}")?
+            }
+            Err(why) => {
+                writeln!(out, "{host} is installed, but DOES NOT WORK: {why:#}")?;
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Gives the server a directory that is missing or empty.

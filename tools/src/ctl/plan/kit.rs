@@ -32,7 +32,15 @@ pub const CA_KEY: &str = "ca.key";
 /// The directory of the nodes' certificates and keys.
 pub const NODES: &str = "nodes";
 
-const SECRETS: [&str; 3] = [PASSWORD, TOKEN, DATA_KEY];
+pub const ON_CALL_PASSWORD: &str = "on-call-password";
+/// The archives of planned standbys, which share the data key.
+pub const STANDBYS: &str = "standbys";
+
+pub const SECRETS: [&str; 3] = [PASSWORD, TOKEN, DATA_KEY];
+
+/// The setting of a recovery that has not ended.
+pub const AWAITS_RESTORE: &str = "awaits-restore";
+pub const STANDBY_OF: &str = "standby-of";
 
 /// A new plan records these, so that a later release's defaults do not change it.
 const DEFAULTS: [(&str, &str); 5] = [
@@ -61,7 +69,22 @@ pub struct Plan {
     pub archive: String,
     /// Those of lost clusters, oldest first.
     pub earlier_archives: Vec<String>,
+    /// A recovery of this plan leaves the old cluster as it is.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drill: bool,
     pub settings: Texts,
+    /// By host: the settings that take the place of the common ones there.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_settings: BTreeMap<String, Texts>,
+}
+
+/// The file with a secret's next value, while `apply` gives that to the cluster.
+pub fn pending(secret: &str) -> String {
+    format!("{secret}.next")
+}
+
+pub fn new_secret() -> Result<String> {
+    Ok(hex(&random_bytes::<32>().map_err(Error::msg)?))
 }
 
 impl Kit {
@@ -99,8 +122,7 @@ impl Kit {
         files::create_directory(&self.path(NODES))?;
         // A copy may have lost its modes.
         std::fs::set_permissions(&self.0, Permissions::from_mode(0o700))?;
-        let random = || Ok(hex(&random_bytes::<32>().map_err(Error::msg)?));
-        SECRETS.iter().try_for_each(|name| files::create(&self.path(name), random))
+        SECRETS.iter().try_for_each(|name| files::create(&self.path(name), new_secret))
     }
 
     /// People edit these files for a rotation, and a node would not start with a wrong one.
@@ -148,7 +170,20 @@ impl Plan {
             self.is_in_s3() || self.archive.starts_with('/'),
             "--archive must be s3://BUCKET/PREFIX, or an absolute path"
         );
-        for name in self.settings.keys() {
+        for (host, settings) in &self.host_settings {
+            ensure!(
+                self.hosts.contains(host),
+                "{host} has settings, and is not a host of the plan"
+            );
+            let is_shared = |name: &&String| {
+                settings::find_cluster_row(name).is_some()
+                    || DEFAULTS[..3].iter().any(|it| it.0 == *name)
+            };
+            if let Some(name) = settings.keys().find(is_shared) {
+                bail!("{name} must be the same on all hosts");
+            }
+        }
+        for name in self.settings.keys().chain(self.host_settings.values().flat_map(Texts::keys)) {
             ensure!(!bundle::RESERVED.contains(&&**name), "the plan decides the setting {name}");
             if !settings::is_known(name) {
                 let similar = nearest(name, settings::rows().map(|row| row.name));
@@ -156,6 +191,7 @@ impl Plan {
                 bail!("unknown setting '{name}'{}", advice.unwrap_or_default());
             }
         }
+        self.host_settings.values().try_for_each(|settings| config_of(settings).map(drop))?;
         let config = self.config()?;
         ensure!(config.durability == Durability::Sync, "a cluster needs durability sync");
         ensure!(
@@ -182,7 +218,7 @@ impl Plan {
         self.hosts.iter().map(address).collect()
     }
 
-    fn is_in_s3(&self) -> bool {
+    pub fn is_in_s3(&self) -> bool {
         self.archive.starts_with("s3://")
     }
 }
@@ -193,4 +229,12 @@ pub fn config_of(values: &Texts) -> Result<Config> {
     let values = values.iter().map(|(name, value)| (name.clone(), value.clone().into_bytes()));
     settings::take_all(&mut config, values.collect()).map_err(Error::msg)?;
     Ok(config)
+}
+
+/// A value as CONFIG GET shows it. `None` if it is invalid, or if the server does not show it
+/// alone.
+pub fn read_as_server(name: &str, value: &str) -> Option<String> {
+    let config = config_of(&[(name.into(), value.into())].into()).ok()?;
+    let is_hidden = bundle::RESERVED.contains(&name);
+    settings::find(name).filter(|_| !is_hidden).map(|setting| setting.shared_value(&config))
 }

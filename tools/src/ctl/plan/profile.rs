@@ -2,24 +2,45 @@
 //!
 //! The tool runs itself again with their environment variables. So a flag overrides the profile,
 //! and no secret appears among the arguments.
+//!
+//! Invariant: the profile never silently replaces a variable of the caller's environment.
 
+use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use base::machine::tls::TlsSettings;
+use base::refusal::RefusalKind;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use runtime::tls::client::Connector;
 use serde::{Deserialize, Serialize};
 
 use super::files;
+use super::folder::{Folder, ON_CALL, PROFILE};
 use super::kit::{self, Kit, Plan, Texts};
 use crate::ctl::client::{Link, Server};
+use crate::ctl::members::node_of;
+use crate::ctl::parallel;
+use crate::ctl::status::Info;
 
-/// Set for the second run.
+/// For the second run: the path of the profile.
 const APPLIED: &str = "QUORING_PROFILE_APPLIED";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// These would take the place of the kit's access to S3.
+const AWS_OVERRIDES: [&str; 7] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_ROLE_ARN",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+];
 
 /// The settings that are also flags of the tool.
 const STORE_SETTINGS: [&str; 8] = [
@@ -56,6 +77,18 @@ pub enum Scope {
     Address,
 }
 
+/// How useful a node is for a command, in ascending order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    Unreachable,
+    /// It is frozen, was removed, or refuses this probe.
+    Listens,
+    Waits,
+    Member,
+    Ready,
+    Leader,
+}
+
 impl Scope {
     /// By the command's `--at`.
     pub fn of(matches: &ArgMatches) -> Scope {
@@ -68,37 +101,83 @@ impl Scope {
     }
 }
 
+/// The path of the profile that this process runs with.
+pub(super) fn applied() -> Option<PathBuf> {
+    std::env::var_os(APPLIED).map(PathBuf::from)
+}
+
+pub(in crate::ctl) fn is_applied() -> bool {
+    applied().is_some()
+}
+
+/// The archive of a command that names none: the plan's own, or for a recovery the lost cluster's.
+pub fn default_archive(profile: &Path, is_recovery: bool) -> Option<String> {
+    let mut plan = Folder::beside(profile).ok()??.plan;
+    if is_recovery { plan.earlier_archives.pop() } else { Some(plan.archive) }
+}
+
 /// Returns only in the second run, or with an error.
 pub fn apply(path: &Path, scope: Scope) -> Result<()> {
-    if std::env::var_os(APPLIED).is_some() {
+    if is_applied() {
         return Ok(());
     }
-    let profile: Profile = files::read_toml(path)?;
-    let locate = |file: &Option<PathBuf>| file.as_ref().map(|file| path.with_file_name(file));
+    let profile = Profile::load(path)?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(std::env::args_os().skip(1)).env(APPLIED, "1");
-    for (name, value) in &profile.store {
-        ensure!(STORE_SETTINGS.contains(&&**name), "{}: unknown setting {name}", path.display());
-        command.env(format!("QUORING_{}", name.to_uppercase().replace('-', "_")), value);
+    command.args(std::env::args_os().skip(1)).env(APPLIED, path);
+    for (name, value) in profile.variables(scope) {
+        ensure!(
+            variable(&name).is_none_or(|own| is_same(&own, &value)),
+            "{name} is set, and differs from the profile's value. Unset it or QUORING_PROFILE, or \
+             give the value as a flag"
+        );
+        command.env(name, value);
     }
-    if let Some(file) = locate(&profile.encryption_key_file) {
-        command.env("QUORING_ENCRYPTION_KEY", format!("file:{}", file.display()));
-    }
-    if let Some(file) = locate(&profile.aws_credentials_file) {
+    if let Some(file) = &profile.aws_credentials_file {
+        let ignored = Vec::from_iter(AWS_OVERRIDES.into_iter().filter(|it| variable(it).is_some()));
+        if !ignored.is_empty() {
+            eprintln!("note: using the profile's access to S3, not {}", ignored.join(", "));
+        }
+        AWS_OVERRIDES.iter().for_each(|name| _ = command.env_remove(name));
         command.env("AWS_SHARED_CREDENTIALS_FILE", file).env("AWS_PROFILE", "default");
         command.env("AWS_CONFIG_FILE", "/dev/null");
     }
+    let login = profile.login()?;
     if scope >= Scope::Login {
-        if let Some(file) = locate(&profile.password_file) {
-            command.env("QUORING_PASSWORD", files::read(&file)?).env_remove("QUORING_USER");
+        let own = variable("QUORING_PASSWORD")
+            .filter(|it| profile.password().ok().flatten().as_ref() != Some(it));
+        if own.is_some() {
+            eprintln!("note: logging in with QUORING_PASSWORD, not with the profile's password");
         }
-        command.envs(profile.user.iter().map(|user| ("QUORING_USER", user)));
-        command.envs(locate(&profile.cacert).map(|file| ("QUORING_CACERT", file)));
+        command.envs(login.user.iter().map(|user| ("QUORING_USER", user)));
+        command.envs(login.password.iter().map(|password| ("QUORING_PASSWORD", password)));
     }
-    if scope == Scope::Address {
-        command.env("QUORING_AT", profile.choose_node()?);
+    // An incomplete kit matters only to the commands that use it.
+    let folder = Folder::beside(path).ok().flatten();
+    if folder.as_ref().is_some_and(|it| it.plan.drill) {
+        command.env("QUORING_DRILL", "yes");
+    }
+    if scope != Scope::Login {
+        let (node, standing) = profile.choose_node(&login, scope)?;
+        if scope == Scope::Address {
+            command.env("QUORING_AT", node.address());
+        }
+        let folder = folder.filter(|_| standing >= Standing::Member);
+        for fault in folder.iter().flat_map(|folder| folder.recovery_faults(&node)) {
+            eprintln!("warning: {fault}");
+        }
     }
     Err(command.exec()).context("cannot apply the profile")
+}
+
+/// An empty variable counts as unset.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Whether two values are equal, or name files with the same content.
+fn is_same(own: &str, planned: &OsString) -> bool {
+    let read = |value: &str| files::read(Path::new(value.trim_start_matches("file:"))).ok();
+    own == planned || read(own).is_some_and(|text| planned.to_str().and_then(read) == Some(text))
 }
 
 impl Profile {
@@ -117,17 +196,140 @@ impl Profile {
         })
     }
 
-    /// The first that takes a connection. If none does, the command may still work offline.
-    fn choose_node(&self) -> Result<&str> {
-        let first = self.nodes.first().context("the profile has no nodes")?;
-        let plain = Server { host: String::new(), port: 0, user: None, password: None, tls: None };
-        let listens = |node: &&String| {
-            plain.at(node).is_some_and(|server| Link::connect(&server, CONNECT_TIMEOUT).is_ok())
-        };
-        let node = self.nodes.iter().find(listens).unwrap_or(first);
-        if node != first {
-            eprintln!("note: {first} is unreachable; using {node}");
+    /// Keeps a user that the operator has put into an earlier profile.
+    pub fn with_login_of(self, earlier: Option<Profile>) -> Profile {
+        match earlier {
+            Some(Profile { user: user @ Some(_), password_file, .. }) => {
+                Profile { user, password_file, ..self }
+            }
+            _ => self,
         }
-        Ok(node)
+    }
+
+    /// Fills a directory with a profile that has none of the kit's other secrets.
+    pub fn write_for_on_call(kit: &Kit, plan: &Plan, directory: &Path) -> Result<()> {
+        let profile = Profile {
+            user: Some(ON_CALL.into()),
+            password_file: Some(kit::PASSWORD.into()),
+            cacert: Some(kit::CA_CERTIFICATE.into()),
+            encryption_key_file: None,
+            aws_credentials_file: None,
+            store: Texts::new(),
+            ..Profile::of(kit, plan)?
+        };
+        files::create_directory(directory)?;
+        files::replace(&directory.join(kit::PASSWORD), &kit.read(kit::ON_CALL_PASSWORD)?)?;
+        files::replace(&directory.join(kit::CA_CERTIFICATE), &kit.read(kit::CA_CERTIFICATE)?)?;
+        files::replace(&directory.join(PROFILE), &toml::to_string(&profile)?)
+    }
+
+    /// Reads a profile, and resolves its relative paths.
+    pub fn load(path: &Path) -> Result<Profile> {
+        let profile: Profile = files::read_toml(path)?;
+        for name in profile.store.keys() {
+            ensure!(
+                STORE_SETTINGS.contains(&&**name),
+                "{}: unknown setting {name}",
+                path.display()
+            );
+        }
+        Ok(profile.beside(path))
+    }
+
+    /// Resolves the relative paths of a profile that is stored at `path`.
+    pub fn beside(self, path: &Path) -> Profile {
+        let locate = |file: Option<PathBuf>| file.map(|file| path.with_file_name(file));
+        Profile {
+            password_file: locate(self.password_file),
+            cacert: locate(self.cacert),
+            encryption_key_file: locate(self.encryption_key_file),
+            aws_credentials_file: locate(self.aws_credentials_file),
+            ..self
+        }
+    }
+
+    /// A server without an address. A login in the environment comes before the profile's.
+    pub fn login(&self) -> Result<Server> {
+        let (user, password) = match (variable("QUORING_USER"), variable("QUORING_PASSWORD")) {
+            (user, password @ Some(_)) => (user.or_else(|| self.user.clone()), password),
+            (user, None) => {
+                let planned = self.user.as_deref().unwrap_or("default");
+                ensure!(
+                    user.as_deref().is_none_or(|user| user == planned)
+                        || self.password_file.is_none(),
+                    "QUORING_USER is set, and the profile has the password of {planned}. Set \
+                     QUORING_PASSWORD too, or unset QUORING_USER"
+                );
+                (user.or_else(|| self.user.clone()), self.password()?)
+            }
+        };
+        let connect = |file: &PathBuf| {
+            let settings =
+                TlsSettings { ca_file: file.display().to_string(), ..Default::default() };
+            Connector::new(&settings, None, false)
+        };
+        let tls = self.cacert.as_ref().map(connect).transpose()?;
+        Ok(Server { host: String::new(), port: 0, user, password, tls })
+    }
+
+    fn password(&self) -> Result<Option<String>> {
+        self.password_file.as_deref().map(files::read).transpose()
+    }
+
+    /// The variables that must not contradict the caller's.
+    fn variables(&self, scope: Scope) -> Vec<(String, OsString)> {
+        let name_of =
+            |setting: &str| format!("QUORING_{}", setting.to_uppercase().replace('-', "_"));
+        let mut all =
+            Vec::from_iter(self.store.iter().map(|(name, it)| (name_of(name), it.into())));
+        let key = self.encryption_key_file.iter().map(|file| format!("file:{}", file.display()));
+        all.extend(key.map(|source| (name_of("encryption-key"), source.into())));
+        let cacert = self.cacert.iter().filter(|_| scope >= Scope::Login);
+        all.extend(cacert.map(|file| (name_of("cacert"), file.into())));
+        all
+    }
+
+    /// The leader, or else the most useful node. If none answers, the command may work offline.
+    fn choose_node(&self, login: &Server, scope: Scope) -> Result<(Server, Standing)> {
+        let own = variable("QUORING_AT").filter(|_| scope == Scope::Address);
+        ensure!(
+            own.iter().all(|own| self.nodes.contains(own)),
+            "QUORING_AT is set, and is not one of the profile's nodes. Unset it or QUORING_PROFILE"
+        );
+        let nodes = self.nodes.iter().filter(|node| own.iter().all(|own| own == *node));
+        let nodes =
+            nodes.map(|node| login.at(node).with_context(|| format!("invalid node {node}")));
+        let nodes = nodes.collect::<Result<Vec<_>>>()?;
+        let standings = Vec::from_iter(parallel::map(nodes.iter(), nodes.len(), standing));
+        let best = (0..nodes.len()).rev().max_by_key(|at| standings[*at]);
+        let best = best.context("the profile has no nodes")?;
+        if scope == Scope::Address && best > 0 && standings[0] == Standing::Unreachable {
+            eprintln!(
+                "note: {} is unreachable; using {}",
+                nodes[0].address(),
+                nodes[best].address()
+            );
+        }
+        Ok((nodes[best].clone(), standings[best]))
+    }
+}
+
+fn standing(server: &Server) -> Standing {
+    let ask = || {
+        Link::open_within(server, CONNECT_TIMEOUT)?.ask(&["INFO", "server", "replication"])?.text()
+    };
+    let Ok(info) = ask().map(|text| Info::parse(&text)) else {
+        let plain = Server { tls: None, ..server.clone() };
+        return Link::connect(&plain, CONNECT_TIMEOUT)
+            .map_or(Standing::Unreachable, |_| Standing::Listens);
+    };
+    let obstacle =
+        info.text("quoring_waits_for").ok().filter(|it| !RefusalKind::Incomplete.is_in(it));
+    match obstacle {
+        Some(why) if RefusalKind::Removed.is_in(why) => Standing::Listens,
+        Some(_) if info.text("master_replid").is_err() => Standing::Waits,
+        Some(_) => Standing::Member,
+        None if info.number("quoring_leader").ok() == Some(node_of(&info)) => Standing::Leader,
+        None => Standing::Ready,
     }
 }

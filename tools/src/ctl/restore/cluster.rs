@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use archive::standby::role::TIERING_RECORD;
-use base::acl::password::Passwords;
+use base::acl::password::{Hash, Passwords};
 use base::acl::record::Record;
 use base::acl::user::sets_passwords;
 use base::config::settings::PASSWORD;
@@ -14,8 +14,10 @@ use base::refusal::RefusalKind;
 use engine::system::{Records, Section};
 
 use crate::ctl::access::is_open;
-use crate::ctl::client::{Link, Server, command, escape_controls};
+use crate::ctl::client::{Link, Server, command, escape_controls, refusal_of};
 use crate::ctl::nodes;
+use crate::ctl::operator::require_consent;
+use crate::ctl::plan::folder::Folder;
 use crate::ctl::status::Info;
 
 /// Nodes that have just started need a moment to find each other.
@@ -28,27 +30,78 @@ pub fn awaits_init(server: &Server) -> Result<bool> {
     Ok(RefusalKind::AwaitsCluster.is_in(&command(server, &["INFO", "server"])?))
 }
 
-/// The nodes refuse this if they find an existing cluster.
+/// The nodes refuse this if they find an existing cluster, or an archive with data.
 pub fn form(server: &Server, out: &mut impl Write) -> Result<()> {
+    form_by(server, &["NODES", "INIT"], out)
+}
+
+/// Forms a cluster that serves no application until its restore ends.
+pub fn form_for_restore(server: &Server, out: &mut impl Write) -> Result<()> {
+    form_by(server, &["NODES", "INIT", "RESTORE"], out)
+}
+
+fn form_by(server: &Server, mut order: &[&str], out: &mut impl Write) -> Result<()> {
     let (began, mut has_reported) = (Instant::now(), false);
     while awaits_init(server)? {
-        match nodes::init(server, &mut std::io::sink()) {
-            Ok(_) => return Ok(writeln!(out, "cluster     formed")?),
-            Err(error) if began.elapsed() > FORM_WAIT => return Err(error),
-            Err(why) if !std::mem::replace(&mut has_reported, true) => {
-                writeln!(out, "cluster     waiting: {why:#}")?;
-                out.flush()?;
-            }
-            Err(_) => std::thread::sleep(Duration::from_millis(200)),
+        let Err(why) = command(server, order) else {
+            nodes::await_formed(server)?;
+            return Ok(writeln!(out, "cluster     formed")?);
+        };
+        let cause = refusal_of(&why).unwrap_or_default();
+        let is_final = [RefusalKind::ArchiveInUse, RefusalKind::AwaitsRestore];
+        if cause.starts_with("LOADING") && order.len() > 2 {
+            // An older node answers the longer form as it answers any other command.
+            order = &order[..2];
+        } else if began.elapsed() > FORM_WAIT || is_final.iter().any(|kind| kind.is_in(cause)) {
+            return Err(why);
+        } else if !RefusalKind::Busy.is_in(cause) && !std::mem::replace(&mut has_reported, true) {
+            writeln!(out, "cluster     waiting: {why:#}")?;
+            out.flush()?;
         }
+        std::thread::sleep(Duration::from_millis(100));
     }
     bail!("the node has entered a cluster meanwhile, and nothing was restored. Repeat this command")
 }
 
+pub fn archived_settings(records: &Records) -> Result<ClusterSettings> {
+    let record = records.get(Section::Settings, RECORD).map(|it| serde_json::from_slice(it));
+    Ok(record.transpose()?.unwrap_or_default())
+}
+
+/// The new nodes keep their own password, which an outdated kit or file may have given them.
+pub fn check_password(
+    records: &Records,
+    server: &Server,
+    has_yes_flag: bool,
+    out: &mut impl Write,
+) -> Result<()> {
+    let settings = archived_settings(records)?;
+    let Some(archived) = settings.value(PASSWORD).filter(|hash| !hash.is_empty()) else {
+        return Ok(());
+    };
+    let folder = Folder::of_profile()?;
+    let password = match &folder {
+        Some(folder) => Some(folder.password()?),
+        None => server
+            .password
+            .clone()
+            .filter(|_| server.user.as_deref().is_none_or(|it| it == "default")),
+    };
+    if password.is_none_or(|it| Hash::of(it.as_bytes()).to_string() == archived) {
+        return Ok(());
+    }
+    let harm =
+        "the new nodes have another password than the old cluster had, perhaps a revoked one";
+    if folder.is_some() {
+        let remedy = "Put the current one into kit/password, and repeat plan and install";
+        require_consent(has_yes_flag, &format!("{harm}. {remedy}"))?;
+    }
+    Ok(writeln!(out, "WARNING     {harm}")?)
+}
+
 pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
     let mut link = Link::open(server)?;
-    let record = records.get(Section::Settings, RECORD).map(|it| serde_json::from_slice(it));
-    let settings: ClusterSettings = record.transpose()?.unwrap_or_default();
+    let settings = archived_settings(records)?;
     // Tiering goes with the data even if only the old nodes' files named it.
     let had_tiering =
         settings.has_tiering() || records.get(Section::Settings, TIERING_RECORD).is_some();

@@ -1,0 +1,194 @@
+//! Plays the worst days, beside an application that never stops reconnecting.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use harness::cases::converse;
+use harness::client::encode;
+use harness::ports::Port;
+use harness::site::Site;
+use harness::{Client, Server, encryption};
+use server::runtime::tls::client::Connector;
+
+use super::plan::{PROFILE, await_output, connector, formed, log_in, plan, restart, secret, start};
+
+const KEY_COUNT: usize = 2_000;
+/// The counter in the archive.
+const ORDERS: u64 = 9_504;
+
+/// Logs in at each address in turn, reads the number of keys, and increments the counter.
+struct Application {
+    should_stop: Arc<AtomicBool>,
+    /// The numbers of increments, and of replies that refused one with LOADING.
+    counts: Arc<[AtomicU64; 2]>,
+    thread: JoinHandle<()>,
+}
+
+impl Application {
+    fn start(addresses: Vec<SocketAddr>, tls: Option<Connector>, login: String) -> Application {
+        let (should_stop, counts) =
+            (Arc::<AtomicBool>::default(), Arc::<[AtomicU64; 2]>::default());
+        let (stop_flag, shared) = (should_stop.clone(), counts.clone());
+        let thread = std::thread::spawn(move || {
+            let mut last = ORDERS;
+            for address in addresses.iter().cycle().take_while(|_| !stop_flag.load(Relaxed)) {
+                std::thread::sleep(Duration::from_millis(2));
+                let Ok(mut client) = Client::connect_with(*address, tls.as_ref()) else { continue };
+                let mut run =
+                    |command: &str| client.run(command).map_or(String::new(), |it| it.flat());
+                let [_, size, orders] = [&login, "DBSIZE", "INCR orders"].map(&mut run);
+                assert!(
+                    size.parse().ok().is_none_or(|size: usize| size == KEY_COUNT + 1),
+                    "{size} keys"
+                );
+                if let Ok(orders) = orders.parse() {
+                    assert!(orders > last, "the counter went from {last} to {orders}");
+                    last = orders;
+                    shared[0].fetch_add(1, Relaxed);
+                }
+                shared[1].fetch_add(orders.starts_with("LOADING Redis").into(), Relaxed);
+            }
+        });
+        Application { should_stop, counts, thread }
+    }
+
+    #[track_caller]
+    fn await_more(&self, is_served: bool) {
+        let (count, began) = (&self.counts[usize::from(!is_served)], Instant::now());
+        let goal = count.load(Relaxed) + 12;
+        while count.load(Relaxed) < goal {
+            assert!(began.elapsed().as_secs() < 60 && !self.thread.is_finished());
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    fn stop(self) {
+        self.should_stop.store(true, Relaxed);
+        self.thread.join().unwrap();
+    }
+}
+
+fn fill(client: &mut Client) {
+    let value = "v".repeat(4_000);
+    let sets = (0..KEY_COUNT).flat_map(|key| encode(&["SET", &key.to_string(), &value]));
+    client.send_raw(&Vec::from_iter(sets)).unwrap();
+    (0..KEY_COUNT).for_each(|_| assert_eq!(client.read().unwrap().flat(), "OK"));
+    converse(client, &format!("SET orders {ORDERS} => OK"));
+}
+
+#[test]
+fn planned_cluster_never_serves_a_wrong_database_on_its_worst_day() {
+    let _own_key = encryption::exempt("the plan has its own key");
+    let site = Site::new().unwrap();
+    let (ports, old_nodes) = formed(&site, "");
+    let mut client = log_in(&site, &old_nodes[0]);
+    fill(&mut client);
+    converse(&mut client, "CONFIG SET requirepass current => OK");
+    let revoked = secret(&site, "password");
+    fs::write(site.path("plan/kit/password"), "current").unwrap();
+    site.ctl(&format!("{PROFILE} archive mark last"), true);
+
+    // All volumes are lost, and the nodes start again.
+    drop(old_nodes);
+    let addresses = (1..=6).map(|node| SocketAddr::from(([127, 0, 0, node], ports[0].number)));
+    let application =
+        Application::start(addresses.collect(), Some(connector(&site)), "AUTH current".into());
+    plan(&site, "--set cores=2", true);
+    let volume = |node: u8, name: &str| site.path(&format!("{node}/{name}"));
+    (1..=3).for_each(|node| fs::rename(volume(node, "data"), volume(node, "lost")).unwrap());
+    let empty_nodes = [1, 2, 3].map(|node| start(&site, node));
+    await_output(&site, "status", "restore");
+    assert!(site.ctl(&format!("{PROFILE} init"), false).contains("--latest --cluster"));
+
+    // The copy of the kit predates the change of the password.
+    fs::write(site.path("plan/kit/password"), &revoked).unwrap();
+    let hosts = "127.0.0.4 127.0.0.5 127.0.0.6";
+    plan(&site, &format!("{hosts} --recover --archive @second --set maxmemory=4mb --yes"), true);
+    drop(empty_nodes);
+    let restore = format!("{PROFILE} restore --latest --cluster --fence");
+    let stale_nodes = [4, 5, 6].map(|node| start(&site, node));
+    assert!(site.ctl(&restore, false).contains("another password"));
+    assert!(site.ctl(&format!("{PROFILE} init"), false).contains("awaits a restore"));
+    assert!(!site.path("first/seal").exists());
+    drop(stale_nodes);
+    fs::write(site.path("plan/kit/password"), "current").unwrap();
+    plan(&site, "--set cores=2", true);
+
+    // The restore stops halfway, and all nodes restart.
+    let nodes = [4, 5, 6].map(|node| start(&site, node));
+    assert!(site.ctl(&format!("{restore} --yes"), false).contains("OOM"));
+    application.await_more(false);
+    drop(nodes);
+    let nodes = [4, 5, 6].map(|node| restart(&site, node));
+    let status = await_output(&site, "status", "tolerates the loss of 1 node");
+    assert!(status.contains("The database is incomplete"), "{status}");
+    site.ctl(&format!("{PROFILE} ready"), false);
+    assert!(site.ctl(&format!("{PROFILE} export @partial.rdb"), false).contains("LOADING"));
+    application.await_more(false);
+    converse(&mut log_in(&site, &nodes[0]), "CONFIG SET maxmemory 0 => OK");
+    assert!(site.ctl(&restore, true).contains("same moment"));
+    application.await_more(true);
+
+    // The old cluster returns.
+    for node in 1..=3 {
+        fs::remove_dir_all(volume(node, "data")).unwrap();
+        fs::rename(volume(node, "lost"), volume(node, "data")).unwrap();
+    }
+    let mut old_nodes = [1, 2, 3].map(|node| restart(&site, node));
+    old_nodes.iter_mut().for_each(|node| node.await_ready().unwrap());
+    log_in(&site, &old_nodes[0]).await_reply("INCR orders", "READONLY You can't write").unwrap();
+    application.await_more(true);
+    application.stop();
+    assert!(!secret(&site, "plan.toml").contains("awaits-restore"));
+}
+
+/// No node has the setting `awaits-restore`, and only one hears of the restore from the tool.
+#[test]
+fn cluster_that_a_restore_forms_is_closed_from_its_first_moment() {
+    let site = Site::new().unwrap();
+    let source = site.start("source", "--archive @first").unwrap();
+    fill(&mut source.client().unwrap());
+    site.run(&source, "archive mark @first last", true);
+    let ports = Port::reserve_row(3).unwrap();
+    let peers = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{}", port.number)));
+    let start = |(node, port): (u8, &Port)| {
+        let flags = format!(
+            "--cores 2 --cluster-token secret-token --join {} --peer-port {}",
+            peers.join(","),
+            port.number
+        );
+        Server::start_waiting(&site.path(&node.to_string()), &Vec::from_iter(flags.split(' ')))
+            .unwrap()
+    };
+    let nodes = Vec::from_iter((1..).zip(&ports).map(start));
+    let application =
+        Application::start(nodes.iter().map(Server::address).collect(), None, "PING".into());
+    site.run(&nodes[1], "restore @first --latest --cluster --drill", true);
+    application.await_more(true);
+    application.stop();
+    assert!(!site.path("first/seal").exists());
+}
+
+#[test]
+fn restore_leaves_a_cluster_that_still_writes_unsealed() {
+    let site = Site::new().unwrap();
+    let source = site.start("source", "--archive @first").unwrap();
+    fill(&mut source.client().unwrap());
+    site.run(&source, "archive mark @first last", true);
+    let application = Application::start(vec![source.address()], None, "PING".into());
+    let clone = site.start("clone", "").unwrap();
+    assert!(
+        site.run(&clone, "restore @first --latest --cluster", true).contains("counts as a drill")
+    );
+    application.await_more(true);
+    application.stop();
+    assert!(!site.path("first/seal").exists());
+
+    drop(source);
+    let refusal = site.refuses("emptied", "--archive @first").unwrap();
+    assert!(refusal.contains("holds a database"), "{refusal}");
+}

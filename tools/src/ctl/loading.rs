@@ -1,0 +1,147 @@
+//! Keeps applications out of a new database while a restore or a copy fills it (ADR 109).
+//!
+//! Invariant: a database that holds part of the data is opened only by the work that completes it,
+//! or by an operator's LOADING END.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Result, bail};
+use base::loading::{AWAITED_RESTORE, LOADER_NAME};
+
+use super::client::{Server, command, refusal_of};
+use super::failover::Failover;
+use super::import::has_keys;
+use super::status::Info;
+
+/// The server's limit for the name of the work.
+const WORK_BYTES_MAX: usize = 1024;
+
+/// The replies of an older server, an older cluster version, and a user without the right.
+const UNAVAILABLE: [&str; 3] = ["ERR unknown command", "ERR LOADING needs version", "NOPERM"];
+
+/// A process runs one command, and that command opens connections in many places.
+static IS_LOADER: AtomicBool = AtomicBool::new(false);
+
+/// The databases that a work closes. It always continues its own earlier attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Closes {
+    /// It adds to whatever is there, perhaps beside applications.
+    NoOpenDatabase,
+    EmptyDatabase,
+    /// It deletes the keys first.
+    AnyDatabase,
+}
+
+/// The state of the target, as one run of a command has found or made it.
+#[derive(Default)]
+pub struct Loading {
+    is_closed: bool,
+    was_open: bool,
+}
+
+/// Lets the later connections of this process use an incomplete database.
+pub fn act_as_loader() {
+    IS_LOADER.store(true, Ordering::Relaxed);
+}
+
+/// The command that follows the login of a loader. Every user may send it.
+pub fn greeting() -> Option<[&'static str; 4]> {
+    IS_LOADER.load(Ordering::Relaxed).then_some(["HELLO", "2", "SETNAME", LOADER_NAME])
+}
+
+/// The work that keeps a database closed.
+pub fn unfinished_work(server: &Server) -> Result<Option<String>> {
+    let info = Info::parse(&command(server, &["INFO", "server"])?);
+    Ok(info.unfinished_work().map(String::from))
+}
+
+/// The name that the server stores for a work. A long name keeps its end.
+pub fn work_name(work: &str) -> String {
+    let escape = |it: char| match it {
+        ' '..='~' => it.to_string(),
+        _ => it.escape_default().to_string(),
+    };
+    let name: String = work.chars().map(escape).collect();
+    name[name.len().saturating_sub(WORK_BYTES_MAX)..].into()
+}
+
+pub fn advice(work: &str) -> String {
+    match work {
+        AWAITED_RESTORE => "the database awaits a restore, and applications get LOADING. Run \
+                            quoring-ctl restore, or send LOADING END to open the database empty"
+            .into(),
+        _ => format!(
+            "the database is incomplete, and applications get LOADING: {work}. If that command has \
+             stopped, repeat it. LOADING END opens the database with the data that it has"
+        ),
+    }
+}
+
+impl Loading {
+    /// Call before the first write.
+    pub fn begin(target: &mut Failover, work: &str, closes: Closes) -> Result<Loading> {
+        let (work, earlier) = (work_name(work), target.retry(unfinished_work)?);
+        let was_open = earlier.is_none();
+        if earlier.as_ref() == Some(&work) {
+            return Ok(Loading { is_closed: true, was_open });
+        } else if was_open && closes == Closes::NoOpenDatabase {
+            return Ok(Loading::default());
+        } else if closes != Closes::AnyDatabase && target.retry(has_keys)? {
+            return match earlier {
+                Some(other) => bail!(advice(&other)),
+                None => Ok(Loading::default()),
+            };
+        }
+        let close = |server: &Server| match command(server, &["LOADING", "BEGIN", &work]) {
+            Err(error) if was_open && is_unavailable(&error) => Ok(Some(error)),
+            outcome => outcome.map(|_| None),
+        };
+        if let Some(error) = target.retry(close)? {
+            let cause = refusal_of(&error).unwrap_or_default();
+            eprintln!("warning: applications can use the database before it is complete: {cause}");
+            return Ok(Loading::default());
+        }
+        let loading = Loading { is_closed: true, was_open };
+        if was_open && closes == Closes::EmptyDatabase && target.retry(has_keys)? {
+            loading.end(target)?;
+            bail!("a client has just written to the empty database. Nothing was sent");
+        }
+        Ok(loading)
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Opens the database. Call once all data has arrived.
+    pub fn end(self, target: &mut Failover) -> Result<()> {
+        match self.is_closed {
+            true => target.retry(|server| command(server, &["LOADING", "END"]).map(drop)),
+            false => Ok(()),
+        }
+    }
+
+    /// After a failure: opens the database only if this run has closed it, and has left it empty.
+    pub fn abandon(self, server: &Server) {
+        let is_untouched = || self.was_open && has_keys(server).is_ok_and(|has_keys| !has_keys);
+        if self.is_closed && !(is_untouched() && command(server, &["LOADING", "END"]).is_ok()) {
+            eprintln!(
+                "Applications get LOADING until this command is repeated and succeeds. To open \
+                 the database with the data that it has, send LOADING END."
+            );
+        }
+    }
+
+    /// Ends or abandons the work, according to its outcome.
+    pub fn conclude<T>(self, target: &mut Failover, outcome: Result<T>) -> Result<T> {
+        match outcome {
+            Ok(_) => self.end(target)?,
+            Err(_) => self.abandon(target.server()),
+        }
+        outcome
+    }
+}
+
+fn is_unavailable(error: &anyhow::Error) -> bool {
+    refusal_of(error).is_some_and(|text| UNAVAILABLE.iter().any(|start| text.starts_with(start)))
+}
