@@ -84,8 +84,8 @@ fn settings_change_one_node_at_a_time_and_an_interrupted_run_resumes() {
 
     let (mut nodes, flags) = (Vec::from(nodes), "--set 127.0.0.2/zone=b --set cores=1 --yes");
     let mut restarted = supervise(&site, &mut nodes, flags, 1);
-    await_output(&site, "status", "tolerates the loss of 1 node");
-    restarted.extend(supervise(&site, &mut nodes, "--yes", usize::MAX));
+    assert!(await_output(&site, "status", "loss of 1 node").contains("apply is unfinished"));
+    restarted.extend(supervise(&site, &mut nodes, "", usize::MAX));
     restarted.sort_unstable();
     assert_eq!(restarted, [1, 2, 3]);
     converse(&mut log_in(&site, &nodes[1]), "CONFIG GET zone => zone b; GET k => v");

@@ -129,7 +129,9 @@ fn planned_cluster_never_serves_a_wrong_database_on_its_worst_day() {
     site.ctl(&format!("{PROFILE} ready"), false);
     assert!(site.ctl(&format!("{PROFILE} export @partial.rdb"), false).contains("LOADING"));
     application.await_more(false);
-    converse(&mut log_in(&site, &nodes[0]), "CONFIG SET maxmemory 0 => OK");
+    let mut client = log_in(&site, &nodes[0]);
+    assert!(client.run("AUTH later password").unwrap().flat().starts_with("LOADING"));
+    converse(&mut client, "CONFIG SET maxmemory 0 => OK");
     assert!(site.ctl(&restore, true).contains("same moment"));
     application.await_more(true);
 
@@ -191,4 +193,59 @@ fn restore_leaves_a_cluster_that_still_writes_unsealed() {
     drop(source);
     let refusal = site.refuses("emptied", "--archive @first").unwrap();
     assert!(refusal.contains("holds a database"), "{refusal}");
+}
+
+#[test]
+fn second_recovery_from_one_archive_names_the_archive_of_the_first() {
+    let site = Site::new().unwrap();
+    let source = site.start("source", "--archive @first").unwrap();
+    converse(&mut source.client().unwrap(), "SET orders 1 => OK");
+    site.run(&source, "archive mark @first last", true);
+    drop(source);
+    let restore = "restore @first --latest --cluster --fence";
+    site.run(&site.start("successor", "--archive @second").unwrap(), restore, true);
+
+    let late = site.start("late", "--archive @third").unwrap();
+    let refusal = site.run(&late, restore, false);
+    assert!(refusal.contains("lacks later writes") && refusal.contains("second"), "{refusal}");
+    converse(&mut late.client().unwrap(), "DBSIZE => 0");
+    assert!(site.run(&late, &format!("{restore} --yes"), true).contains("WARNING"));
+}
+
+#[test]
+fn restore_falls_back_to_the_base_before_a_damaged_one() {
+    let site = Site::new().unwrap();
+    let source = site.start("source", "--archive @first").unwrap();
+    let mut client = source.client().unwrap();
+    let bases = || {
+        let entries = fs::read_dir(site.path("first/base")).unwrap().map(|it| it.unwrap().path());
+        std::collections::BTreeSet::from_iter(entries.filter(|path| path.is_dir()))
+    };
+    site.run(&source, "archive mark @first empty", true);
+    let older = bases();
+    fill(&mut client);
+    client.run("ARCHIVE BASE").unwrap();
+    let began = Instant::now();
+    while site.ctl("archive describe @first", true).matches("new bytes").count() < 2 {
+        assert!(began.elapsed().as_secs() < 60);
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    converse(&mut client, &format!("INCR orders => {}", ORDERS + 1));
+    site.run(&source, "archive mark @first last", true);
+    drop(source);
+
+    let newest = bases().difference(&older).last().expect("there is a second base").clone();
+    let parts = fs::read_dir(&newest).unwrap().map(|it| it.unwrap().path());
+    let largest = parts.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    for (name, is_removed) in [("truncated", false), ("removed", true)] {
+        match is_removed {
+            false => fs::write(&largest, &fs::read(&largest).unwrap()[..5_000]).unwrap(),
+            true => fs::remove_dir_all(&newest).unwrap(),
+        }
+        let target = site.start(name, "").unwrap();
+        let output = site.run(&target, "restore @first --latest --all", true);
+        assert!(output.contains("The base before it is used"), "{output}");
+        let expected = format!("DBSIZE => {}; GET orders => {}", KEY_COUNT + 1, ORDERS + 1);
+        converse(&mut target.client().unwrap(), &expected);
+    }
 }

@@ -143,6 +143,16 @@ fn standby_waits_before_data_of_a_higher_cluster_version_and_loses_nothing() {
 }
 
 #[test]
+fn restore_from_the_archive_of_a_standby_needs_consent() {
+    let (site, _primary, standby) = pair();
+    site.run(&standby, "archive mark @b following", true);
+    let said = site.ctl("restore @b --to-mark following --dir @copy", false);
+    assert!(said.contains("part of a transaction") && said.contains(&site.expand("@a")), "{said}");
+    site.ctl("restore @b --to-mark following --dir @copy --yes", true);
+    assert_eq!(ask(&site.start("copy", "").unwrap(), "MGET k x"), "1 2");
+}
+
+#[test]
 fn standby_changes_nothing_by_itself() {
     let (_site, primary, standby) = pair();
     for command in ["DEBUG SET-ACTIVE-EXPIRE 0", "SET brief 1 PX 1"] {

@@ -66,13 +66,20 @@ pub fn work_name(work: &str) -> String {
 }
 
 pub fn advice(work: &str) -> String {
+    let state = if work == AWAITED_RESTORE { "awaits a restore" } else { "is incomplete" };
+    format!("the database {state}, and {}", consequence(work))
+}
+
+pub fn consequence(work: &str) -> String {
     match work {
-        AWAITED_RESTORE => "the database awaits a restore, and applications get LOADING. Run \
-                            quoring-ctl restore, or send LOADING END to open the database empty"
-            .into(),
+        AWAITED_RESTORE => {
+            "applications get LOADING. Run quoring-ctl restore, or send LOADING END \
+                            to open the database empty"
+                .into()
+        }
         _ => format!(
-            "the database is incomplete, and applications get LOADING: {work}. If that command has \
-             stopped, repeat it. LOADING END opens the database with the data that it has"
+            "applications get LOADING: {work}. If that command has stopped, repeat it. LOADING END \
+             opens the database with the data that it has"
         ),
     }
 }

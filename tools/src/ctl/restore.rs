@@ -2,6 +2,7 @@
 
 pub(super) mod cluster;
 pub(super) mod delivery;
+mod fallback;
 mod fence;
 
 use std::io::Write;
@@ -10,10 +11,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Error, Result, anyhow, ensure};
+use anyhow::{Context, Error, Result, anyhow, ensure};
 use archive::catalogue::{Catalogue, End};
 use archive::plan::{Plan, Target};
-use archive::standby::role::TIERING_RECORD;
+use archive::standby::role::{Role, TIERING_RECORD};
 use archive::store::ObjectStore;
 use base::loading::unfinished_work;
 use clap::builder::FalseyValueParser;
@@ -22,13 +23,14 @@ use engine::checkpoint::packer::Packer;
 use engine::command::glob::matches;
 use engine::keyspace::Shard;
 use engine::system::Section;
+use fallback::Bases;
 use storage::archive::{Directory, random_hasher};
 use storage::new_directory::NewDirectory;
 
 use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;
 use super::archive::{distinct_ranges, hold, list, time};
-use super::client::Server;
+use super::client::{Server, escape_controls};
 use super::destination::{self, Destination};
 use super::failover::Failover;
 use super::import::Existing;
@@ -85,7 +87,7 @@ pub struct Options {
     rate: Option<NonZeroU32>,
     #[command(flatten)]
     memory: MemoryFlags,
-    /// Go on even if the data seems to exceed a disk, or the server's memory
+    /// Go on despite a warning, such as that the data seems to exceed a disk or the memory
     #[arg(long)]
     yes: bool,
     /// Show what would be restored, and write nothing
@@ -119,9 +121,14 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let (has_keys, marked) = delivery::inspect(target.as_mut(), &command)?;
     let work = target.as_mut().map(|it| it.retry(loading::unfinished_work)).transpose()?.flatten();
     let resumed = marked.or(work.filter(|_| has_keys).and_then(|work| cut_of(&work, &command)));
-    let Some(plan) = find_and_print_plan(options, &fetcher, &catalogue, resumed, out)? else {
+    let mut bases = Bases(catalogue.clone());
+    let Some(mut plan) = find_and_print_plan(options, &fetcher, &mut bases, resumed, out)? else {
         return Ok(false);
     };
+    if options.latest || options.cluster {
+        let is_recovery = is_online && options.cluster && !options.drill && resumed.is_none();
+        fence::check_successor(&*fetcher.store, is_recovery.then_some(server), options.yes, out)?;
+    }
     path.map_or(Ok(()), NewDirectory::check).map_err(|error| anyhow!("{error}"))?;
     if options.dry_run && options.keys.is_empty() {
         return Ok(true);
@@ -136,16 +143,32 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         "the server has keys. --only-missing keeps them, and --keys '*' overwrites them. After a \
          FLUSHALL, use quoring-ctl undo-flush"
     );
-    let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
+    let mut _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
     let directory = path.map(|path| destination::begin(path, &options.location.key)).transpose()?;
     let is_slow = options.location.archive.contains("://") || options.rate.is_some();
     if let Some(directory) = directory.as_ref().filter(|_| is_slow) {
         let cache = open_cache(directory, &plan)?;
         fetcher.cache = Some(keys.as_ref().map_or(Arc::clone(&cache), |keys| keys.around(cache)));
     }
-    let shards = load(options, &fetcher, &plan, directory.as_ref().zip(path))?;
+    let shards = loop {
+        match load(options, &fetcher, &plan, directory.as_ref().zip(path)) {
+            Ok(shards) => break shards,
+            Err(error) => bases.give_up(&plan.base.name, error, out)?,
+        }
+        let older = bases.find(&*fetcher.store, &Target::Cut(plan.cut.point.number), out)?;
+        plan = older.context("the archive has no other base for this moment")?;
+        _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
+    };
     if let Some(work) = unfinished_work(shards[0].system.records(), false) {
         let harm = format!("at that moment the database was incomplete: {}", work.escape_ascii());
+        require_consent(options.yes, &harm)?;
+    }
+    if let Some(standby) = Role::of(shards[0].system.records()).unwrap_or_default().standby() {
+        let harm = format!(
+            "at that moment the database was a standby, which may have only part of a transaction. \
+             Restore from its primary's archive, {}",
+            escape_controls(&standby.source.location)
+        );
         require_consent(options.yes, &harm)?;
     }
     let shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
@@ -164,7 +187,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     if options.cluster {
         cluster::check_password(records, server, options.yes, out)?;
         let old = fence::OldCluster::new(&*fetcher.store, (&catalogue, opened_at), records)?;
-        old.fence(options, cut, out)?;
+        old.fence(options, (cut, server), out)?;
     }
     let form = || cluster::form_for_restore(server, out).and_then(|()| Failover::open(server));
     let target = &mut target.map_or_else(form, Ok)?;
@@ -302,10 +325,11 @@ impl Options {
 fn find_and_print_plan(
     options: &Options,
     fetcher: &Fetcher,
-    catalogue: &Catalogue,
+    bases: &mut Bases,
     resumed: Option<u64>,
     out: &mut impl Write,
 ) -> Result<Option<Plan>> {
+    let catalogue = &bases.0.clone();
     let target = match (options.to, &options.to_mark) {
         (Some(at_ms), _) => {
             writeln!(out, "asked for   {}", time::both(at_ms))?;
@@ -324,7 +348,7 @@ fn find_and_print_plan(
         writeln!(out, "This restore was interrupted. It goes on with the same moment.")?;
     }
     let target = resumed.map_or(target, Target::Cut);
-    let plan = Plan::find(&*fetcher.store, catalogue, &target).map_err(Error::msg)?;
+    let plan = bases.find(&*fetcher.store, &target, out)?;
     match &plan {
         Some(Plan { cut, base, .. }) => {
             let (keys, objects) =

@@ -49,7 +49,10 @@ pub fn print_all(server: &Server, out: &mut impl Write) -> Result<bool> {
 
 /// Prints the verdict, the findings, the nodes and the shards as one JSON document.
 pub fn print_json(server: &Server, out: &mut impl Write) -> Result<bool> {
-    let verdict = Verdict::of(server)?;
+    let verdict = Verdict::of(server).inspect_err(|error| {
+        let _ =
+            writeln!(out, "{:#}", serde_json::json!({"ok": false, "error": format!("{error:#}")}));
+    })?;
     let unfinished = unfinished::describe(server).unwrap_or_default();
     let is_healthy = !verdict.health.has_failure && unfinished.is_empty();
     let mut document = serde_json::to_value(&verdict)?;

@@ -396,6 +396,7 @@ fn scan_brings_bloom_filters_that_changed_without_events() {
     let (mut source, mut target) = (Target::start(), Target::start());
     source.run("CONFIG SET notify-keyspace-events EA");
     source.run("BF.ADD old a");
+    source.run("CONFIG RESETSTAT");
     let (from, to) = (source.server.address(), target.server.address());
     let migration = Migration::following(from, to, "--scan");
     source.run("CONFIG SET notify-keyspace-events E");
@@ -403,8 +404,24 @@ fn scan_brings_bloom_filters_that_changed_without_events() {
     {
         source.run(line);
     }
+    // A visible CONFIG SET would restart the copy.
+    source.run("CONFIG RESETSTAT");
+    source.run("BF.EXISTS new a");
     let expected = source.run("DEBUG DIGEST");
     migration.ask_for_cut_over();
     migration.ends(0, "move the clients");
     assert_eq!(target.take_digest(), expected);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn scan_copies_again_after_events_were_off() {
+    let (mut redis, mut target) = (Redis::start(""), Target::start());
+    redis.run("CONFIG SET notify-keyspace-events EA; SET k old");
+    let migration = Migration::following(redis.address, target.server.address(), "--scan");
+    let setting = "CONFIG SET notify-keyspace-events";
+    redis.run(&format!("MULTI; {setting} x; SET k new; {setting} EA; EXEC"));
+    migration.ask_for_cut_over();
+    migration.ends(0, "move the clients");
+    assert_eq!(target.run("GET k").flat(), "new");
 }

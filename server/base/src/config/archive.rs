@@ -18,6 +18,10 @@ const DAY_MS: u64 = 86_400_000;
 const UNITS: [(&str, u64); 5] =
     [("d", DAY_MS), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
+pub const EVERY_MS_DEFAULT: u64 = 5000;
+/// The system record with `archive-every` in milliseconds. It exists only above the default.
+pub const EVERY_RECORD: &[u8] = b"archive-every";
+
 #[derive(Clone, Debug)]
 pub struct Archive {
     /// A directory or `s3://bucket/prefix`. Empty: there is no archive.
@@ -62,7 +66,7 @@ impl Default for Archive {
             location: String::new(),
             s3: S3Settings::default(),
             policy,
-            every_ms: 5000,
+            every_ms: EVERY_MS_DEFAULT,
             rehearse_every_ms: None,
             log_bytes: 8 << 30,
             cut_ms: 1000,

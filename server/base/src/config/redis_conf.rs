@@ -21,7 +21,9 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
     ("bgsave_cpulist", "the setting cpus says which processors are used"),
     ("bio-cpulist", "the setting cpus says which processors are used"),
     ("bio_cpulist", "the setting cpus says which processors are used"),
+    ("cluster-announce-client-port", "cluster-announce-port sets the announced port"),
     ("cluster-announce-", "cluster-announce-ip takes a name or an address"),
+    ("cluster-preferred-endpoint-type", "cluster-announce-ip takes a name or an address"),
     ("cluster-", "--nodes or --join form a cluster"),
     ("crash-", ""),
     ("dbfilename", "checkpoints take the place of dump.rdb"),
@@ -249,7 +251,26 @@ pub fn take(
     {
         tracing::warn!("unknown setting '{name}' is ignored; did you mean '{}'?", similar.name);
     }
+    if let Some(consequence) = consequence_of_ignoring(name, value) {
+        tracing::warn!("the setting '{name}' is ignored, so {consequence}");
+    }
     Ok(Some(advice))
+}
+
+/// What a deployment that relies on an ignored setting must know.
+fn consequence_of_ignoring(name: &str, value: &str) -> Option<&'static str> {
+    match (name, value) {
+        ("replica-priority" | "slave-priority", "0")
+        | ("cluster-replica-no-failover" | "cluster-slave-no-failover", "yes") => {
+            Some("this node may become the leader. quoring-ctl drain prevents that")
+        }
+        _ if name.starts_with("cluster-announce-client-") && !["", "0"].contains(&value)
+            || name == "cluster-preferred-endpoint-type" && value != "ip" =>
+        {
+            Some("clients may be told another address. Set cluster-announce-ip and its port")
+        }
+        _ => None,
+    }
 }
 
 fn is_built_in(module_path: &str) -> bool {

@@ -72,7 +72,9 @@ pub(crate) fn log_in(
                 tokens::log_token_failure(context, connection, name, reason, detail);
             }
             record_failed_login(context, connection, Reason::Password, (command, name), &rejection);
-            Err(WRONG_PASSWORD)
+            // The restore may not have reached this user yet, and clients give up after WRONGPASS.
+            let may_be_restored = context.auth.bars_logins && name != DEFAULT;
+            Err(if may_be_restored { super::loading::LOADING_ERROR } else { WRONG_PASSWORD })
         }
     }
 }

@@ -152,8 +152,12 @@ impl Health {
         let mut add = |level, what: &str, detail: &str, action: &str, at: &str| {
             self.add(level, &format!("Node {id} {what}"), detail, action, at)
         };
-        let cause = format!("{address}: {error}.");
+        let cause = format!("{address}: {}.", error.trim_end_matches('.'));
         match (node.is_up, error.is_empty()) {
+            (false, false) if error.contains("WRONGPASS") => {
+                let detail = format!("{cause} Give it the current bundle or configuration.");
+                add(Warn, "is down", &detail, "nodes", source);
+            }
             (false, false) if has_leaders => {
                 let detail = format!(
                     "{cause} Start it again. If it is gone for good, see “Replace a node”."
@@ -241,7 +245,7 @@ impl Health {
         let Some(info) = nodes.source_info() else { return };
         self.standby = health::standby_state(info).map(|it| it.detail);
         if let Some(work) = info.unfinished_work() {
-            self.add(Bad, "The database is incomplete", &loading::advice(work), "status", at);
+            self.add(Bad, "The database is incomplete", &loading::consequence(work), "status", at);
         }
         let uneven = health::uneven_tiering(nodes.infos());
         for finding in health::database_findings(info).into_iter().chain(uneven) {

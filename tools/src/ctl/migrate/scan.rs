@@ -1,8 +1,8 @@
 //! Follows a source without PSYNC: each key is copied by DUMP, and again after each of its events.
 //!
 //! Some changes have no event. FLUSHALL, FLUSHDB and SWAPDB show in INFO and restart the copy, as a
-//! lost subscription does. Streams, for their groups, most extension types and libraries are
-//! copied at the cut-over.
+//! lost subscription does. So does CONFIG SET, which may have turned events off for a while.
+//! Streams, for their groups, most extension types and libraries are copied at the cut-over.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -183,7 +183,12 @@ impl Pass {
         lock(&self.events).failure.take().map_or(Ok(()), Err)?;
         if self.checked_at.elapsed() > CHECK_EVERY {
             let is_same = count_flushes(&mut self.link)? == self.flushes;
-            ensure!(is_same, std::io::Error::other("a database was flushed or swapped"));
+            ensure!(
+                is_same,
+                std::io::Error::other(
+                    "a database was flushed or swapped, or a setting was changed"
+                )
+            );
             self.checked_at = Instant::now();
         }
         if self.unscanned.is_empty() {
@@ -272,11 +277,11 @@ pub fn first_cursors(link: &mut Link) -> Result<Vec<(usize, String)>> {
     Ok(keyspace.lines().filter_map(number).map(|one| (one, "0".into())).collect())
 }
 
-/// The counts of the commands that change keys without an event, and the id of the counting run.
+/// The counts of the commands that may hide a change of keys, and the id of the counting run.
 fn count_flushes(link: &mut Link) -> Result<Vec<String>> {
     let (stats, server) = (shard::info(link, "commandstats")?, shard::info(link, "server")?);
-    let lines =
-        ["cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb"].map(|one| stats.text(one));
+    let names = ["flushall", "flushdb", "swapdb", "config|set"];
+    let lines = names.map(|name| stats.text(&format!("cmdstat_{name}")));
     let first = |line: Result<&str>| line.unwrap_or("calls=0").split(',').take(1).collect();
     Ok(lines.into_iter().chain([server.text("run_id")]).map(first).collect())
 }

@@ -21,7 +21,7 @@ use super::Changes;
 use super::bundle::Bundle;
 use super::files;
 use super::folder::{Folder, ON_CALL};
-use super::kit::{ON_CALL_PASSWORD, new_secret};
+use super::kit::{APPLYING, ON_CALL_PASSWORD, new_secret};
 use super::profile::{self, Profile};
 use crate::ctl::client::{Link, Server};
 use crate::ctl::operator::{confirm, hint_at_interrupt, require_consent};
@@ -72,7 +72,9 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
         Vec::from_iter(has_split.then(|| "kit: takes the cluster's number of shards".into()));
     lines.extend(describe_requests(options, &folder, &members[0].server));
     lines.extend(requests.iter().map(secrets::Request::describe));
-    let mut unrequested = Vec::new();
+    let approved = folder.kit.read(APPLYING).ok();
+    lines.extend(approved.iter().map(|_| "kit: an earlier run is unfinished".into()));
+    let mut changed = Vec::new();
     for member in &members {
         let bundle = Bundle::of(&folder.kit, &folder.plan, &member.host)?;
         let files = options.access.compare(&bundle)?;
@@ -81,7 +83,7 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
         }
         for mismatch in member.mismatches(&bundle)? {
             lines.push(format!("{}: {mismatch}", member.host));
-            unrequested.extend(Some(mismatch.name).filter(|name| !options.names(name)));
+            changed.push(mismatch.name);
         }
     }
     lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
@@ -92,7 +94,11 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     if options.dry_run {
         return Ok(lines.is_empty());
     } else if !lines.is_empty() {
-        ask_operator(options, unrequested)?;
+        let is_approved =
+            |name: &str| approved.iter().flat_map(|it| it.lines()).any(|it| it == name);
+        let unrequested = changed.iter().filter(|name| !options.names(name) && !is_approved(name));
+        ask_operator(options, unrequested.cloned().collect())?;
+        files::replace(&folder.kit.path(APPLYING), &changed.join("\n"))?;
     }
 
     hint_at_interrupt("repeat the command to finish")?;
@@ -239,6 +245,7 @@ fn verify(access: &Access, folder: &Folder, members: &[Member]) -> Result<()> {
         left.extend(member.mismatches(&bundle)?.iter().map(Mismatch::to_string));
         ensure!(left.is_empty(), "{} still differs: {}", member.host, left.join("; "));
     }
+    std::fs::remove_file(folder.kit.path(APPLYING))?;
     let mut faults = folder.faults(&members[0].server);
     faults.extend(folder.archive_fault());
     ensure!(faults.is_empty(), faults.join("; "));

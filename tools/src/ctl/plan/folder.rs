@@ -71,6 +71,10 @@ impl Folder {
         Ok(())
     }
 
+    pub fn archive(&self) -> &str {
+        &self.plan.archive
+    }
+
     pub fn password(&self) -> Result<String> {
         self.kit.read(PASSWORD)
     }
@@ -126,6 +130,9 @@ impl Folder {
         faults.extend(
             pending.map(|name| format!("a change of {name} is unfinished: run quoring-ctl apply")),
         );
+        if self.kit.has(kit::APPLYING) {
+            faults.push("a run of quoring-ctl apply is unfinished: repeat it".into());
+        }
         faults
     }
 
@@ -211,7 +218,7 @@ pub(super) fn encryption_by(key_file: &Path) -> Encryption {
 }
 
 /// A value of CONFIG GET.
-pub(super) fn setting(server: &Server, name: &str) -> Option<String> {
+pub fn setting(server: &Server, name: &str) -> Option<String> {
     let reply = Link::open(server).and_then(|mut link| link.ask(&["CONFIG", "GET", name]));
     reply.and_then(Value::pair).and_then(|[_, value]| value.text()).ok()
 }

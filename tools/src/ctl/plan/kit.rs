@@ -33,6 +33,8 @@ pub const CA_KEY: &str = "ca.key";
 pub const NODES: &str = "nodes";
 
 pub const ON_CALL_PASSWORD: &str = "on-call-password";
+/// Exists while `apply` changes the cluster. It lists the settings that the operator has approved.
+pub const APPLYING: &str = "applying";
 /// The archives of planned standbys, which share the data key.
 pub const STANDBYS: &str = "standbys";
 

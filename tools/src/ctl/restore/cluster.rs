@@ -8,6 +8,7 @@ use archive::standby::role::TIERING_RECORD;
 use base::acl::password::{Hash, Passwords};
 use base::acl::record::Record;
 use base::acl::user::sets_passwords;
+use base::config::archive::{EVERY_MS_DEFAULT, EVERY_RECORD, parse_duration};
 use base::config::settings::PASSWORD;
 use base::config::shared::{ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, RECORD, TIERING};
 use base::refusal::RefusalKind;
@@ -68,6 +69,14 @@ pub fn archived_settings(records: &Records) -> Result<ClusterSettings> {
     Ok(record.transpose()?.unwrap_or_default())
 }
 
+/// The longest time between two uploads of a source that takes writes.
+pub fn upload_period(records: &Records) -> Result<Duration> {
+    let record = records.get(Section::Settings, EVERY_RECORD);
+    let recorded = record.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+    let shared = archived_settings(records)?.value("archive-every").map(parse_duration);
+    Ok(Duration::from_millis(recorded.or(shared.and_then(Result::ok)).unwrap_or(EVERY_MS_DEFAULT)))
+}
+
 /// The new nodes keep their own password, which an outdated kit or file may have given them.
 pub fn check_password(
     records: &Records,
@@ -105,8 +114,10 @@ pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) 
     // Tiering goes with the data even if only the old nodes' files named it.
     let had_tiering =
         settings.has_tiering() || records.get(Section::Settings, TIERING_RECORD).is_some();
+    let [_, running] = link.ask(&["CONFIG", "GET", TIERING])?.pair()?;
+    let lacks_tiering = had_tiering && running.text()? == "no";
     let others = settings.config_set_values().filter(|(name, _)| *name != TIERING);
-    for (name, value) in had_tiering.then_some((TIERING, "yes")).into_iter().chain(others) {
+    for (name, value) in lacks_tiering.then_some((TIERING, "yes")).into_iter().chain(others) {
         if KEPT_SETTINGS.contains(&name) || ARCHIVE_CONNECTION.contains(&name) {
             writeln!(out, "setting     {name} stays as the new nodes have it")?;
             continue;

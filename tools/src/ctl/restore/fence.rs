@@ -1,5 +1,4 @@
-//! Keeps a lost cluster from taking writes beside its successor, by a seal in its archive (ADR
-//! 109).
+//! Keeps a lost cluster from taking writes beside its successor, by sealing its archive (ADR 109).
 //!
 //! Invariant: without `--fence`, an archive that a running cluster writes is never sealed.
 
@@ -10,11 +9,13 @@ use anyhow::{Context, Error, Result, bail};
 use archive::catalogue::Catalogue;
 use archive::seal::Seal;
 use archive::store::ObjectStore;
-use base::config::archive::{Archive, parse_duration};
 use engine::system::Records;
 
 use super::{Options, cluster};
 use crate::ctl::archive::time;
+use crate::ctl::client::{Server, escape_controls};
+use crate::ctl::operator::require_consent;
+use crate::ctl::plan::folder::{self, Folder};
 use crate::ctl::plan::profile;
 
 /// An idle cluster makes a cut once a minute. The rest allows for a failover.
@@ -30,25 +31,58 @@ pub struct OldCluster<'a> {
     period: Duration,
 }
 
+/// Warns that a sealed archive lacks its successor's writes. A recovery into `server` needs
+/// consent, unless the seal is its own.
+pub fn check_successor(
+    store: &dyn ObjectStore,
+    server: Option<&Server>,
+    has_yes_flag: bool,
+    out: &mut impl Write,
+) -> Result<()> {
+    let Some(seal) = Seal::fetch(store).map_err(Error::msg)? else { return Ok(()) };
+    let successor = Seal::successor(store).map_err(Error::msg)?;
+    if successor.is_some() && successor == server.map(archive_of).transpose()? {
+        return Ok(());
+    }
+    let harm = format!(
+        "another cluster took over at {}, so this archive lacks later writes. They are in {}",
+        time::utc(seal.time_ms),
+        successor.map_or("that cluster's archive".into(), |it| escape_controls(&it))
+    );
+    if server.is_some() {
+        require_consent(has_yes_flag, &harm)?;
+    }
+    Ok(writeln!(out, "WARNING     {harm}")?)
+}
+
+/// The archive of the new cluster. It is empty if there is none, or if the nodes do not tell yet.
+fn archive_of(server: &Server) -> Result<String> {
+    let planned = Folder::of_profile()?.map(|folder| folder.archive().into());
+    Ok(planned.or_else(|| folder::setting(server, "archive")).unwrap_or_default())
+}
+
 impl<'a> OldCluster<'a> {
     pub fn new(
         store: &'a dyn ObjectStore,
         (catalogue, read_at): (&'a Catalogue, Instant),
         records: &Records,
     ) -> Result<Self> {
-        let settings = cluster::archived_settings(records)?;
-        let every_ms = settings.value("archive-every").and_then(|it| parse_duration(it).ok());
-        let period = Duration::from_millis(every_ms.unwrap_or(Archive::default().every_ms));
+        let period = cluster::upload_period(records)?;
         Ok(OldCluster { store, catalogue, read_at, period })
     }
 
-    pub fn fence(&self, options: &Options, cut: u64, out: &mut impl Write) -> Result<()> {
+    pub fn fence(
+        &self,
+        options: &Options,
+        (cut, server): (u64, &Server),
+        out: &mut impl Write,
+    ) -> Result<()> {
         let outcome = if options.drill && !options.fence {
             "none, since this is a drill".into()
         } else if Seal::fetch(self.store).map_err(Error::msg)?.is_some() {
             "the old archive is sealed already".into()
         } else if options.fence || self.is_silent(out)? {
-            match self.seal(cut) {
+            match self.seal(cut, &archive_of(server)?) {
                 Ok(()) => {
                     "the old archive is sealed: if its cluster returns, it is read-only".into()
                 }
@@ -94,9 +128,11 @@ impl<'a> OldCluster<'a> {
         }
     }
 
-    fn seal(&self, cut: u64) -> Result<()> {
+    fn seal(&self, cut: u64, successor: &str) -> Result<()> {
         let by = storage::archive::random_hasher().hash(b"recovery");
         let seal = Seal { cut, time_ms: time::now_ms(), by };
-        seal.create(self.store).map(drop).map_err(Error::msg).context("cannot seal the old archive")
+        seal.create_for(self.store, successor)
+            .map_err(Error::msg)
+            .context("cannot seal the old archive")
     }
 }

@@ -62,16 +62,22 @@ pub struct Mismatch {
 pub fn survey(folder: &Folder, login: &mut Server) -> Result<Vec<Member>> {
     let (port, mut members) = (folder.plan.config()?.tls.port, Vec::new());
     for host in &folder.plan.hosts {
-        let fetch = |login: &Server| {
+        let fetch = |host: &String, login: &Server| {
             command(&Server { host: host.clone(), port, ..login.clone() }, &["INFO"])
         };
-        let mut info = fetch(login);
+        let mut info = fetch(host, login);
         if info.as_ref().is_err_and(is_wrong_password) && login.user.is_none() {
-            let next = folder.kit.read(&kit::pending(kit::PASSWORD)).ok();
-            login.password = Some(
-                next.context("the cluster's password is not the kit's, so this kit is outdated")?,
-            );
-            info = fetch(login);
+            let Ok(next) = folder.kit.read(&kit::pending(kit::PASSWORD)) else {
+                let is_member =
+                    |other| fetch(other, login).is_ok_and(|it| it.contains("master_replid"));
+                ensure!(
+                    folder.plan.hosts.iter().any(is_member),
+                    "the cluster's password is not the kit's, so this kit is outdated"
+                );
+                bail!("{host} has another password than the cluster. Install its current bundle");
+            };
+            login.password = Some(next);
+            info = fetch(host, login);
         }
         let advice =
             || format!("{host} does not answer. Start it, or take it out with plan --remove");

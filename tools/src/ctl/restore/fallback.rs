@@ -1,0 +1,51 @@
+//! A restore whose base backup is damaged uses the one before it, with more log objects.
+
+use std::io::Write;
+
+use anyhow::{Error, Result};
+use archive::catalogue::Catalogue;
+use archive::failure::Loss;
+use archive::plan::{Plan, Target};
+use archive::store::ObjectStore;
+
+/// The catalogue, without the bases that have proved damaged.
+pub struct Bases(pub Catalogue);
+
+impl Bases {
+    /// As [`Plan::find`].
+    pub fn find(
+        &mut self,
+        store: &dyn ObjectStore,
+        target: &Target,
+        out: &mut impl Write,
+    ) -> Result<Option<Plan>> {
+        loop {
+            let error = match Plan::find(store, &self.0, target) {
+                Ok(plan) => return Ok(plan),
+                Err(error) => error,
+            };
+            let named = self.0.bases.iter().find(|base| error.contains(&base.name));
+            let name = named.map_or(String::new(), |base| base.name.clone());
+            self.give_up(&name, Error::msg(error), out)?;
+        }
+    }
+
+    /// Drops a base after this error of a restore from it. Returns the error unless it reports a
+    /// lost part of a base, and the log objects continue from an older base without a gap.
+    pub fn give_up(&mut self, name: &str, error: Error, out: &mut impl Write) -> Result<()> {
+        let (text, Catalogue { bases, ranges, .. }) = (format!("{error:#}"), &mut self.0);
+        let continues = |at: &usize| {
+            let cuts = [at - 1, *at].map(|it| bases[it].from.number);
+            ranges.iter().any(|range| cuts.iter().all(|cut| range.has_cut(*cut)))
+        };
+        let position = (1..bases.len()).find(|at| bases[*at].name == name).filter(continues);
+        match position {
+            Some(at) if Loss::reported_by(&text).is_some() && text.contains("base/") => {
+                bases.remove(at);
+                writeln!(out, "WARNING     {text}. The base before it is used")?;
+                Ok(out.flush()?)
+            }
+            _ => Err(error),
+        }
+    }
+}
