@@ -25,6 +25,11 @@ fn word_of(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |word, &byte| word << 8 | u64::from(byte))
 }
 
+/// Whether the slot is decided by a tag, so that no suffix changes it.
+pub(crate) fn has_tag(key: &[u8]) -> bool {
+    hash_tag(key).len() < key.len()
+}
+
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     let rest = &key[open + 1..];

@@ -14,7 +14,7 @@
 //! | 8 | settings, events and indexes in the system keyspace; JSON documents and Bloom filters |
 //! | 9 | time series, sketches, suggestions, synonyms, index options; splits with an archive |
 //! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
-//! | 11 | notices that a core is busy with a long turn, to each peer whose binary supports them |
+//! | 11 | notices of long turns, to each peer that supports them; LOADING; removals of ranges |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.

@@ -95,6 +95,19 @@ def check_archive(client: redis.Redis, archive: Path) -> None:
     assert reader.restore(archive, "split", which_base=0) == reader.restore(archive, "split")
 
 
+def check_removals(client: redis.Redis, archive: Path) -> None:
+    """Only removals of over 16 MiB are logged as ranges."""
+    wait(lambda: client.info("archive")["archive_bases"] >= 1)
+    client.zadd("ranked", {bytes([number]) * (1 << 20): -number for number in range(20)})
+    client.zremrangebyrank("ranked", 1, 18)
+    client.rpush("matched", "x", "first", *["x"] * 600_000, "last", "x")
+    client.lrem("matched", -600_001, "x")
+    client.execute_command("ARCHIVE", "MARK", "removed")
+    wait(lambda: reader.restore(archive, "removed"))
+    assert reader.restore(archive, "removed") == client.execute_command("DEBUG", "DIGEST").decode()
+    assert reader.met["removal"] == {1, 2}
+
+
 def check_value_files(client: redis.Redis, data: Path) -> None:
     wait(lambda: client.set("ready", 1))
     for line in COMMANDS:
@@ -125,6 +138,8 @@ def serve(flags: str) -> Iterator[tuple[redis.Redis, Path]]:
 def main() -> None:
     with serve("--archive archive --archive-every 100ms") as (client, folder):
         check_archive(client, folder / "archive")
+    with serve("--archive archive --archive-every 100ms") as (client, folder):
+        check_removals(client, folder / "archive")
     with serve("--incremental-checkpoints yes --tiering-min-value-bytes 64") as (client, folder):
         check_value_files(client, folder / "data")
     # An entry that has only a cut is not archived.

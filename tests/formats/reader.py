@@ -236,6 +236,20 @@ def change(value: Value, effect: tuple[Any, ...]) -> None:
             data[member] = member
 
 
+def remove(value: Value, edit: Input) -> None:
+    met["removal"].add(kind := edit.one("B"))
+    match kind, *edit.take("vv"):
+        case 1, start, count:
+            ranked = sorted(value.data, key=lambda member: (value.data[member], member))
+            for member in ranked[start : start + count]:
+                del value.data[member]
+        case 2, start, count:
+            element = edit.read()
+            places = [at for at in range(start, len(value.data)) if value.data[at] == element]
+            gone = set(places[:count])
+            value.data[:] = [item for at, item in enumerate(value.data) if at not in gone]
+
+
 class Shard:
     def __init__(self) -> None:
         self.index = 0
@@ -287,6 +301,10 @@ class Shard:
                     keys[to] = keys.pop(key)
                 case (48,):
                     keys.setdefault(key, image(STREAM, Input())).data.edit(payload)
+                case 49, 0, edit:
+                    remove(value := keys[key], Input(edit))
+                    if not value.data:
+                        del keys[key]
                 case 49, id, edit:
                     keys.setdefault(key, image(EXTENSION, Input(pack(id)))).data.edit(Input(edit))
                 case effect if kind < 48:

@@ -67,6 +67,11 @@ unsafe extern "C" {
     #[link_name = "quoring_allow_adoption"]
     pub safe fn allow_adoption();
 
+    /// Takes over the pages of the ended threads that made this call with the same number. The
+    /// calling thread can then reuse the memory of their data that it frees.
+    #[link_name = "quoring_continue_as"]
+    pub safe fn continue_as(worker: u16);
+
     /// Declares the calling thread's NUMA node. Threads of other nodes do not take over its pages.
     #[link_name = "quoring_set_numa_node"]
     pub safe fn set_numa_node(node: u16);
@@ -102,6 +107,25 @@ mod tests {
             (0..100).map(|_| unsafe { ffi::mi_malloc(1 << 20) } as usize >> 25).collect()
         };
         std::thread::spawn(allocate).join().unwrap()
+    }
+
+    #[test]
+    fn successor_reuses_the_blocks_that_it_frees() {
+        const BYTES: usize = 2000;
+        // SAFETY: allocating has no condition.
+        let allocate = || unsafe { ffi::mi_malloc(BYTES) } as usize;
+        let load = move || {
+            continue_as(7);
+            Vec::from_iter((0..10_000).map(|_| allocate()))
+        };
+        let blocks = std::thread::spawn(load).join().unwrap();
+        let overwrite = move || {
+            continue_as(7);
+            // SAFETY: each block is live, and is freed once.
+            blocks.iter().step_by(2).for_each(|block| unsafe { ffi::mi_free(*block as _) });
+            (0..5_000).filter(|_| blocks.contains(&allocate())).count()
+        };
+        assert!(std::thread::spawn(overwrite).join().unwrap() > 4_500);
     }
 
     #[test]

@@ -29,6 +29,14 @@ static _Atomic(uint16_t)* node_of(const mi_segment_t* segment) {
   return &segment_nodes[(uintptr_t)segment / MI_SEGMENT_SIZE % SEGMENT_NODES];
 }
 
+// The label of the thread that made a segment, or 0.
+static _Thread_local uint16_t thread_label;
+static _Atomic(uint16_t) segment_labels[SEGMENT_NODES];
+
+static _Atomic(uint16_t)* label_of(const mi_segment_t* segment) {
+  return &segment_labels[(uintptr_t)segment / MI_SEGMENT_SIZE % SEGMENT_NODES];
+}
+
 static mi_segment_t* next_local_abandoned(mi_arena_field_cursor_t* cursor) {
   mi_segment_t* segment;
   while ((segment = _mi_arena_segment_clear_abandoned_next(cursor)) != NULL && thread_node != 0) {
@@ -63,6 +71,7 @@ _Static_assert(MI_MALLOC_VERSION == 20302, "check that the macros above still me
 static void on_new_segment(mi_segment_t* segment) {
   _mi_segment_map_allocated_at(segment);
   *node_of(segment) = thread_node;
+  *label_of(segment) = thread_label;
   if (segment->memid.initially_zero || !segment->memid.initially_committed) return;
   if (!segment->allow_purge || segment->segment_size != MI_SEGMENT_SIZE) return;
   const size_t kept = MI_MiB, rest = MI_SEGMENT_SIZE - kept;
@@ -134,4 +143,30 @@ void quoring_set_numa_node(uint16_t node) {
   void* block = mi_malloc(1);
   if (block != NULL) *node_of(_mi_ptr_segment(block)) = thread_node;
   mi_free(block);
+}
+
+void quoring_continue_as(uint16_t worker) {
+  // A search hides each segment from other searches for a moment, so they take turns.
+  static pthread_mutex_t searching = PTHREAD_MUTEX_INITIALIZER;
+  thread_label = worker + 1;
+  void* block = mi_malloc(1);
+  if (block == NULL) return;
+  *label_of(_mi_ptr_segment(block)) = thread_label;
+  mi_free(block);
+
+  mi_heap_t* heap = mi_heap_get_default();
+  mi_segments_tld_t* segments = &heap->tld->segments;
+  mi_arena_field_cursor_t cursor;
+  mi_segment_t* segment;
+  pthread_mutex_lock(&searching);
+  _mi_arena_field_cursor_init(heap, segments->subproc, true, &cursor);
+  while ((segment = _mi_arena_segment_clear_abandoned_next(&cursor)) != NULL) {
+    if (*label_of(segment) == thread_label) {
+      mi_segment_reclaim(segment, heap, 0, NULL, segments);
+    } else {
+      _mi_arena_segment_mark_abandoned(segment);
+    }
+  }
+  _mi_arena_field_cursor_done(&cursor);
+  pthread_mutex_unlock(&searching);
 }

@@ -200,6 +200,12 @@ fn bytes_of(element: &[u8]) -> ByteSet {
     bytes
 }
 
+/// The literal start of a pattern, if it has a hash tag. All matches then have its slot.
+pub(super) fn tagged_prefix(pattern: &[u8]) -> Option<&[u8]> {
+    let prefix = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
+    crate::slot::has_tag(prefix).then_some(prefix)
+}
+
 #[cfg(test)]
 mod tests {
     use super::{matches, matches_after_star};

@@ -159,7 +159,10 @@ fn for_fields(
         // A repeated field sees the result of its first occurrence.
         let field = if chosen.contains(name) { changed } else { stored };
         let start = call.reply.position();
-        if answer(&mut call.reply, field) && changed.map(|it| it.1) != stored.map(|it| it.1) {
+        // As with EXPIRE, an equal deadline counts as a change.
+        let is_change = stored.is_some() && matches!(action, Action::Expire(_))
+            || changed.map(|it| it.1) != stored.map(|it| it.1);
+        if answer(&mut call.reply, field) && is_change {
             chosen.insert(name);
         }
         check_reply_length(&call.reply)?;

@@ -5,12 +5,15 @@ use smallvec::SmallVec;
 
 use super::geo::search::target_position;
 use super::migrate::{Migrate, SINGLE_KEY};
-use super::sort;
-use super::spec::flag::{ALL_SHARDS, PATTERN_KEYS};
+use super::property::Property;
+use super::scan::{self, Scanned};
+use super::spec::flag::{ALL_SHARDS, PATTERN_KEYS, SHARD_CURSOR};
 use super::spec::{Begin, CommandSpec, Find, KeyFlags, KeySpec};
 use super::stream::read::streams_position;
+use super::{glob, sort};
 use crate::args::Args;
 use crate::number::parse_i64;
+use crate::slot::{has_tag, slot_of};
 
 /// Positions of key arguments, nearly always few.
 pub type KeyPositions = SmallVec<[u32; 8]>;
@@ -47,6 +50,22 @@ pub fn keys_with_flags(spec: &CommandSpec, args: Args<'_>) -> SmallVec<[(usize, 
 /// Whether a command needs all shards, either always or because of SORT's key patterns.
 pub fn needs_all_shards(spec: &CommandSpec, args: Args<'_>) -> bool {
     spec.has(ALL_SHARDS) || spec.has(PATTERN_KEYS) && sort::reads_other_keys(args)
+}
+
+/// For KEYS, SCAN and SORT whose patterns stay within one slot: a key of that slot. The patterns of
+/// SORT must share the slot of its key.
+pub fn key_of_patterns<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
+    if spec.has(PATTERN_KEYS) {
+        let key = args.get(1)?;
+        let shares_slot = |prefix: &&[u8]| has_tag(prefix) && slot_of(prefix) == slot_of(key);
+        return sort::pattern_prefixes(args).iter().all(shares_slot).then_some(key);
+    }
+    let pattern = match spec.is(Property::MatchesKeys) {
+        true if spec.has(SHARD_CURSOR) => scan::parse_options(args, 2, Scanned::Keys).ok()?.pattern,
+        true => args.get(1),
+        false => None,
+    };
+    glob::tagged_prefix(pattern?)
 }
 
 fn add_positions(spec: &KeySpec, args: Args<'_>, positions: &mut KeyPositions) -> Option<()> {

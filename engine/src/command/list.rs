@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use super::call::{Call, WorkBound};
 use super::parse::integer;
-use crate::effect::EFFECT_BYTES;
 use crate::error::{
     CommandError, CommandResult, INDEX_OUT_OF_RANGE, NO_SUCH_KEY, NOT_POSITIVE, SYNTAX,
 };
@@ -196,7 +195,7 @@ pub fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let list = call.space.list(key)?;
     admit_search(&mut call.bound, list, element, max, count < 0)?;
-    let indexes: Vec<usize> = match list {
+    let mut indexes: Vec<usize> = match list {
         None => Vec::new(),
         Some(list) if count >= 0 => matching_indexes(list.iter().enumerate(), element, max),
         Some(list) => {
@@ -205,7 +204,15 @@ pub fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
             matching_indexes(backwards, element, max)
         }
     };
-    remove_indexes(call, key, indexes)
+    indexes.sort_unstable();
+    call.bound.admit(indexes.len())?;
+    let is_compact_allowed = indexes.len() > 1 && call.space.allows_compact_removal(key);
+    let removed = call.space.update(key, Missing::Skip, |list: &mut ListUpdate<'_>| {
+        list.remove_matches(&indexes, element, is_compact_allowed)
+    })?;
+    removed.transpose()?;
+    call.reply.count(indexes.len());
+    Ok(())
 }
 
 /// Checks a search against the work bound. A search in a very long list must run off the event
@@ -234,21 +241,6 @@ fn matching_indexes<'l>(
     max: usize,
 ) -> Vec<usize> {
     elements.filter(|(_, element)| *element == wanted).take(max).map(|(at, _)| at).collect()
-}
-
-/// Removes elements by index, from the back so that the remaining indexes stay valid.
-fn remove_indexes(call: &mut Call<'_, '_>, key: &[u8], mut indexes: Vec<usize>) -> CommandResult {
-    indexes.sort_unstable();
-    let removed = indexes.len();
-    call.bound.admit(removed)?;
-    call.space.check_room(key, removed * EFFECT_BYTES)?;
-    call.space.update(key, Missing::Skip, |list: &mut ListUpdate<'_>| {
-        indexes.iter().rev().for_each(|at| {
-            list.remove_range(*at, 1);
-        });
-    })?;
-    call.reply.count(removed);
-    Ok(())
 }
 
 pub fn ltrim(call: &mut Call<'_, '_>) -> CommandResult {

@@ -9,7 +9,7 @@
 //! - [`events`]: keyspace events and tracked reads of a command.
 //! - [`dump`], [`migrate`], [`export`]: values to and from other servers.
 //! - [`memory`], [`debug`]: memory use and layout of keys. [`slots`]: keys by slot.
-//! - [`cluster_scan`]: the keys of all slots by one cursor.
+//! - [`cluster_scan`]: the keys of all slots by one cursor. [`spread_scan`]: those of one node.
 //! - Shared helpers: [`parse`], [`scan`], [`glob`], [`random`].
 //! - `testing`: a test fixture that runs commands and verifies the replay of their effects.
 
@@ -48,6 +48,7 @@ pub mod set_store;
 pub mod slots;
 pub mod sort;
 pub mod spec;
+pub mod spread_scan;
 pub mod stream;
 pub mod string;
 pub mod table;

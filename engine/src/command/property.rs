@@ -114,6 +114,8 @@ pub enum Property {
     ListsIndexes,
     /// Selects time series by their labels.
     QueriesLabels,
+    /// Selects keys by a pattern.
+    MatchesKeys,
 }
 
 /// A set of [`Property`].

@@ -1,13 +1,13 @@
 //! Key iteration (SCAN, KEYS, RANDOMKEY), and helpers for HSCAN, SSCAN and ZSCAN.
 
 use super::call::Call;
-use super::glob;
 use super::parse::integer;
 use super::slots::as_slot;
+use super::{glob, spread_scan};
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, INVALID_CURSOR, SYNTAX};
-use crate::keyspace::shard::Database;
-use crate::keyspace::{Entry, Shards, ValueRef};
+use crate::keyspace::{Entry, Shard, Shards, ValueRef};
+use crate::limits::DATABASE_COUNT;
 use crate::number::{parse_i64, parse_u64};
 use crate::slot::{first_slot_of, shard_of_slot};
 use crate::tier::Residency;
@@ -120,16 +120,19 @@ pub fn shard_of_cursor(cursor: u64, shard_count: usize) -> usize {
 
 /// The shard, and the cursor of its table. After a split, the later children of the cursor's shard
 /// are read from their start, which repeats keys and misses none.
-fn decode_cursor(cursor: u64, shard_count: usize) -> (usize, u64) {
-    if cursor / SLOT_CURSORS != 1 {
-        return ((cursor % shard_count as u64) as usize, cursor / shard_count as u64);
-    }
-    let (slot, position) = ((cursor % SLOT_CURSORS / (1 << 31)) as u16, cursor % (1 << 31));
+pub(super) fn decode_cursor(cursor: u64, shard_count: usize) -> (usize, u64) {
+    let (slot, position) = match spread_scan::split_stamped(cursor) {
+        Some((_, slot, position)) => (slot, position),
+        None if cursor / SLOT_CURSORS == 1 => {
+            ((cursor % SLOT_CURSORS / (1 << 31)) as u16, cursor % (1 << 31))
+        }
+        None => return ((cursor % shard_count as u64) as usize, cursor / shard_count as u64),
+    };
     let shard = shard_of_slot(slot, shard_count);
     (shard, if slot == first_slot_of(shard, shard_count) { position * 4 + 1 } else { 0 })
 }
 
-fn encode_cursor(shards: &Shards, (shard, position): (usize, u64)) -> u64 {
+pub(super) fn encode_cursor(shards: &Shards, (shard, position): (usize, u64)) -> u64 {
     match shards.has_slot_cursors && (shard, position) != (0, 0) && position < 1 << 33 {
         true => {
             SLOT_CURSORS | u64::from(first_slot_of(shard, shards.count())) << 31 | position >> 2
@@ -142,11 +145,23 @@ fn encode_cursor(shards: &Shards, (shard, position): (usize, u64)) -> u64 {
 /// fewer keys than COUNT, that is all later shards, so a small database fits one reply. Otherwise
 /// it is the consecutive held shards, or none if `first` is not held.
 pub fn further_shards(shards: &Shards, first: usize, args: Args<'_>) -> std::ops::Range<usize> {
+    further_shards_in(shards, 0..DATABASE_COUNT as u16, first, args)
+}
+
+/// As [`further_shards`], but only the keys of these databases count.
+pub fn further_shards_in(
+    shards: &Shards,
+    databases: std::ops::Range<u16>,
+    first: usize,
+    args: Args<'_>,
+) -> std::ops::Range<usize> {
     if shards.are_spread() {
         return 0..0;
     }
     let later_shards = first + 1..shards.count();
-    let keys = shards.held().map(|shard| shard.databases.iter().map(Database::len).sum::<usize>());
+    let keys = shards
+        .held()
+        .map(|shard| databases.clone().map(|db| shard.database(db).len()).sum::<usize>());
     let (held_count, keys) =
         keys.fold((0, 0), |(held_count, all), keys| (held_count + 1, all + keys));
     let count = parse_options(args, 2, Scanned::Keys).map_or(0, |options| options.count);
@@ -165,21 +180,18 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     if options.count > call.bound.elements_max.max(crate::limits::SCAN_IN_PLACE_COUNT_MAX) {
         call.bound.admit(call.space.shards.held().map(|shard| shard.database(db).len()).sum())?;
     }
+    if let Some(history) = call.space.shards.lead_history.clone() {
+        return spread_scan::scan(call, &history, cursor, &options);
+    }
     let (mut shard, mut position) = decode_cursor(cursor, count);
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     let mut visited = 0;
     let scope = call.space.scope.clone().unwrap_or(0..count as u16);
     let (first, end) = (usize::from(scope.start), usize::from(scope.end));
-    let start_shard = shard;
     let next = loop {
         // Only the cursor's shard is sure to be held, so enter the scope on the next call.
         if !(first..end).contains(&shard) {
             break (if shard < first && first < end { first } else { 0 }, 0);
-        }
-        // With spread leaders (a leader per shard), a call reads only one shard.
-        let shards = &call.space.shards;
-        if shards.are_spread() && (shard != start_shard || shards.is_hidden(shard)) {
-            break ((shard..end).find(|next| !shards.is_hidden(*next)).unwrap_or(0), 0);
         }
         let Some(shard_data) = call.space.shards.get_mut(shard) else {
             break (shard, position);
@@ -223,10 +235,14 @@ pub fn write_scan<'k>(
 pub fn keys(call: &mut Call<'_, '_>) -> CommandResult {
     let (db, now_ms) = (call.space.db(), call.space.now_ms());
     let pattern = call.args.at(1);
-    call.bound.admit(call.space.scoped_shards().map(|shard| shard.database(db).len()).sum())?;
+    let only_shard = glob::tagged_prefix(pattern).map(|prefix| call.space.shards.shard_of(prefix));
+    let may_match =
+        |shard: &&mut Shard| only_shard.is_none_or(|only| only == usize::from(shard.id()));
+    let lengths = call.space.scoped_shards().filter(may_match).map(|it| it.database(db).len());
+    call.bound.admit(lengths.sum())?;
     let later = call.reply.array_later();
     let mut count = 0;
-    for shard in call.space.scoped_shards() {
+    for shard in call.space.scoped_shards().filter(may_match) {
         shard.observe_all();
         for entry in shard.table(db).iter() {
             let alive = entry.expires_at_ms().is_none_or(|at_ms| now_ms <= at_ms);

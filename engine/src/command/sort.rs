@@ -56,6 +56,17 @@ pub fn reads_other_keys(args: Args<'_>) -> bool {
         .is_ok_and(|options| options.by.iter().chain(&options.gets).any(reads))
 }
 
+/// The part before the `*` of each pattern that reads keys.
+pub(super) fn pattern_prefixes(args: Args<'_>) -> Vec<&[u8]> {
+    let prefix = |pattern| match Pattern::parse(pattern) {
+        Pattern::Key { before, .. } | Pattern::Field { before, .. } => Some(before),
+        Pattern::Element | Pattern::Nothing => None,
+    };
+    let patterns =
+        Options::parse(args, true).into_iter().flat_map(|it| it.by.into_iter().chain(it.gets));
+    patterns.filter_map(prefix).collect()
+}
+
 /// The option, if any, for which Redis requires ACL read access to all keys.
 pub fn option_with_pattern(args: Args<'_>) -> Option<&'static str> {
     let options = Options::parse(args, true).ok()?;

@@ -6,7 +6,6 @@ use super::call::{Call, WorkBound};
 use super::list::index_range;
 use super::parse::integer;
 use super::zset::{ZSetUpdate, write_members};
-use crate::effect::EFFECT_BYTES;
 use crate::error::{CommandError, CommandResult, MIN_OR_MAX_NOT_A_FLOAT, SYNTAX};
 use crate::keyspace::{Missing, Value};
 use crate::number::parse_f64_leniently;
@@ -246,14 +245,12 @@ pub fn zremrangebylex(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn remove(call: &mut Call<'_, '_>, by: By) -> CommandResult {
     let wanted = parse_wanted(by, call.args.at(2), call.args.at(3))?;
+    let is_compact_allowed = call.space.allows_compact_removal(call.args.at(1));
     let removed =
         call.space.update(call.args.at(1), Missing::Skip, |zset: &mut ZSetUpdate<'_>| {
             let ranks = wanted.ranks(zset, false);
             call.bound.admit(ranks.len())?;
-            let members: Vec<Vec<u8>> =
-                zset.range(ranks).map(|(member, _)| member.to_vec()).collect();
-            zset.check_room(members.iter().map(|member| member.len() + EFFECT_BYTES).sum())?;
-            Ok::<_, CommandError>(members.iter().filter(|member| zset.remove(member)).count())
+            zset.remove_ranks(ranks.clone(), is_compact_allowed).map(|()| ranks.len())
         })?;
     call.reply.count(removed.transpose()?.unwrap_or(0));
     Ok(())

@@ -4,6 +4,7 @@
 use smallvec::SmallVec;
 
 use super::decode::{Change, DecodeError, Decoder, Effect, Reader};
+use super::removal::{self, Removal};
 use super::{Kind, SAME_KEY};
 use crate::image;
 use crate::keyspace::key::{flush, swap};
@@ -86,6 +87,32 @@ pub fn apply_batch(
     result
 }
 
+/// As [`apply_batch`], for a thread that is no core: it also frees what the effects discard.
+pub fn replay_batch(
+    shards: &mut Shards,
+    settings: &Settings,
+    payloads: &[(usize, &[u8])],
+) -> Result<(), (usize, ApplyError)> {
+    /// The log bytes between two rounds of freeing.
+    const RUN_BYTES: usize = 32 << 10;
+    let mut start = 0;
+    while start < payloads.len() {
+        let mut bytes = 0;
+        let is_in_run = |(_, payload): &&(usize, &[u8])| {
+            let before = bytes;
+            bytes += payload.len();
+            before < RUN_BYTES
+        };
+        let run = &payloads[start..][..payloads[start..].iter().take_while(is_in_run).count()];
+        apply_batch(shards, settings, run).map_err(|(at, error)| (start + at, error))?;
+        for (shard_index, _) in run {
+            shards.get_mut(*shard_index).map(|shard| shard.free_slice(usize::MAX));
+        }
+        start += run.len();
+    }
+    Ok(())
+}
+
 /// As [`apply`], for effects that the caller has decoded and selected.
 pub fn apply_effects(
     shards: &mut Shards,
@@ -121,27 +148,33 @@ pub fn has_elements(payload: &[u8], min_count: usize) -> bool {
 }
 
 /// The work that short effects of a shard's next payload cause, in elements of a collection:
-/// rewritten chunks of series, and strings that grow by a long gap or must be copied.
+/// rewritten chunks of series, strings that grow by a long gap or must be copied, and removals.
 pub fn implied_elements(shard: &Shard, payload: &[u8]) -> usize {
-    let padded = if may_patch_long_string(payload) { padded_elements(shard, payload) } else { 0 };
-    crate::types::series::rewrite_elements(shard, payload) + padded
+    let other = if may_imply_work(payload) { costliest_effect(shard, payload) } else { 0 };
+    crate::types::series::rewrite_elements(shard, payload) + other
 }
 
-/// Other data rarely looks like a patch at a high offset, and the search is much faster than
-/// decoding.
-fn may_patch_long_string(payload: &[u8]) -> bool {
+/// Other data rarely looks like a removal, or like a patch at a high offset, and the search is much
+/// faster than decoding.
+fn may_imply_work(payload: &[u8]) -> bool {
     const OFFSET_MIN: u64 = 1 << 20;
-    const WITH_KEY: u8 = Kind::Patch as u8;
-    memchr::memchr2_iter(WITH_KEY, WITH_KEY | SAME_KEY, payload).any(|at| {
+    const PATCH: u8 = Kind::Patch as u8;
+    const REMOVAL: u8 = Kind::Extension as u8 | SAME_KEY;
+    memchr::memchr3_iter(PATCH, PATCH | SAME_KEY, REMOVAL, payload).any(|at| {
         let mut reader = Reader::new(&payload[at + 1..]);
-        (payload[at] != WITH_KEY || reader.varint().is_ok() && reader.bytes().is_ok())
+        if payload[at] == REMOVAL {
+            return reader.u8() == Ok(removal::ID);
+        }
+        (payload[at] != PATCH || reader.varint().is_ok() && reader.bytes().is_ok())
             && reader.varint().is_ok_and(|offset| offset >= OFFSET_MIN)
     })
 }
 
-fn padded_elements(shard: &Shard, payload: &[u8]) -> usize {
+fn costliest_effect(shard: &Shard, payload: &[u8]) -> usize {
     let elements = |effect: Effect<'_>| {
-        let Change::Patch { offset, bytes } = effect.change else { return None };
+        let Change::Patch { offset, bytes } = effect.change else {
+            return Removal::of(&effect.change).map(Removal::count);
+        };
         let end = usize::try_from(offset).ok()?.saturating_add(bytes.len());
         let hash = shard.databases.get(usize::from(effect.db))?.table.hash(effect.key);
         Some(patch_elements(shard.live_value(effect.db, hash, effect.key, i64::MIN), end))
@@ -371,9 +404,22 @@ fn apply_to_key(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Optio
             update_existing(space, key, |zset: &mut Update<'_, ZSet>| zset.remove(member))
         }
         Change::Stream(edit) => apply_to_stream(space, key, edit.unpack()),
+        Change::Extension { id: removal::ID, .. } => apply_removal(space, key, change),
         Change::Extension { id, edit } => space.replay_extension(key, id, edit),
         Change::FlushDatabase | Change::SwapDatabases { .. } => None,
         ref list => apply_to_list(space, key, list),
+    }
+}
+
+#[cold]
+fn apply_removal(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Option<()> {
+    match Removal::of(change)? {
+        Removal::Ranks { start, count } => {
+            update_existing::<ZSet>(space, key, |zset| zset.remove_compactly(start..start + count))
+        }
+        Removal::Matches { start, count, element } => {
+            update_existing::<List>(space, key, |list| list.replay_matches(start, count, element))
+        }
     }
 }
 

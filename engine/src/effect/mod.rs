@@ -5,12 +5,14 @@
 //! - [`apply`]: replays them on a shard.
 //! - [`cut`]: a restore point that is consistent across all shards.
 //! - [`relay`]: the effects that a standby copies from its upstream database.
+//! - [`removal`]: one effect for many removed elements.
 
 pub mod apply;
 pub mod cut;
 pub mod decode;
 pub mod log;
 pub mod relay;
+pub mod removal;
 
 pub use log::EffectLog;
 

@@ -3,7 +3,7 @@
 
 use super::apply::{ApplyError, apply};
 use super::decode::{Change, Decoder, Effect};
-use super::{EffectLog, Kind};
+use super::{EffectLog, Kind, removal};
 use crate::checkpoint::record::Head;
 use crate::keyspace::notices::Notice;
 use crate::keyspace::{Shard, Shards, ValueRef};
@@ -47,6 +47,7 @@ pub fn relay(
 /// cannot. It ignores the formats before version 8, which every standby has.
 pub fn required_version(payload: &[u8]) -> u16 {
     let required = |effect: Effect<'_>| match effect.change {
+        Change::Extension { id: removal::ID, .. } => removal::VERSION,
         Change::Extension { id, edit } if id == series::TYPE.id => series::required_version(edit),
         Change::Put { image: [image::EXTENSION, id, edits @ ..], .. } if *id == series::TYPE.id => {
             series::image_version(edits)

@@ -300,14 +300,20 @@ fn sample_keys(
     mut visit: impl FnMut(&dyn Fn() -> u64, &Entry) -> bool,
 ) {
     let hasher = database.table.hasher().clone();
+    let has_found = std::cell::Cell::new(false);
     let mut check = |entry: &Entry| {
         if volatile && entry.expires_at_ms().is_none() {
             return false;
         }
+        has_found.set(true);
         visit(&|| hasher.hash(entry.key()), entry)
     };
     if !volatile || database.volatile() * DENSE_ONE_IN >= database.len() {
-        return database.table.sample(rng.next_u64(), SAMPLED_KEYS_MAX, check);
+        database.table.sample(rng.next_u64(), SAMPLED_KEYS_MAX, &mut check);
+        // Keys that got their TTL during a scan lie together, so a sample may have none.
+        if has_found.get() || !volatile {
+            return;
+        }
     }
     if let Some(segment) = database.next_volatile_segment(rng) {
         database.table.sample_segment(segment, rng.next_u64(), &mut check);

@@ -11,7 +11,7 @@ use super::shard::Database;
 use crate::defrag::relocate_fields;
 use crate::hash::Hasher64;
 use crate::slot::{shard_of_slot, slot_of};
-use crate::table::{CURSOR_BITS, SegmentView, Table, scan_together};
+use crate::table::{CURSOR_BITS, STOP_STEP, SegmentView, Table, scan_together};
 use crate::types::series::index::terms_of;
 
 pub(crate) struct KeyTable {
@@ -106,9 +106,14 @@ impl KeyTable {
 
     /// As [`Table::scan`]. A cursor stays valid while keys move between the tables.
     pub fn scan(&self, cursor: u64, at_least: usize, visit: impl FnMut(&Entry)) -> u64 {
+        self.scan_in_steps(cursor, (at_least, STOP_STEP), visit)
+    }
+
+    /// As [`Table::scan_in_steps`].
+    pub fn scan_in_steps(&self, cursor: u64, pace: (usize, u64), visit: impl FnMut(&Entry)) -> u64 {
         match self.parts {
-            None => self.main.scan(cursor, at_least, visit),
-            Some(_) => scan_together(self.tables(), cursor, at_least, visit),
+            None => self.main.scan_in_steps(cursor, pace, visit),
+            Some(_) => scan_together(self.tables(), cursor, pace, visit),
         }
     }
 

@@ -3,8 +3,10 @@
 use super::entry::{Value, ValueMut};
 use super::undo_log::Part;
 use super::update::{Collection, Update};
-use crate::effect::Kind;
 use crate::effect::log::put_bytes;
+use crate::effect::removal::Removal;
+use crate::effect::{EFFECT_BYTES, Kind};
+use crate::error::CommandResult;
 use crate::value::List;
 use crate::value::list::End;
 
@@ -97,6 +99,47 @@ impl Update<'_, List> {
             self.emit(Kind::ListRemove, |a| a.varint(index as u64).varint(count as u64));
         }
         fits
+    }
+
+    /// Removes the elements at these ascending indexes. They are all that equal `element` from the
+    /// first index to the last.
+    pub(crate) fn remove_matches(
+        &mut self,
+        indexes: &[usize],
+        element: &[u8],
+        is_compact_allowed: bool,
+    ) -> CommandResult {
+        if self.lists_removal(indexes.len() * EFFECT_BYTES, is_compact_allowed)? {
+            indexes.iter().rev().for_each(|at| _ = self.remove_range(*at, 1));
+        } else if let Some((last, others)) = indexes.split_last() {
+            self.check_room(element.len() + 2 * EFFECT_BYTES)?;
+            self.remove_range(*last, 1);
+            self.remove_compactly(others, element);
+        }
+        Ok(())
+    }
+
+    /// Replays [`Removal::Matches`]. Returns whether there were so many.
+    pub(crate) fn replay_matches(&mut self, start: usize, count: usize, element: &[u8]) -> bool {
+        let (len, start) = (self.value.len(), start.min(self.value.len()));
+        let matches = (start..).zip(self.value.range(start..len)).filter(|(_, it)| *it == element);
+        let indexes = Vec::from_iter(matches.map(|(at, _)| at).take(count));
+        let fits = indexes.len() == count;
+        if fits {
+            self.remove_compactly(&indexes, element);
+        }
+        fits
+    }
+
+    fn remove_compactly(&mut self, indexes: &[usize], element: &[u8]) {
+        let Some(&start) = indexes.first() else { return };
+        for run in indexes.chunk_by(|a, b| a + 1 == *b).rev() {
+            let range = run[0]..run[0] + run.len();
+            self.save_range(range.clone());
+            self.value.delete(range, self.limits);
+        }
+        let removal = Removal::Matches { start, count: indexes.len(), element };
+        self.emit(Kind::Extension, |a| removal.write(a));
     }
 
     fn save_range(&mut self, range: std::ops::Range<usize>) {

@@ -9,7 +9,7 @@
 //! - `undo_log`, `undo`: rollback of scripts.
 //! - `expiry`: expiry of keys. [`timers`]: expiry inside values.
 //! - `key_table`: the keys of one database. `split`: splitting a shard.
-//! - `counts`: the cache of PFCOUNT.
+//! - `counts`: the cache of PFCOUNT. `lead_history`: the shards that a SCAN must cover.
 //! - [`digest`], [`rebuild`]: DEBUG DIGEST and DEBUG RELOAD.
 //! - [`touched`], [`watched`], [`waiters`], [`notices`]: tracking and notification of changes.
 
@@ -26,6 +26,7 @@ pub mod garbage;
 pub mod hash;
 pub mod key;
 pub(crate) mod key_table;
+mod lead_history;
 pub mod list;
 pub mod notices;
 pub mod rebuild;
@@ -50,6 +51,8 @@ pub mod watched;
 pub mod zset;
 
 pub use entry::{Entry, Value, ValueRef};
+pub use lead_history::LeadHistory;
+pub(crate) use lead_history::Moment;
 pub use shard::Shard;
 pub use shard_bits::ShardBits;
 pub use shards::{KeyPlace, Shards};

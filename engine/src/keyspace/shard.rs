@@ -96,6 +96,8 @@ pub struct Shard {
     /// Databases that have timers.
     timed_databases: usize,
     pub(crate) garbage: Garbage,
+    /// Memory of the databases that were flushed since [`Shard::take_flushed_bytes`].
+    flushed_bytes: usize,
     pub(crate) tier: Option<Box<crate::tier::Tier>>,
     pub(crate) undo: UndoLog,
     pub(crate) links: ShardLinks,
@@ -136,6 +138,7 @@ impl Shard {
             indexes: None,
             timed_databases: 0,
             garbage: Garbage::default(),
+            flushed_bytes: 0,
             tier: None,
             undo: UndoLog::default(),
             links: ShardLinks::default(),
@@ -461,6 +464,7 @@ impl Shard {
     }
 
     pub(crate) fn discard_database(&mut self, database: Database) {
+        self.flushed_bytes += database.memory_bytes();
         let unneeded = match &mut self.walker {
             Some(walker) => walker.keep_database(database),
             None => Some(database),
@@ -491,6 +495,11 @@ impl Shard {
     #[inline]
     pub fn free_slice(&mut self, max: usize) -> usize {
         if self.garbage.is_empty() { 0 } else { self.garbage.free_slice(max) }
+    }
+
+    /// The memory that flushes have given up since the last call.
+    pub fn take_flushed_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.flushed_bytes)
     }
 
     /// Queues all data for lazy freeing. The shard must not be used again.

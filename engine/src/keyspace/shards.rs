@@ -38,6 +38,8 @@ pub struct Shards {
     /// By shard: another node leads it, so commands on the whole keyspace leave it out. Empty
     /// while one node leads all.
     pub hidden: Vec<bool>,
+    /// Set while leaders are spread.
+    pub lead_history: Option<Arc<super::LeadHistory>>,
     /// SCAN returns cursors that survive a split. Nodes before cluster version 9 misread them.
     pub has_slot_cursors: bool,
     /// False only if no held shard has a cold value.
@@ -83,6 +85,7 @@ impl Shards {
             has_notices: false,
             received,
             hidden,
+            lead_history: None,
             has_slot_cursors: false,
             may_have_cold_values: false,
             stats_epoch: 0,

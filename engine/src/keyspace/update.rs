@@ -6,7 +6,7 @@ use super::shard::Shard;
 use super::space::Space;
 use super::undo_log::Part;
 use crate::effect::log::Arguments;
-use crate::effect::{EFFECT_BYTES, EffectLog, Kind};
+use crate::effect::{EFFECT_BYTES, EffectLog, Kind, removal};
 use crate::error::{CommandError, CommandResult, WRONG_TYPE};
 use crate::hash::Hasher64;
 use crate::settings::EntryLimits;
@@ -50,7 +50,7 @@ pub struct Update<'a, V> {
     pub(super) hasher: &'a Hasher64,
     effects: &'a mut EffectLog,
     /// The parts as they were, if an undo log needs them.
-    saved: Option<&'a mut Vec<Part>>,
+    pub(super) saved: Option<&'a mut Vec<Part>>,
     entry_limits: EntryLimits,
     db: u16,
     key: &'a [u8],
@@ -90,6 +90,19 @@ impl<V> Update<'_, V> {
     /// Whether one more effect with `bytes` of data fits in the log entry.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.check_room(bytes).is_ok()
+    }
+
+    /// Whether a removal lists each element in the log, which takes `bytes`. Otherwise it is logged
+    /// as one effect. Fails if neither is possible.
+    pub(crate) fn lists_removal(
+        &self,
+        bytes: usize,
+        is_compact_allowed: bool,
+    ) -> Result<bool, CommandError> {
+        match is_compact_allowed {
+            true => Ok(bytes <= removal::LISTED_BYTES_MAX && self.has_room(bytes)),
+            false => self.check_room(bytes).map(|()| true),
+        }
     }
 
     /// Saves a part for undo. Call before changing it.

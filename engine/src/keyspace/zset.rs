@@ -1,9 +1,13 @@
 //! Mutators of sorted sets.
 
+use std::ops::Range;
+
 use super::entry::{Value, ValueMut};
 use super::undo_log::Part;
 use super::update::{Collection, Update};
-use crate::effect::Kind;
+use crate::effect::removal::{LISTED_BYTES_MAX, Removal};
+use crate::effect::{EFFECT_BYTES, Kind};
+use crate::error::CommandResult;
 use crate::value::ZSet;
 
 impl Collection for ZSet {
@@ -53,5 +57,45 @@ impl Update<'_, ZSet> {
             self.emit(Kind::SortedSetRemove, |a| a.bytes(member));
         }
         removed
+    }
+
+    /// Removes the members of these ranks, which must exist.
+    pub(crate) fn remove_ranks(
+        &mut self,
+        ranks: Range<usize>,
+        is_compact_allowed: bool,
+    ) -> CommandResult {
+        // Counting may stop once the members are too long to be listed.
+        let bytes_max = if is_compact_allowed { LISTED_BYTES_MAX } else { usize::MAX };
+        let (mut members, mut bytes) = (Vec::new(), 0);
+        for (member, _) in self.value.range(ranks.clone()) {
+            members.push(member.to_vec());
+            bytes += member.len() + EFFECT_BYTES;
+            if bytes > bytes_max {
+                break;
+            }
+        }
+        if self.lists_removal(bytes, is_compact_allowed)? {
+            members.iter().for_each(|member| _ = self.remove(member));
+        } else if let Some(first) = members.first() {
+            self.check_room(first.len() + 2 * EFFECT_BYTES)?;
+            self.remove(first);
+            self.remove_compactly(ranks.start..ranks.end - 1);
+        }
+        Ok(())
+    }
+
+    /// Removes a range of ranks with one effect. Returns whether all of them were there.
+    pub(crate) fn remove_compactly(&mut self, ranks: Range<usize>) -> bool {
+        let fits = ranks.end <= self.value.len();
+        if fits && !ranks.is_empty() {
+            let removal = Removal::Ranks { start: ranks.start, count: ranks.len() };
+            let mut saved = self.saved.as_deref_mut();
+            self.value.remove_range(ranks, |member, score| {
+                saved.iter_mut().for_each(|it| it.push(Part::Score(member.into(), Some(score))));
+            });
+            self.emit(Kind::Extension, |a| removal.write(a));
+        }
+        fits
     }
 }

@@ -17,15 +17,16 @@
 //!
 //! # Layout
 //! `chunk` one cache line · `segment` chunks of one prefix · `slab` where segments are kept ·
-//! `entry` find-or-vacant · `scan` cursors, views, random choice · `walk` snapshot iteration ·
-//! `hint` hash bits that avoid rehashing the key · `tagged_pointer` tagged pointers that carry them
-//! · `prefetch` · `memory`
+//! `entry` find-or-vacant · `scan` cursors, views · `random` random choice · `walk` snapshot
+//! iteration · `hint` hash bits that avoid rehashing the key · `tagged_pointer` tagged pointers
+//! that carry them · `prefetch` · `memory`
 
 mod chunk;
 mod entry;
 mod hint;
 mod memory;
 mod prefetch;
+mod random;
 mod scan;
 mod segment;
 mod slab;
@@ -38,7 +39,7 @@ pub use entry::{Occupied, Probe, Vacant};
 pub use memory::alloc_size;
 pub(crate) use prefetch::prefetch_slice;
 pub use scan::SegmentView;
-pub(crate) use scan::scan_together;
+pub(crate) use scan::{STOP_STEP, scan_together};
 use segment::{SPLIT_CHUNKS, Segment};
 use slab::Slab;
 use smallvec::SmallVec;
@@ -92,6 +93,8 @@ pub struct Table<E> {
     memory_bytes: usize,
     /// Segments whose own depth is `depth`.
     deepest_count: usize,
+    /// No segment has more entries. Only skewed hashes raise it.
+    segment_len_max: u32,
     depth: u8,
     /// A snapshot iteration is in progress (`walk.rs`).
     walking: bool,
@@ -108,6 +111,7 @@ impl<E: Entry> Table<E> {
             chunk_bytes: 0,
             memory_bytes: 0,
             deepest_count: 1,
+            segment_len_max: segment::capacity(SPLIT_CHUNKS) as u32,
             depth: 0,
             walking: false,
         };
@@ -331,6 +335,7 @@ impl<E: Entry> Table<E> {
         if segment.chunk_count() < SPLIT_CHUNKS || !may_split {
             self.segments[index].grow(&self.hasher);
             self.chunk_bytes += self.segments[index].memory_bytes();
+            self.note_capacity(self.segments[index].chunk_count());
             return self.count_memory();
         }
         if deepens {
@@ -338,6 +343,7 @@ impl<E: Entry> Table<E> {
         }
         let upper = self.segments[index].split(&self.hasher);
         self.chunk_bytes += self.segments[index].memory_bytes() + upper.memory_bytes();
+        self.note_capacity(self.segments[index].chunk_count().max(upper.chunk_count()));
         if upper.depth == self.depth {
             self.deepest_count += 2;
         }
@@ -345,6 +351,10 @@ impl<E: Entry> Table<E> {
         self.point_to(self.segments.len() - 1);
         self.count_memory();
         assert!(self.segment(hash).has_capacity());
+    }
+
+    fn note_capacity(&mut self, chunks: usize) {
+        self.segment_len_max = self.segment_len_max.max(segment::capacity(chunks) as u32);
     }
 
     fn double_directory(&mut self) {

@@ -1,4 +1,4 @@
-//! Iteration in hash order: SCAN's cursor, views of one segment, deadlines, sampling.
+//! Iteration in hash order: SCAN's cursor, views of one segment, deadlines.
 //!
 //! A cursor is the top 48 bits of a hash: everything below it has been visited. 0 begins and ends.
 //! Clients get a short form, because Lua and cjson print only 14 digits of a number.
@@ -13,7 +13,7 @@ const CURSOR_SHIFT: u32 = 64 - CURSOR_BITS;
 const SCAN_STEP: u64 = 1 << 16;
 
 /// A scan stops only at multiples of this, so 31 bits hold its position.
-const STOP_STEP: u64 = 2 * SCAN_STEP;
+pub(crate) const STOP_STEP: u64 = 2 * SCAN_STEP;
 
 /// The short form of a cursor is odd and below 2^33, which leaves room for the number of a shard.
 /// Older releases take it for an earlier position, so they repeat entries and miss none.
@@ -30,9 +30,6 @@ pub(super) fn expand_cursor(cursor: u64) -> u64 {
 /// Home chunks scanned per requested entry (plus one), so that a sparse table cannot stall a scan.
 /// Redis has the same bound.
 const CHUNKS_PER_WANTED: usize = 10;
-
-/// Retries when random sampling hits an empty slot or segment.
-const RANDOM_TRIES: usize = 128;
 
 /// A read-only view of a segment. Active expiry works segment by segment.
 pub struct SegmentView<'a, E> {
@@ -78,13 +75,23 @@ impl<E: Entry> Table<E> {
     /// An entry that is in the table from the call with cursor 0 to the one that returns 0 is
     /// visited exactly once, regardless of other changes between the calls.
     pub fn scan(&self, cursor: u64, at_least: usize, visit: impl FnMut(&E)) -> u64 {
-        self.scan_range((expand_cursor(cursor), CURSOR_END), at_least, visit)
+        self.scan_in_steps(cursor, (at_least, STOP_STEP), visit)
+    }
+
+    /// As [`Table::scan`], but stops only at multiples of `step`, so that cursors need fewer bits.
+    pub(crate) fn scan_in_steps(
+        &self,
+        cursor: u64,
+        (at_least, step): (usize, u64),
+        visit: impl FnMut(&E),
+    ) -> u64 {
+        self.scan_range((expand_cursor(cursor), CURSOR_END), (at_least, step), visit)
     }
 
     fn scan_range(
         &self,
         (mut from, mut end): (u64, u64),
-        at_least: usize,
+        (at_least, step): (usize, u64),
         mut visit: impl FnMut(&E),
     ) -> u64 {
         let mut visited = 0;
@@ -100,7 +107,7 @@ impl<E: Entry> Table<E> {
             });
             (from, chunks_left) = (segment.cursor_after(home), chunks_left.saturating_sub(1));
             if visited >= at_least || chunks_left == 0 {
-                end = end.min(from.next_multiple_of(STOP_STEP));
+                end = end.min(from.next_multiple_of(step));
             }
         }
         shorten_cursor(end)
@@ -134,63 +141,6 @@ impl<E: Entry> Table<E> {
         }
         (None, cursor)
     }
-
-    /// Visits adjacent entries from a random position in one segment, until `visit` returns true or
-    /// `max` were visited. Adjacent entries are unrelated, since they are in hash order.
-    pub fn sample(&self, random: u64, max: usize, mut visit: impl FnMut(&E) -> bool) {
-        let mut state = random;
-        for _ in 0..RANDOM_TRIES {
-            let segment = self.segment(next_random(&mut state));
-            if segment.len() == 0 {
-                continue;
-            }
-            let start = scale(next_random(&mut state), segment.chunk_count());
-            let mut remaining = max;
-            segment.visit_from(start, |entry| {
-                remaining = remaining.saturating_sub(1);
-                visit(entry) || remaining == 0
-            });
-            return;
-        }
-    }
-
-    /// As [`Table::sample`], within the segment of `hash` and without `max`.
-    pub fn sample_segment(&self, hash: u64, random: u64, visit: impl FnMut(&E) -> bool) {
-        let segment = self.segment(hash);
-        let mut state = random;
-        segment.visit_from(scale(next_random(&mut state), segment.chunk_count()), visit);
-    }
-
-    /// Picks a segment weighted by its hash range, then an entry uniformly within it. The bias is
-    /// the difference in density between segments: a few percent, far less than in Redis.
-    pub fn random(&self, random: u64) -> Option<&E> {
-        if self.is_empty() {
-            return None;
-        }
-        let mut state = random;
-        for _ in 0..RANDOM_TRIES {
-            let segment = self.segment(next_random(&mut state));
-            if segment.len() == 0 {
-                continue;
-            }
-            let position = scale(next_random(&mut state), segment.slot_count());
-            // Retry within this segment, since picking another would favour fuller segments.
-            let mut found = segment.at_slot_index(position);
-            for _ in 0..RANDOM_TRIES {
-                if found.is_some() {
-                    return found;
-                }
-                found = segment.at_slot_index(scale(next_random(&mut state), segment.slot_count()));
-            }
-        }
-        let count = self.segments.len();
-        let start = scale(next_random(&mut state), count);
-        let segments = (0..count).map(|step| &self.segments[(start + step) % count]);
-        segments.filter(|segment| segment.len() != 0).find_map(|segment| {
-            let skip = scale(next_random(&mut state), segment.len());
-            segment.iter().nth(skip)
-        })
-    }
 }
 
 /// As [`Table::scan`] over the union of tables that have one hasher. It visits `count` entries on
@@ -198,27 +148,14 @@ impl<E: Entry> Table<E> {
 pub(crate) fn scan_together<'t, E: Entry + 't>(
     tables: impl Iterator<Item = &'t Table<E>> + Clone,
     cursor: u64,
-    count: usize,
+    (count, step): (usize, u64),
     mut visit: impl FnMut(&E),
 ) -> u64 {
     let (from, len) = (expand_cursor(cursor), tables.clone().map(Table::len).sum::<usize>());
     let width = CURSOR_END.div_ceil(len.max(1) as u64) * count.clamp(1, len.max(1)) as u64;
-    let end = (from + width).next_multiple_of(STOP_STEP).min(CURSOR_END);
-    tables.for_each(|table| _ = table.scan_range((from, end), usize::MAX, &mut visit));
+    let end = (from + width).next_multiple_of(step).min(CURSOR_END);
+    tables.for_each(|table| _ = table.scan_range((from, end), (usize::MAX, step), &mut visit));
     shorten_cursor(end)
-}
-
-/// The generator of splitmix64 (Steele, Lea, Flood 2014).
-fn next_random(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut mixed = *state;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
-fn scale(random: u64, below: usize) -> usize {
-    ((u128::from(random) * below as u128) >> 64) as usize
 }
 
 #[cfg(test)]

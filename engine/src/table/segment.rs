@@ -53,7 +53,7 @@ pub(super) struct SlotPosition {
 }
 
 /// Entries that `chunks` chunks may hold: 92 %, but all seven slots of a single one.
-fn capacity(chunks: usize) -> usize {
+pub(super) fn capacity(chunks: usize) -> usize {
     if chunks == 1 { SLOTS } else { chunks * SLOTS * 92 / 100 }
 }
 
@@ -228,12 +228,16 @@ impl<E: Entry> Segment<E> {
         entries
     }
 
-    /// Visits entries from chunk `start`, wrapping around, until `visit` returns true.
-    pub(super) fn visit_from(&self, start: usize, mut visit: impl FnMut(&E) -> bool) {
-        let (before, after) = self.chunks.split_at(start);
-        for chunk in after.iter().chain(before) {
-            chunk.iter().for_each(prefetch_entry_target);
-            if chunk.iter().any(&mut visit) {
+    /// Visits entries from a segment-wide slot index, wrapping around, until `visit` returns true.
+    pub(super) fn visit_from(&self, position: usize, mut visit: impl FnMut(&E) -> bool) {
+        let (before, after) = self.chunks.split_at(position / SLOTS);
+        let (first, slot) = (&after[0], position % SLOTS);
+        let others = after[1..].iter().chain(before).map(|chunk| (chunk, 0..SLOTS));
+        let chunks = [(first, slot..SLOTS)].into_iter().chain(others).chain([(first, 0..slot)]);
+        for (chunk, slots) in chunks {
+            let mut entries = slots.filter_map(|slot| chunk.get(slot));
+            entries.clone().for_each(prefetch_entry_target);
+            if entries.any(&mut visit) {
                 return;
             }
         }

@@ -52,6 +52,7 @@ fn check(table: &Table<impl Entry>) {
         assert!(segment.depth <= table.depth);
         deepest += usize::from(segment.depth == table.depth);
         len += segment.len();
+        assert!(segment.len() <= table.segment_len_max as usize);
         assert_eq!(segment.iter().count(), segment.len());
         let pointing = table.directory.iter().filter(|&&index| index as usize == number).count();
         assert_eq!(pointing, 1 << (table.depth - segment.depth));
@@ -312,17 +313,61 @@ fn keys_chosen_to_share_their_top_bits_do_not_blow_up_the_directory() {
     assert!(table.memory_bytes() < 8192);
 }
 
+/// The numbers below `count` in the order of a scan.
+fn in_hash_order(count: u64) -> Vec<u64> {
+    let mut numbers = Vec::from_iter(0..count);
+    numbers.sort_by_cached_key(|n| hasher().hash(&n.to_le_bytes()));
+    numbers
+}
+
+/// Pearson's test, with a margin of five standard deviations.
+fn assert_even(what: &str, table: &Table<Short>, mut choose: impl FnMut(u64, &mut dyn FnMut(u64))) {
+    let mut counts: HashMap<u64, f64> = table.iter().map(|entry| (number(entry), 0.0)).collect();
+    let mut rng = crate::rng::Rng::new(7);
+    for _ in 0..20 * table.len() {
+        choose(rng.next_u64(), &mut |n| *counts.get_mut(&n).expect("it is in the table") += 1.0);
+    }
+    let (len, total) = (counts.len() as f64, counts.values().sum::<f64>());
+    assert!(total >= 20.0 * len, "{what}: only {total} choices");
+    let deviation: f64 = counts.values().map(|it| (it - total / len).powi(2) * len / total).sum();
+    let margin = 5.0 * (2.0 * len).sqrt();
+    assert!(deviation < len + margin, "{what}: {deviation} with {len} entries");
+}
+
 #[test]
-fn random_is_nearly_uniform() {
+fn random_choice_is_even_after_any_history() {
+    let (scanned, fresh) = (in_hash_order(12_000), Vec::from_iter(20_000..20_100));
+    let histories: [(&str, &[u64], &[u64]); 6] = [
+        ("only additions", &Vec::from_iter(0..3000), &[]),
+        ("half of a scan removed", &Vec::from_iter(0..12_000), &scanned[..6000]),
+        ("nearly all of a scan removed", &Vec::from_iter(0..12_000), &scanned[..11_700]),
+        ("the middle of a scan removed", &Vec::from_iter(0..12_000), &scanned[100..11_000]),
+        ("filled in the order of a scan", &scanned, &[]),
+        ("filled from the start of a scan", &in_hash_order(400_000)[..3000], &[]),
+    ];
+    for (history, added, removed) in histories {
+        for mut table in [Table::new(hasher()), Table::with_room(hasher(), 100_000)] {
+            added.iter().for_each(|n| add(&mut table, *n));
+            removed.iter().for_each(|n| take(&mut table, *n));
+            fresh.iter().for_each(|n| add(&mut table, *n + 1_000_000));
+            check(&table);
+            assert_even(history, &table, |random, count| {
+                count(number(table.random(random).expect("it is not empty")))
+            });
+            assert_even(history, &table, |random, count| {
+                table.sample(random, 1, |entry| {
+                    count(number(entry));
+                    false
+                })
+            });
+        }
+    }
+}
+
+#[test]
+fn random_finds_the_last_entry() {
     let mut table = Table::new(hasher());
     (0..3000).for_each(|n| add(&mut table, n));
-    let mut counts = vec![0_u32; 3000];
-    for n in 0..300_000_u64 {
-        let random = n.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17);
-        counts[number(table.random(random).expect("it is not empty")) as usize] += 1;
-    }
-    // 100 expected; five standard deviations and a tenth for the segments' densities.
-    assert!(counts.iter().all(|count| (45..165).contains(count)), "{counts:?}");
     (1..3000).for_each(|n| take(&mut table, n));
     assert_eq!(table.random(7).map(number), Some(0));
     take(&mut table, 0);

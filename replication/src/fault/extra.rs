@@ -63,6 +63,10 @@ open_list! {
         LogRetainedWithoutLimit,
         /// A follower gets a checkpoint when the segment that its reader has finished is released.
         ReaderEndsWithSegment,
+        /// A SCAN leaves out the shards that its node has ceased to lead.
+        ScanSkipsMovedShards,
+        /// Subscribers stay connected although a link broke with messages for them in flight.
+        BrokenLinkHidesMessages,
         /// A leader's cores keep their shards while another of its cores hangs.
         HungCoreAwaited,
         /// A hand-over's deadline passes during a long turn.

@@ -29,7 +29,15 @@ pub trait SegmentSource {
 
     /// Fills `out` from `offset` on, which lies within the segment.
     fn read(&mut self, segment: u64, offset: u64, out: &mut [u8]) -> Result<(), Self::Error>;
+
+    /// The last start of the server, if something other than the log records it.
+    fn last_start(&self) -> Option<Incarnation> {
+        None
+    }
 }
+
+/// How far recovery searches for records where none can be.
+const PROBED_BYTES: u64 = 2 * READ_BYTES as u64;
 
 /// The recovered state of a log, from which the writer continues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -511,11 +519,31 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
 
     /// Searches for valid records after the chain's end in every segment: a misdirected write may
     /// have led the chain into the next segment too early.
+    ///
+    /// No record can follow the seal of the last start, and none can be in a later segment while
+    /// the current one has room. Such parts are only probed, unless that finds a record.
     fn scan_past_end(&mut self) -> Result<RecordsPastEnd, RecoveryError> {
+        let tail = &self.tail;
+        let first_probed = match self.source.last_start() == Some(tail.incarnation) {
+            true if tail.sealed => tail.segment,
+            _ if tail.offset + 2 * PROBED_BYTES <= tail.segment_bytes => tail.segment + 1,
+            _ => u64::MAX,
+        };
+        match self.search_past_end(first_probed)? {
+            found if found.records > 0 && first_probed <= self.tail.newest => {
+                self.search_past_end(u64::MAX)
+            }
+            found => Ok(found),
+        }
+    }
+
+    fn search_past_end(&mut self, first_probed: u64) -> Result<RecordsPastEnd, RecoveryError> {
         let mut past_end = RecordsPastEnd::default();
         let (last, last_crc) = (self.tail.last_lsn, self.tail.last_crc);
-        for (index, &segment) in self.segments.iter().enumerate() {
+        for (index, &(number, size)) in self.segments.iter().enumerate() {
             let start = self.chain_ends.get(index).copied().unwrap_or(BLOCK_BYTES as u64);
+            let end = if number < first_probed { size } else { size.min(start + PROBED_BYTES) };
+            let segment = (number, end);
             walk_segment(self.source, &self.identity, segment, start, &mut |stored| {
                 let header = stored.header;
                 if header.lsn > last {

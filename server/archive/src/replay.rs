@@ -3,7 +3,7 @@
 //! It loads the shard's image (snapshot), then applies log entries up to the cut (restore point).
 
 use engine::checkpoint::{Contents, Loader};
-use engine::effect::apply::apply_batch;
+use engine::effect::apply::replay_batch;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::settings::Settings;
@@ -124,11 +124,7 @@ impl<'a> Replay<'a> {
     }
 
     fn apply(&mut self, entries: &[(usize, &[u8])]) -> Result<()> {
-        if self.settings.tiering.store.is_some() {
-            // Deleted values do not count towards the memory limit.
-            self.shards.held_mut().for_each(|shard| _ = shard.free_slice(usize::MAX));
-        }
-        apply_batch(&mut self.shards, self.settings, entries)
+        replay_batch(&mut self.shards, self.settings, entries)
             .map_err(|(_, error)| error.to_string())
     }
 

@@ -122,6 +122,19 @@ pub fn move_near(core: usize) {
     }
 }
 
+/// The number of threads that load checkpoints, and then of those that replay the logs.
+pub fn recovery_workers(shard_count: usize) -> usize {
+    let processors = || std::thread::available_parallelism().map_or(1, usize::from);
+    cores_on_numa_host().unwrap_or_else(processors).clamp(1, shard_count.max(1))
+}
+
+/// Makes the calling thread one of those workers. It inherits the memory of its predecessor, so
+/// that overwriting a loaded value takes no further memory.
+pub fn become_recovery_worker(worker: usize) {
+    move_near(worker);
+    allocator::continue_as(worker as u16);
+}
+
 /// Moves the calling thread, for which no client waits, to the spare CPUs, or else to all.
 pub fn move_to_background() {
     let _ = restrict_thread(&INSTALLED.get().map(|it| ids(&it.spare)).unwrap_or_default());

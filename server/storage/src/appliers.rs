@@ -13,22 +13,25 @@ use runtime::jobs::spawn_scoped;
 use super::error::StartError;
 use super::replay::{Applier, Decided, Failed, Replayed};
 
-/// Batch size limits, and the queue length in batches.
-const BATCH_ENTRIES: usize = 4 << 10;
-const BATCH_BYTES: usize = 1 << 20;
+/// Limits for the average batch of a thread, and the queue length in batches. All threads get their
+/// batches together, since an entry that waits keeps the whole buffer of its reader in memory.
+const BATCH_ENTRIES: usize = 1 << 10;
+const BATCH_BYTES: usize = 128 << 10;
 const BATCHES_MAX: usize = 4;
 
 /// The queue to one applier thread.
 struct ApplierQueue<P> {
     sender: SyncSender<Vec<Decided<P>>>,
     batch: Vec<Decided<P>>,
-    batch_bytes: usize,
 }
 
 impl<P> ApplierQueue<P> {
     fn send(&mut self) -> Result<(), StartError> {
-        let batch = std::mem::replace(&mut self.batch, Vec::with_capacity(BATCH_ENTRIES));
-        self.batch_bytes = 0;
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        let next = Vec::with_capacity(self.batch.len());
+        let batch = std::mem::replace(&mut self.batch, next);
         self.sender.send(batch).map_err(|_| "a thread applying entries panicked".into())
     }
 }
@@ -53,19 +56,22 @@ pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
                 .filter_map(|shard| shards.take(shard.into()))
                 .for_each(|shard| worker_shards.put(shard));
             threads.push(spawn_scoped(scope, move || {
-                runtime::placement::move_near(worker);
+                runtime::placement::become_recovery_worker(worker);
                 apply_all(worker_shards, settings, receiver)
             }));
-            queues.push(ApplierQueue { sender, batch: Vec::new(), batch_bytes: 0 });
+            queues.push(ApplierQueue { sender, batch: Vec::new() });
         }
-        let mut order = 0;
+        let (mut order, mut waiting_entries, mut waiting_bytes) = (0, 0, 0);
         let decided = decide(&mut |shard, index, payload| {
             let queue = &mut queues[usize::from(home_of(shard.0.into(), shard_count, count))];
-            queue.batch_bytes += payload.len();
+            (waiting_entries, waiting_bytes) = (waiting_entries + 1, waiting_bytes + payload.len());
             queue.batch.push(Decided { order, shard, index, payload });
             order += 1;
-            let full = queue.batch.len() >= BATCH_ENTRIES || queue.batch_bytes >= BATCH_BYTES;
-            if full { queue.send() } else { Ok(()) }
+            if waiting_entries < count * BATCH_ENTRIES && waiting_bytes < count * BATCH_BYTES {
+                return Ok(());
+            }
+            (waiting_entries, waiting_bytes) = (0, 0);
+            queues.iter_mut().try_for_each(ApplierQueue::send)
         });
         queues.iter_mut().try_for_each(ApplierQueue::send)?;
         drop(queues);

@@ -2,6 +2,9 @@
 //!
 //! Invariant: every line is written whole, or counted as dropped. The count gets a line as soon as
 //! one can be written.
+//!
+//! Anyone who reaches the port can cause refused logins. So these fill at most half of each file,
+//! and the rest go to a file with the suffix `.refused`, which has its own rotation.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -13,7 +16,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use base::config::access::Audit;
-use base::machine::audit::{AuditQueue, Line};
+use base::machine::audit::{AuditQueue, Line, is_refusal};
 
 /// Retry interval for writing the count of dropped lines while idle.
 const RETRY_PERIOD: Duration = Duration::from_secs(5);
@@ -33,9 +36,8 @@ impl AuditLog {
         let failed = |error| format!("cannot write the audit-log {}: {error}", path.display());
         let queue = Arc::new(AuditQueue::default());
         let mut writer = Writer {
-            file: open(path).map_err(failed)?,
-            path: path.into(),
-            settings: settings.clone(),
+            main: RotatingFile::open(path.into(), settings).map_err(failed)?,
+            overflow: None,
             queue: Arc::clone(&queue),
             logged_drops: 0,
             has_failed: false,
@@ -59,10 +61,17 @@ impl Drop for AuditLog {
     }
 }
 
-struct Writer {
+struct RotatingFile {
     file: File,
     path: PathBuf,
     settings: Audit,
+    /// The bytes of refusals since the last rotation.
+    refusal_bytes: u64,
+}
+
+struct Writer {
+    main: RotatingFile,
+    overflow: Option<RotatingFile>,
     queue: Arc<AuditQueue>,
     logged_drops: u64,
     has_failed: bool,
@@ -74,7 +83,7 @@ impl Writer {
             let (lines, is_last) = self.queue.take(RETRY_PERIOD);
             let mut rest = &lines[..];
             if !rest.is_empty() {
-                let result = self.append(&mut rest);
+                let result = self.write(&mut rest);
                 self.log_health_change(result);
             }
             self.queue.written.fetch_add(count_lines(&lines) - count_lines(rest), Relaxed);
@@ -82,7 +91,7 @@ impl Writer {
             self.log_dropped_lines();
             if is_last {
                 // A pipe has nothing to sync.
-                let _ = self.file.sync_data();
+                self.overflow.iter().chain([&self.main]).for_each(|it| _ = it.file.sync_data());
                 return;
             }
         }
@@ -92,14 +101,14 @@ impl Writer {
         let dropped = self.queue.dropped.load(Relaxed);
         if dropped > self.logged_drops {
             let line = line_now("dropped").number("lines", dropped - self.logged_drops).finish();
-            if self.append(&mut line.as_bytes()).is_ok() {
+            if self.main.append(&mut line.as_bytes()).is_ok() {
                 self.logged_drops = dropped;
             }
         }
     }
 
     fn log_health_change(&mut self, result: io::Result<()>) {
-        let file = self.path.display();
+        let file = self.main.path.display();
         match (std::mem::replace(&mut self.has_failed, result.is_err()), result) {
             (false, Err(error)) => {
                 tracing::error!("cannot write the audit log {file}; events are dropped: {error}")
@@ -107,6 +116,45 @@ impl Writer {
             (true, Ok(())) => tracing::info!("the audit log {file} is writable again"),
             _ => {}
         }
+    }
+
+    /// Writes runs of refusals, and of other lines, to their files. Leaves the rest in `lines`.
+    fn write(&mut self, lines: &mut &[u8]) -> io::Result<()> {
+        let is_rotated = self.main.file.metadata()?.is_file();
+        while !lines.is_empty() {
+            let are_refusals = is_refusal(lines);
+            let share_bytes = self.main.settings.file_bytes_max / 2;
+            let room_bytes = share_bytes.saturating_sub(self.main.refusal_bytes);
+            let is_limited = are_refusals && is_rotated && room_bytes > 0;
+            let mut len = 0;
+            for line in lines.split_inclusive(|byte| *byte == b'\n') {
+                if is_refusal(line) != are_refusals || is_limited && len as u64 >= room_bytes {
+                    break;
+                }
+                len += line.len();
+            }
+            let overflows = are_refusals && is_rotated && room_bytes == 0;
+            let file = if overflows { self.overflow()? } else { &mut self.main };
+            let mut run = &lines[..len];
+            let result = file.append(&mut run);
+            file.refusal_bytes += if are_refusals { (len - run.len()) as u64 } else { 0 };
+            *lines = &lines[len - run.len()..];
+            result?;
+        }
+        Ok(())
+    }
+
+    fn overflow(&mut self) -> io::Result<&mut RotatingFile> {
+        let RotatingFile { path, settings, .. } = &self.main;
+        let open = || RotatingFile::open(with_suffix(path, ".refused"), settings);
+        let file = self.overflow.take().map_or_else(open, Ok)?;
+        Ok(self.overflow.insert(file))
+    }
+}
+
+impl RotatingFile {
+    fn open(path: PathBuf, settings: &Audit) -> io::Result<RotatingFile> {
+        Ok(RotatingFile { file: open(&path)?, path, settings: settings.clone(), refusal_bytes: 0 })
     }
 
     /// Leaves the unwritten lines in `lines`.
@@ -120,7 +168,7 @@ impl Writer {
             }
             // Reopen the file if it was moved or removed.
             if !fs::metadata(&self.path).is_ok_and(|at_path| at_path.ino() == opened.ino()) {
-                self.file = open(&self.path)?;
+                (self.file, self.refusal_bytes) = (open(&self.path)?, 0);
             }
             let size = self.file.metadata()?.len();
             let capacity =
@@ -144,10 +192,9 @@ impl Writer {
 
     /// FILE becomes FILE.1, and each older one gets the next number. The oldest is replaced.
     fn rotate(&mut self) -> io::Result<()> {
-        let numbered = |number: u32| {
-            let mut name = self.path.clone().into_os_string();
-            name.push(if number == 0 { String::new() } else { format!(".{number}") });
-            PathBuf::from(name)
+        let numbered = |number: u32| match number {
+            0 => self.path.clone(),
+            _ => with_suffix(&self.path, &format!(".{number}")),
         };
         self.file.sync_data()?;
         // Rename only up to the first unused number, so that retries of a failing rotation do not
@@ -157,9 +204,15 @@ impl Writer {
         for number in (0..free).rev() {
             fs::rename(numbered(number), numbered(number + 1))?;
         }
-        self.file = open(&self.path)?;
+        (self.file, self.refusal_bytes) = (open(&self.path)?, 0);
         Ok(())
     }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
 }
 
 fn open(path: &Path) -> io::Result<File> {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::limits::TRANSFER_PIECE_BYTES;
 use base::placement::shards_of;
@@ -278,30 +277,20 @@ fn load_all(
     on_loaded: impl Fn(&mut LoadedShard) + Sync,
 ) -> Result<Vec<LoadedShard>, StartError> {
     let shards = plan.identity.shards;
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let (next, numa_cores) = (AtomicUsize::new(0), runtime::placement::cores_on_numa_host());
+    let workers = runtime::placement::recovery_workers(shards);
     let work = &|worker: usize| {
-        runtime::placement::move_near(worker);
-        let mut owned = numa_cores.map(|cores| shards_of(worker as u16, shards, cores));
-        let mut loaded = Vec::new();
-        loop {
-            let shard = match &mut owned {
-                Some(owned) => owned.next().map_or(shards, usize::from),
-                None => next.fetch_add(1, Ordering::Relaxed),
-            };
-            if shard >= shards {
-                return Ok(loaded);
-            }
-            let mut loaded_shard = plan.load(directory, ShardId(shard as u16))?;
-            on_loaded(&mut loaded_shard);
-            loaded.push((shard, loaded_shard));
-        }
+        runtime::placement::become_recovery_worker(worker);
+        let load = |shard| {
+            let mut loaded = plan.load(directory, ShardId(shard))?;
+            on_loaded(&mut loaded);
+            Ok((usize::from(shard), loaded))
+        };
+        shards_of(worker as u16, shards, workers).map(load).collect()
     };
     let mut all = Vec::new();
     std::thread::scope(|scope| -> Result<(), StartError> {
-        let threads: Vec<_> = (0..numa_cores.unwrap_or(processors).min(shards))
-            .map(|worker| spawn_scoped(scope, move || work(worker)))
-            .collect();
+        let threads: Vec<_> =
+            (0..workers).map(|worker| spawn_scoped(scope, move || work(worker))).collect();
         for thread in threads {
             let loaded: Result<Vec<(usize, LoadedShard)>, StartError> =
                 thread.join().map_err(|_| "a thread reading a checkpoint panicked")?;

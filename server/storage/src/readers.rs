@@ -19,8 +19,8 @@ use super::segments::SegmentFiles;
 
 /// Batch size limits, and the queue length in batches. They bound read-ahead, except for one
 /// oversized entry.
-const BATCH_BYTES: usize = 1 << 20;
-const BATCH_ENTRIES: usize = 8 << 10;
+const BATCH_BYTES: usize = 128 << 10;
+const BATCH_ENTRIES: usize = 2 << 10;
 const BATCHES_MAX: usize = 4;
 
 /// Entries whose payloads share one buffer, to avoid passing an allocation per entry between the
@@ -198,6 +198,10 @@ impl SegmentSource for ProgressSource<'_> {
 
     fn segments(&mut self) -> Result<Vec<(u64, u64)>, String> {
         self.source.segments()
+    }
+
+    fn last_start(&self) -> Option<Incarnation> {
+        self.source.last_start()
     }
 
     fn read(&mut self, segment: u64, offset: u64, out: &mut [u8]) -> Result<(), String> {

@@ -23,7 +23,7 @@ use super::identity::Identity;
 use super::newest::Newest;
 use super::readers::{Reading, read_logs};
 use super::replay::{Bases, Replayed, take_in_order};
-use super::segments::{core_directories, lacks_logs};
+use super::segments::{core_directories, lacks_logs, prefetch_during};
 
 pub struct Recovered {
     pub shards: Shards,
@@ -55,18 +55,19 @@ pub fn recover_directory(
     settings: &Settings,
     hasher: Hasher64,
 ) -> Result<Recovered, StartError> {
+    // A damaged checkpoint is reported before a missing log.
+    let found = core_directories(directory).unwrap_or_default();
+    await_writes(&found)?;
     let Loaded { mut shards, files, bases, outdated } =
-        load_checkpoints(directory, identity, settings, hasher)?;
+        prefetch_during(&found, || load_checkpoints(directory, identity, settings, hasher))?;
     let directories = core_directories(directory)?;
     for directory in &directories {
         remove_leftovers(directory)?;
     }
-    await_writes(&directories)?;
     let (replayed, tails) =
         read_and_check_complete(directory, identity, &directories, &bases, || {
             read_logs(&directories, identity, &bases, Reading::ToRecover, |logs| {
-                let processors = std::thread::available_parallelism().map_or(1, usize::from);
-                let threads_max = runtime::placement::cores_on_numa_host().unwrap_or(processors);
+                let threads_max = runtime::placement::recovery_workers(shards.count());
                 apply_by_threads(&mut shards, settings, threads_max, |apply| {
                     take_in_order(logs, &bases, apply)
                 })

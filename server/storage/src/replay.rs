@@ -5,7 +5,7 @@
 
 use std::ops::Deref;
 
-use engine::effect::apply::apply_batch;
+use engine::effect::apply::replay_batch;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::settings::Settings;
@@ -188,7 +188,7 @@ impl<'s> Applier<'s> {
         }
         let payloads = entries.iter().map(|entry| (usize::from(entry.shard.0), &*entry.payload));
         let payloads: Vec<_> = payloads.collect();
-        if let Err((at, error)) = apply_batch(&mut self.shards, self.settings, &payloads) {
+        if let Err((at, error)) = replay_batch(&mut self.shards, self.settings, &payloads) {
             let Decided { order, shard, index, .. } = &entries[at];
             let message = format!("entry {} of shard {}: {error}", index.0, shard.0);
             self.failed = Some(Failed { order: *order, message });

@@ -1,8 +1,10 @@
 //! The log files of a data directory, for recovery, for other nodes and for tools.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use replication::checkpoint::catalogue::parse_name;
+use replication::ids::Incarnation;
 use replication::log::limits::PIECE_BYTES_MAX;
 use replication::log::segment::SegmentHeader;
 use replication::log::{LogIdentity, SegmentSource};
@@ -10,6 +12,8 @@ use runtime::disk::{
     FileReader, SegmentFile, SegmentReader, create_segment, list_files, list_segments, segment_path,
 };
 use runtime::error::RuntimeError;
+use runtime::jobs::spawn_scoped;
+use runtime::newest::NewestFiles;
 
 use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
@@ -72,18 +76,53 @@ pub fn read_log_piece(request: &LogPieceOrder) -> Result<Vec<u8>, StartError> {
     Ok(bytes)
 }
 
+/// Reads the start of these logs into the page cache while `work` runs. It leaves out each log's
+/// last segment, which is often unused.
+pub(crate) fn prefetch_during<T>(cores: &[PathBuf], work: impl FnOnce() -> T) -> T {
+    /// More might be evicted before recovery reads it.
+    const BYTES_MAX: u64 = 512 << 20;
+    const READ_BYTES: usize = 256 << 10;
+    let is_over = AtomicBool::new(false);
+    let prefetch = |core: &Path| -> Result<(), RuntimeError> {
+        let (mut files, mut buffer) = (list_segments(core)?, vec![0; READ_BYTES]);
+        files.truncate(files.len().max(2) - 1);
+        let mut reads_left = BYTES_MAX / (cores.len() * READ_BYTES) as u64;
+        for file in &files {
+            let reader = SegmentReader::open(file)?;
+            for offset in (0..file.size_bytes).step_by(READ_BYTES) {
+                if reads_left == 0 || is_over.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
+                reads_left -= 1;
+                reader.read_at(offset, &mut buffer)?;
+            }
+        }
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        // Recovery meets any error again, and reports it.
+        cores.iter().for_each(|core| _ = spawn_scoped(scope, || prefetch(core)));
+        let result = work();
+        is_over.store(true, Ordering::Relaxed);
+        result
+    })
+}
+
 /// The segments of one core, the last one read kept open.
 pub struct SegmentFiles {
     files: Vec<SegmentFile>,
     open: Option<(u64, SegmentReader)>,
     /// What the journal has for these segments, and they may lack.
     pieces: CorePieces,
+    last_start: Option<Incarnation>,
 }
 
 impl SegmentFiles {
     /// The segments in a core's directory, as they are after a replay of the journal.
     pub fn list(directory: &Path) -> Result<SegmentFiles, RuntimeError> {
+        let markers = directory.parent().and_then(|data| NewestFiles::load(data).ok()?);
         Ok(SegmentFiles {
+            last_start: markers.filter(|it| !it.mixed).map(|it| Incarnation(it.incarnation)),
             files: list_segments(directory)?,
             open: None,
             pieces: pieces_of(directory)?,
@@ -92,7 +131,7 @@ impl SegmentFiles {
 
     /// `files` must be in ascending order.
     pub fn of(files: Vec<SegmentFile>) -> SegmentFiles {
-        SegmentFiles { files, open: None, pieces: CorePieces::new() }
+        SegmentFiles { files, open: None, pieces: CorePieces::new(), last_start: None }
     }
 
     pub fn files(&self) -> &[SegmentFile] {
@@ -105,6 +144,10 @@ impl SegmentSource for SegmentFiles {
 
     fn segments(&mut self) -> Result<Vec<(u64, u64)>, String> {
         Ok(self.files.iter().map(|file| (file.number, file.size_bytes)).collect())
+    }
+
+    fn last_start(&self) -> Option<Incarnation> {
+        self.last_start
     }
 
     fn read(&mut self, segment: u64, offset: u64, out: &mut [u8]) -> Result<(), String> {

@@ -1,6 +1,7 @@
 //! Tests the event history.
 
 use tests::harness::Cluster;
+use tests::harness::cases::converse;
 use tests::harness::site::Site;
 
 fn await_event(cluster: &Cluster, place: usize, part: &str) {
@@ -41,6 +42,24 @@ fn history_outlives_its_leader_and_is_readable_without_a_majority() {
     let settings = events("events --kind setting");
     assert!(settings.contains(r#"slowlog-max-len changed from "77" to "78""#), "{settings}");
     assert_eq!(settings.trim().lines().count(), 2, "{settings}");
+}
+
+#[test]
+fn history_has_exactly_the_flushes_that_took_effect() {
+    let flags = ["--cores", "2", "--election-timeout-ms", "2000"];
+    let mut cluster = Cluster::start_with(3, &flags).unwrap();
+    await_event(&cluster, 0, "became leader");
+    let leader = cluster.leader().unwrap();
+    let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
+    converse(&mut client, "MSET a 1 b x; CLIENT ROLLBACK ON => OK; MULTI; FLUSHDB; RENAME a c");
+    assert!(client.run("EXEC").unwrap().flat().contains("no such key"));
+    converse(&mut client, "DBSIZE => 2; FLUSHALL => OK");
+    cluster.kill(leader).unwrap();
+
+    let survivor = (leader + 1) % 3;
+    await_event(&cluster, survivor, "ran FLUSHALL");
+    let history = cluster.ask_until(survivor, "NODES EVENTS", |it| it.contains("replacing node"));
+    assert_eq!(history.unwrap().flat().matches(" flush ").count(), 1);
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod exports;
 mod losses;
 mod memory;
 mod nodes;
+mod patterns;
 mod splits;
 mod writer;
 

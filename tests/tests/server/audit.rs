@@ -21,18 +21,37 @@ fn fail_logins(client: &mut Client, count: usize) {
     }
 }
 
-/// Fails one more login, and stops the server once it is logged. A stop waits only two seconds for
-/// the audit log, and each rotation waits for the disk.
-fn fail_logins_and_stop(files: &Files, server: Server, count: usize) {
+/// Changes a user `count` times with over 2,000 bytes, and once more. Stops the server when that is
+/// logged: a stop waits only two seconds for the audit log, and each rotation waits for the disk.
+fn change_users_and_stop(files: &Files, server: Server, count: usize) {
     let mut client = server.client().unwrap();
-    fail_logins(&mut client, count);
-    converse(&mut client, "AUTH last p");
+    let change = format!("ACL SETUSER u resetkeys ~{} => OK", "n".repeat(2_000));
+    (0..count).for_each(|_| converse(&mut client, &change));
+    converse(&mut client, "ACL SETUSER last");
     let began = Instant::now();
     while !std::fs::read_to_string(files.path("audit")).is_ok_and(|it| it.contains("\"last\"")) {
-        assert!(began.elapsed() < Duration::from_secs(60), "the last login has no line");
+        assert!(began.elapsed() < Duration::from_secs(60), "the last change has no line");
         std::thread::sleep(Duration::from_millis(2));
     }
     server.stop().unwrap();
+}
+
+#[test]
+fn refused_logins_push_no_other_line_out() {
+    let files = Files::create();
+    let server = files.start(&["--audit-log-bytes", "256kb", "--audit-log-files", "9"]);
+    let mut client = server.client().unwrap();
+    fail_logins(&mut client, 300);
+    change_users_and_stop(&files, server, 1);
+    let count = |name: &str, event: &str| {
+        let text = std::fs::read_to_string(files.path(name)).unwrap_or_default();
+        text.matches(&format!(r#""event":"{event}""#)).count()
+    };
+    assert_eq!(["start", "user-changed", "stop"].map(|event| count("audit", event)), [1, 2, 1]);
+    let names = ["audit", "audit.refused", "audit.refused.1", "audit.refused.2"];
+    let refusals = names.map(|name| count(name, "login-refused"));
+    assert!(refusals[0] > 50 && refusals.iter().sum::<usize>() == 300, "{refusals:?}");
+    assert!(!std::fs::exists(files.path("audit.1")).unwrap());
 }
 
 #[test]
@@ -83,7 +102,7 @@ fn files_are_private_bounded_and_made_anew() {
     let files = Files::create();
     files.write("audit", "{\"event\":\"cut by a cra");
     let server = files.start(&["--audit-log-bytes", "64kb", "--audit-log-files", "9"]);
-    fail_logins_and_stop(&files, server, 100);
+    change_users_and_stop(&files, server, 100);
     let read = |name: &str| std::fs::read_to_string(files.path(name)).unwrap();
     let names = ["audit.3", "audit.2", "audit.1", "audit"];
     let text = names.map(read).concat();
@@ -97,7 +116,7 @@ fn files_are_private_bounded_and_made_anew() {
     let server = files.start(&["--audit-log-bytes", "64kb", "--audit-log-files", "2"]);
     files.events("start", 1);
     std::fs::remove_file(files.path("audit")).unwrap();
-    fail_logins_and_stop(&files, server, 200);
+    change_users_and_stop(&files, server, 200);
     assert!(read("audit").contains("\"stop\"") && !std::fs::exists(files.path("audit.3")).unwrap());
 
     let flags = ["--audit-log", &files.path("none/audit")];

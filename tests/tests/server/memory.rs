@@ -119,10 +119,10 @@ fn transactions_are_refused_when_queued_and_when_they_run() {
         check(&mut client, "EXEC", error(&aborted));
         check(&mut client, "EXISTS a b", Value::Integer(0));
         check(&mut reads, "EXEC", Value::Array(vec![Value::Null]));
-        // While there is no room nothing is queued.
+        // While there is no room, no command that may add data is queued.
         check(&mut client, "MULTI", Value::ok());
         check(&mut client, "SET a 1", error(OUT_OF_MEMORY));
-        check(&mut client, "GET a", error(OUT_OF_MEMORY));
+        check(&mut client, "GET a", Value::Simple("QUEUED".into()));
         let aborted = "EXECABORT Transaction discarded because of previous errors.";
         check(&mut client, "EXEC", error(aborted));
         check(&mut client, "MULTI", Value::ok());

@@ -313,6 +313,21 @@ fn mirror_does_not_cut_over_while_a_client_writes() {
 }
 
 #[test]
+fn mirror_waits_as_long_as_the_source_needs_for_an_upload() {
+    let mut source = Source::start();
+    let target = source.site.start("target", "").unwrap();
+    source.run("CONFIG SET archive-every 10m; SET k 1");
+    // The setting is recorded when the archiver next runs.
+    source.mark();
+    source.mark();
+    let tool = mirror(&source, target.address(), "--source-is-down");
+    tool.await_line("watching the archive for 11");
+    source.run("SET k 2");
+    source.mark();
+    tool.ends(2, "the source is not down");
+}
+
+#[test]
 fn deletions_after_the_mark_reach_the_target() {
     let mut source = Source::start();
     let server = source.site.start("target", "").unwrap();

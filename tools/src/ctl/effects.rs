@@ -1,6 +1,7 @@
 //! Formats effects (logged changes) to resemble the commands that could have caused them.
 
 use engine::effect::decode::{Change, Decoder, Effect};
+use engine::effect::removal::Removal;
 use engine::hash::Hasher64;
 use engine::image;
 use engine::keyspace::Value;
@@ -131,10 +132,18 @@ impl EffectFormatter {
             }
             Change::SortedSetRemove(member) => format!("ZREM {key} {}", text(member)),
             Change::Stream(edit) => self.edit(key, edit.unpack()),
-            Change::Extension { id, edit } => {
-                let name = ValueType::by_id(id).map_or("UNKNOWN TYPE", |kind| kind.name);
-                format!("EDIT {key} {name} {}", text(edit))
-            }
+            change @ Change::Extension { id, edit } => match Removal::of(&change) {
+                Some(Removal::Ranks { start, count }) => {
+                    format!("ZREMRANGEBYRANK {key} {start} {}", start + count - 1)
+                }
+                Some(Removal::Matches { start, count, element }) => {
+                    format!("LREM {key} {count} {} from {start}", text(element))
+                }
+                _ => {
+                    let name = ValueType::by_id(id).map_or("UNKNOWN TYPE", |kind| kind.name);
+                    format!("EDIT {key} {name} {}", text(edit))
+                }
+            },
         }
     }
 

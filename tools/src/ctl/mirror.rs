@@ -42,10 +42,11 @@ use super::changes::source::{
     Next, POLL, RETRY_PAUSE_MAX, Source, Tail, describe_seal, is_gap, is_split,
 };
 use super::client::{Refusal, Server, is_transient};
+use super::restore::cluster::upload_period;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// A source that takes writes uploads within this time, with the default `archive-every`.
-const SILENCE_MS: i64 = 12_000;
+/// A source that takes writes uploads within this time, unless its `archive-every` is longer.
+const SILENCE_MIN: Duration = Duration::from_secs(12);
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -279,7 +280,11 @@ impl Mirror<'_> {
             self.report(&format!("verified all keys; {count} needed repair"))?;
         }
         self.check_mark(CUTS_AFTER_MARK)?;
-        self.apply_late_deletions(shadow, tail, self.required_silence(tail))?;
+        let silence = self.required_silence(shadow, tail)?;
+        if silence > SILENCE_MIN {
+            self.report(&format!("watching the archive for {} s", silence.as_secs()))?;
+        }
+        self.apply_late_deletions(shadow, tail, silence)?;
         let definitions = shadow.records().cloned().unwrap_or_default();
         self.indexes.create(&definitions, &mut self.target.link, self.out)?;
         // Building indexes may take minutes, in which a forgotten client can write.
@@ -349,15 +354,18 @@ impl Mirror<'_> {
     }
 
     /// How long the archive must stay without writes, unless the mirror saw the mark arrive.
-    fn required_silence(&self, tail: &Tail) -> Duration {
-        let wait_ms = if self.options.source_is_down {
-            SILENCE_MS - (now_ms() - tail.point.time_ms).clamp(0, SILENCE_MS)
+    fn required_silence(&self, shadow: &Shadow, tail: &Tail) -> Result<Duration> {
+        let period = shadow.records().map(upload_period).transpose()?.unwrap_or_default();
+        let silence = SILENCE_MIN.max(2 * period);
+        let age_ms = u64::try_from(now_ms() - tail.point.time_ms).unwrap_or(0);
+        Ok(if self.options.source_is_down {
+            // The clocks may differ, so the source always gets the time for one upload.
+            silence.saturating_sub(Duration::from_millis(age_ms)).max(period)
         } else if self.is_mark_old {
-            SILENCE_MS
+            silence
         } else {
-            0
-        };
-        Duration::from_millis(wait_ms as u64)
+            Duration::ZERO
+        })
     }
 
     /// Fails if the archive has writes after the cut-over mark, other than deletions. Waits until

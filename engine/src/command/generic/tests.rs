@@ -170,6 +170,42 @@ fn uses_are_counted_as_redis_counts_them() {
     assert!(error.starts_with("-ERR An LFU maxmemory policy is not selected, access frequency"));
 }
 
+/// The reference lists each element. Both fixtures verify the replay of every command.
+#[test]
+fn removal_beyond_an_entry_is_logged_as_one_effect() {
+    let members = Vec::from_iter((0..600).map(|n| format!("{} member:{n}", n % 7 - 3)));
+    let elements =
+        Vec::from_iter((0..900).map(|n| if n % 5 < 3 { "x".into() } else { n.to_string() }));
+    for command in [
+        "ZPOPMIN z 300",
+        "ZPOPMAX z 1000",
+        "ZMPOP 1 z MAX COUNT 250",
+        "ZREMRANGEBYRANK z 10 -20",
+        "ZREMRANGEBYSCORE z -2 (2",
+        "ZREMRANGEBYSCORE z -inf +inf",
+        "LREM l 0 x",
+        "LREM l 400 x",
+        "LREM l -400 x",
+    ] {
+        let [mut fixture, mut reference] = [(); 2].map(|()| {
+            let mut fixture = Fixture::new(2);
+            fixture.run(&format!("ZADD z {}", members.join(" ")));
+            fixture.run(&format!("RPUSH l {}", elements.join(" ")));
+            fixture
+        });
+        fixture.settings.entry.copied_bytes_max = 2_000;
+        let words = Vec::from_iter(command.split(' ').map(str::as_bytes));
+        fixture.try_undone(&[words], 0).unwrap();
+        let [(_, payload)] = &fixture.entries_of(command)[..] else { panic!("{command}") };
+        reference.run(command);
+        assert_eq!(contents(fixture.shards()), contents(reference.shards()), "{command}");
+        assert!(payload.len() < 50, "{command}");
+        assert_eq!(crate::effect::relay::required_version(payload), 11);
+        let shard = fixture.shards().get(0).unwrap();
+        assert!(crate::effect::apply::implied_elements(shard, payload) > 200, "{command}");
+    }
+}
+
 /// With a log entry limit of 2,000 bytes, a command that would log more stored data than that is
 /// refused and changes nothing.
 #[test]
@@ -190,6 +226,8 @@ fn what_an_entry_has_no_room_for_is_refused_whole() {
     fixture.run("RPUSH {s}one 0 0");
     fixture.run(&format!("RPUSH {{s}}wides {text}{text}"));
     fixture.settings.entry.copied_bytes_max = 2_000;
+    // Later versions log a large removal as one effect.
+    fixture.shards_mut().held_mut().for_each(|shard| shard.cluster_version = 10);
     assert_eq!(fixture.run("COPY {s}text {s}copy"), ":1\r\n", "that has room");
     let refused = "-ERR too much to change at once: ";
     for command in [

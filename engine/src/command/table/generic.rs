@@ -64,7 +64,7 @@ commands! {
         summary: "Returns all keys that match a pattern.",
         group: "generic", since: "1.0.0", cost: "O(N), N the number of keys of the database",
         arity: 2, flags: [READONLY ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
-        properties: [ListsKeys],
+        properties: [ListsKeys MatchesKeys],
         run: Engine(scan::keys), place: Read,
         tips: ["request_policy:all_shards", "nondeterministic_output_order"],
     }
@@ -210,7 +210,7 @@ commands! {
         summary: "Walks over the keys in slices.",
         group: "generic", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -2, flags: [READONLY SHARD_CURSOR], acl: [KEYSPACE], keys: [],
-        properties: [NodeCursor],
+        properties: [NodeCursor MatchesKeys],
         run: Engine(scan::scan), place: Read,
         tips: ["nondeterministic_output", "request_policy:special", "response_policy:special"],
     }

@@ -10,6 +10,7 @@ use crate::release::{Participant, Transaction};
 mod damage;
 mod groups;
 mod journal;
+mod probes;
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 0xc0ffee, node: 1, core: 0 };
 

@@ -1,13 +1,27 @@
-//! Statistics that the cores of a node add up in shared memory, outside the path of requests.
+//! Statistics and records that the cores of a node keep in shared memory, outside the path of
+//! requests.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use engine::keyspace::LeadHistory;
 use engine::keyspace::event_stream::EventCounts;
+
+use crate::acl::password::Hash;
+
+/// Concurrent changes of users that clients may repeat at other nodes.
+const USER_CHANGES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub struct NodeTotals {
     cores: Mutex<Vec<CoreTotals>>,
     excess: Mutex<Excess>,
+    /// The next id of each log of COMMANDLOG.
+    log_ids: [AtomicU64; 3],
+    /// With the number of the start that it belongs to.
+    lead_history: Mutex<Option<(u64, Arc<LeadHistory>)>>,
+    user_changes: Mutex<VecDeque<Hash>>,
 }
 
 /// The time for which memory has exceeded `maxmemory`.
@@ -56,6 +70,28 @@ impl NodeTotals {
 
     pub fn reset_excess(&self) {
         self.lock_excess().earlier_ns = 0;
+    }
+
+    pub fn next_log_id(&self, log: usize) -> u64 {
+        self.log_ids[log].fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The history that all cores of this start of this node share.
+    pub fn lead_history(&self, node: u64, start: u64) -> Arc<LeadHistory> {
+        let mut kept = self.lead_history.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.take_if(|(of_start, _)| *of_start != start);
+        Arc::clone(&kept.get_or_insert_with(|| (start, Arc::new(LeadHistory::new(node, start)))).1)
+    }
+
+    /// Remembers the digest of a change of a user and of its result.
+    pub fn record_user_change(&self, digest: Hash) {
+        let mut changes = self.user_changes.lock().unwrap_or_else(PoisonError::into_inner);
+        changes.truncate(USER_CHANGES_MAX - 1);
+        changes.push_front(digest);
+    }
+
+    pub fn has_user_change(&self, digest: Hash) -> bool {
+        self.user_changes.lock().unwrap_or_else(PoisonError::into_inner).contains(&digest)
     }
 
     pub fn data_bytes(&self) -> u64 {

@@ -59,11 +59,19 @@ impl Line {
     }
 }
 
+/// Whether a client without a login can cause this line. Such lines must not displace others.
+pub fn is_refusal(line: &[u8]) -> bool {
+    // The time comes first, and has no comma.
+    let event = line.split(|byte| *byte == b',').nth(1);
+    matches!(event, Some(br#""event":"login-refused""# | br#""event":"connection-refused""#))
+}
+
 impl AuditQueue {
     pub fn push(&self, line: Line) {
         let line = line.finish();
         let mut pending = self.lock();
-        if pending.lines.len() + line.len() > AUDIT_QUEUE_BYTES_MAX {
+        let divisor = if is_refusal(line.as_bytes()) { 2 } else { 1 };
+        if pending.lines.len() + line.len() > AUDIT_QUEUE_BYTES_MAX / divisor {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }

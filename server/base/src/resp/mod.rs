@@ -3,6 +3,7 @@
 
 pub use engine::words as inline;
 pub mod parser;
+pub mod skipper;
 
 use engine::reply::{Protocol, Reply};
 

@@ -6,6 +6,7 @@ use engine::table::alloc_size;
 use memchr::memchr;
 
 use super::inline;
+use super::skipper::Skipper;
 use crate::limits::{
     IDLE_BUFFER_BYTES_MAX, IDLE_RANGES_MAX, INLINE_BYTES_MAX, UNAUTHENTICATED_BULK_BYTES_MAX,
     UNAUTHENTICATED_WORDS_MAX, WORDS_MAX,
@@ -49,6 +50,14 @@ impl Parser {
     /// Bytes that the current command needs at least, counted from its start; for reservations.
     pub fn bytes_wanted(&self) -> usize {
         self.position + self.bulk_len.map_or(0, |len| len + 2)
+    }
+
+    /// Gives up an incomplete command. The result skips that command from its first byte on.
+    pub fn abandon(&mut self) -> Skipper {
+        let args_left = self.args_left.unwrap_or(0) as usize - usize::from(self.bulk_len.is_some());
+        let skipper = Skipper { bytes_left: self.bytes_wanted(), args_left };
+        self.reset();
+        skipper
     }
 
     /// Memory used by argument ranges and inline arguments.

@@ -6,11 +6,13 @@ use base::acl::changes::Changes;
 use base::acl::record::Record;
 use base::acl::user::sets_passwords;
 use engine::args::Args;
+use engine::keyspace::Shards;
+use engine::system::SYSTEM_SHARD;
 
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::events::EventKind;
-use crate::replica::events::EventRecorder;
+use crate::replica::events::{EventRecorder, history};
 
 /// Logs the changes of ACL SETUSER, DELUSER or LOAD: the given rules for SETUSER, and the whole
 /// user for LOAD.
@@ -51,7 +53,7 @@ pub(crate) fn audit_admin_command<'a>(
 /// Logs FLUSHALL or FLUSHDB with the number of keys, also to the server log and as an event.
 pub(crate) fn record_flush(
     context: &mut Context,
-    events: &mut EventRecorder,
+    (events, shards): (&mut EventRecorder, &mut Shards),
     client: Option<&Connection>,
     (command, db, keys): (&str, u64, u64),
 ) {
@@ -61,7 +63,13 @@ pub(crate) fn record_flush(
         command.to_uppercase()
     };
     let origin = client.map_or(String::new(), |client| format!(" for client {}", client.peer));
-    events.record(context, EventKind::Flush, &format!("ran {name}{origin}; keys deleted: {keys}"));
+    let action = format!("ran {name}{origin}; keys deleted: {keys}");
+    // With spread leaders, another node may lead the shard that has the history.
+    let is_spread = shards.are_spread();
+    match shards.get_mut(SYSTEM_SHARD.into()).filter(|_| !is_spread) {
+        Some(shard) => history::record_flush(context, shard, &action),
+        None => events.record(context, EventKind::Flush, &action),
+    }
     let Some(connection) = client else { return };
     tracing::info!(command, db, keys, client = %connection.peer, "a client flushed a database");
     context.audit_client("flush", connection, |line| {

@@ -53,7 +53,11 @@ pub(crate) fn client_command(
             connection.reply_ok();
         }
         "info" => {
-            let line = client_line(context, connection, true) + "\n";
+            let mut line = client_line(context, connection, true);
+            if let Some(at) = line.rfind(" tot-net-in=").filter(|_| rejects_totals(connection)) {
+                line.truncate(at);
+            }
+            line.push('\n');
             connection.reply(|reply| reply.verbatim(&line));
         }
         "list" => match ClientFilter::of_list(&context.auth.users, connection.client_id, args) {
@@ -229,6 +233,13 @@ pub(crate) fn client_line(context: &Context, c: &Connection, is_caller: bool) ->
     line.number(" tot-net-in=", c.bytes_in).number(" tot-net-out=", c.bytes_out);
     line.number(" tot-cmds=", c.commands_total.saturating_sub(in_progress));
     String::from_utf8(line.0).unwrap_or_else(|it| String::from_utf8_lossy(it.as_bytes()).into())
+}
+
+/// Before 9.12, go-redis fails on the fields of CLIENT INFO that Redis 7.4 lacks.
+fn rejects_totals(client: &Connection) -> bool {
+    let mut numbers = client.library_version.split(|byte| *byte == b'.').map(parse_i64);
+    client.library_name.starts_with(b"go-redis")
+        && (numbers.next().flatten(), numbers.next().flatten()) < (Some(9), Some(12))
 }
 
 /// Enough for a typical line.

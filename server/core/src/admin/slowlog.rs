@@ -110,7 +110,7 @@ pub fn write_entries(reply: &mut Reply<'_>, responses: &[CoreResponse], count: u
                 if let CoreResponse::Slowlog(entries) = response { &entries[..] } else { &[] }
             })
             .collect();
-    entries.sort_by_key(|entry| std::cmp::Reverse((entry.ended_ns, entry.id)));
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     entries.truncate(count);
     reply.array(entries.len());
     for entry in entries {

@@ -3,7 +3,7 @@
 //!
 //! - [`active`]: one checkpoint. [`drive`]: the driver. [`pinned`]: shards that block truncation.
 //!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
-//!   `stagger`: turns among the cores. `split`: new shards.
+//!   `stagger`: turns among the cores. `split`: new shards. `shrinkage`: after a flush.
 //!
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
@@ -13,6 +13,7 @@ pub mod cutting;
 pub mod drive;
 pub mod pinned;
 pub mod presence;
+mod shrinkage;
 pub mod shutdowns;
 pub mod space;
 mod split;

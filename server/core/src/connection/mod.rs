@@ -131,6 +131,8 @@ pub struct Connection {
     pub unheard: bool,
     /// `query` holds no complete command.
     pub needs_bytes: bool,
+    /// The next input is the rest of a refused command.
+    pub(crate) skipper: Option<Box<base::resp::skipper::Skipper>>,
     /// On the core's list of connections with something to send.
     pub dirty: bool,
     /// On the core's list of connections with commands to run.
@@ -217,6 +219,7 @@ impl Connection {
             ended: false,
             unheard: false,
             needs_bytes: false,
+            skipper: None,
             dirty: false,
             runnable: false,
             polled: false,

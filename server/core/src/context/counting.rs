@@ -200,9 +200,10 @@ impl Context {
 
     pub(crate) fn log_slow(&mut self, connection: &Connection, slow: SlowCommand) {
         let logs = self.measures.size_logs.iter_mut().zip(slow.sizes);
-        for (log, amount) in logs.chain([(&mut self.measures.slowlog, slow.duration_us)]) {
+        let logs = logs.chain([(&mut self.measures.slowlog, slow.duration_us)]);
+        for (kind, (log, amount)) in logs.enumerate() {
             if let Some(amount) = amount {
-                log.push(&slow, amount, connection, self.id, self.config.cores);
+                log.add(self.config.totals().next_log_id(kind), &slow, amount, connection);
             }
         }
     }

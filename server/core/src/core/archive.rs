@@ -36,6 +36,7 @@ const VERSION_TOO_OLD: &str = "no cut: the archive needs version 4. Run quoring-
 
 #[cold]
 pub(super) fn drive(core: &mut Core) {
+    super::settings::update_period_record(core);
     if core.checkpoints.archiving.reset_if_relocated(&core.context) {
         core.checkpoints.may_release = true;
         fail_pending_marks(core, RELOCATED);

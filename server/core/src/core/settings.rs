@@ -1,6 +1,7 @@
 //! Applies settings changed by CONFIG or by the cluster to a core's components (ADR 60).
 
 use archive::standby::role::{Role, TIERING_RECORD};
+use base::config::archive::{EVERY_MS_DEFAULT, EVERY_RECORD};
 use base::config::settings::PASSWORD;
 use base::config::shared::{ClusterSettings, RECORD, display_value};
 use base::machine::io::Output;
@@ -109,12 +110,24 @@ pub(crate) fn has_tiering_record(context: &Context) -> bool {
 }
 
 /// At a primary's leader: records whether it has tiering, for standbys and restores.
-pub(crate) fn update_tiering_record(Core { context, store, replication, .. }: &mut Core) {
-    let (config, is_recorded) = (&context.config, has_tiering_record(context));
+pub(crate) fn update_tiering_record(core: &mut Core) {
+    let (config, is_recorded) = (&core.context.config, has_tiering_record(&core.context));
     let is_wanted = config.tiering.mode != Mode::No
         && (is_recorded || config.archive.is_on() && config.maxmemory_bytes > 0);
-    let edit = || vec![(TIERING_RECORD.into(), is_wanted.then(|| b"yes"[..].into()))];
-    if is_wanted != is_recorded
+    update_record(core, TIERING_RECORD, is_wanted.then_some(b"yes"));
+}
+
+/// At a primary's leader: records a long `archive-every`, for tools that wait for an upload.
+pub(super) fn update_period_record(core: &mut Core) {
+    let every_ms = core.context.config.archive.every_ms;
+    let period = (every_ms > EVERY_MS_DEFAULT).then(|| every_ms.to_string());
+    update_record(core, EVERY_RECORD, period.as_ref().map(String::as_bytes));
+}
+
+fn update_record(core: &mut Core, name: &[u8], value: Option<&[u8]>) {
+    let Core { context, store, replication, .. } = core;
+    let edit = || vec![(name.into(), value.map(Into::into))];
+    if context.system.released.get(Section::Settings, name).map(|it| &it[..]) != value
         && context.is_coordinator()
         && !context.pause.is_data_frozen()
         && replication.may_edit_system(context, store)

@@ -78,7 +78,7 @@ pub(super) fn drive(core: &mut Core) {
 
 /// Reports lost Pub/Sub messages to peers, and ends the subscriptions that this node cannot serve.
 fn tick_subscribers(core: &mut Core) {
-    if core.replication.spread.has_lost_publications() {
+    if core.replication.has_lost_publications(core.context.now.mono_ns) {
         send_publications(core);
     }
     for shard in core.replication.spread.take_due_unsubscribes(core.context.now.mono_ns) {
@@ -132,9 +132,6 @@ fn advance_leaderships(core: &mut Core) -> bool {
 /// Notifies all cores when a local shard becomes readable or unreadable at the replica port. Wakes
 /// the readers that are blocked on it.
 pub(super) fn refresh_replica_readable(core: &mut Core, shard: u16) {
-    if core.context.config.discovery.replica_port_offset == 0 {
-        return;
-    }
     let is_readable = core.replication.is_copy_usable(&core.context, shard);
     if is_readable != core.replication.spread.leadership(shard).has_readable_copy {
         for other_core in core.context.other_cores() {
@@ -343,7 +340,7 @@ fn switch_leader_mode(core: &mut Core, mode: Mode) {
     core.replication.set_mode(mode);
     core.pubsub.set_spans_nodes(is_spread);
     let shard_count = core.store.shards.count() as u16;
-    core.store.set_per_shard_leaders(is_spread);
+    core.store.set_per_shard_leaders(&core.context, core.checkpoints.incarnation.0, is_spread);
     core.memory.account.set_spread(is_spread);
     for shard in 0..shard_count {
         if is_spread {

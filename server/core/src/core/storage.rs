@@ -324,8 +324,9 @@ impl Core {
                 self.replication.shard_state(shard).is_none_or(|it| it == LocalLeadState::Serves);
             may_write && is_served && replicas.get(shard).is_none_or(Replica::is_executing)
         });
-        let Core { context, store, waiting, clients, pubsub, .. } = self;
-        let mut has_backlog = store.free_slice(context);
+        let Core { context, store, checkpoints, waiting, clients, pubsub, .. } = self;
+        let mut has_backlog =
+            store.free_slice(context, |context, shard| checkpoints.note_flushes(context, shard));
         drain_ended_watches(context, store, waiting, &mut clients.ended_watches);
         pubsub.drain_pending_removals(context);
         has_backlog |= match may_write {

@@ -346,6 +346,9 @@ impl Core {
         use ServerCommand::{Eval, Exec, Watch};
         match spec.run {
             Run::Server(Eval | Exec | Watch) => self.initial_job_shards(connection, spec, args),
+            _ if spec.has(SHARD_CURSOR) => {
+                self.store.shards_of_cursor(spec, args, connection.db..connection.db + 1)
+            }
             _ => self.store.shards_needed(spec, args),
         }
     }

@@ -16,6 +16,7 @@ use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 use replication::log::LogWriter;
 
+use super::oversized::{EARLY_REFUSAL_BYTES_MIN, skip_refused};
 use crate::admin::transaction::unwatch_keys;
 use crate::clients::note_received;
 use crate::clients::read_ahead::{Next, ReadAhead, read_ahead, with_inline_args};
@@ -217,6 +218,13 @@ impl Core {
             if is_budget_spent || self.has_backpressure(connection) {
                 break;
             }
+            if connection.skipper.is_some() {
+                used_bytes += skip_refused(connection, &bytes[used_bytes..]);
+                match connection.skipper {
+                    Some(_) => break,
+                    None => continue,
+                }
+            }
             let rest = &bytes[used_bytes..];
             let expects_round = std::mem::take(&mut connection.replies.order.expects_round);
             let input = (rest, if expects_round { 1 } else { COMMANDS_AHEAD_MAX });
@@ -251,6 +259,9 @@ impl Core {
             used_bytes += parsed_bytes;
             match next {
                 Next::More => {}
+                Next::Incomplete
+                    if connection.parser.bytes_wanted() >= EARLY_REFUSAL_BYTES_MIN
+                        && self.refuse_oversized(connection, &bytes[used_bytes..]) => {}
                 // The parser keeps its partial state, whether or not the command may run later.
                 Next::Incomplete => {
                     connection.needs_bytes = true;

@@ -243,7 +243,8 @@ impl Core {
             let client =
                 if let Recipient::Client(client) = recipient { Some(&**client) } else { None };
             let flush = (spec.full_name, caller.db.into(), keys);
-            record_flush(&mut self.context, &mut self.replication.events, client, flush);
+            let history = (&mut self.replication.events, &mut self.store.shards);
+            record_flush(&mut self.context, history, client, flush);
         }
         (start, outcome)
     }

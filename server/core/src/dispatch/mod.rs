@@ -3,7 +3,7 @@
 //! - `clients`: connection handling. [`admission`]: checks, and the choice of where to run.
 //! - [`execution`]: engine commands. [`server_commands`]: commands that the server implements.
 //! - `completion`: the end of an operation. `sending`: replies. [`waiting`]: resuming clients.
-//! - `order`: a connection's writes survive as a prefix.
+//! - `order`: a connection's writes survive as a prefix. `oversized`: early refusals.
 //! - `transactions`: EXEC. `kill`: CLIENT KILL. `users`: ACL changes. `statistics`: INFO.
 //! - `migration`: MIGRATE, which waits for another server. `sync`: an RDB file for a client.
 
@@ -15,6 +15,7 @@ pub mod execution;
 pub(crate) mod kill;
 pub(crate) mod migration;
 pub(crate) mod order;
+mod oversized;
 mod sending;
 pub mod server_commands;
 mod statistics;

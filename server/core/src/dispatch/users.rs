@@ -1,5 +1,6 @@
 //! Commands that change users.
 
+use base::acl::password::Hash;
 use base::acl::record::Record;
 use engine::args::Args;
 use engine::error::CommandError;
@@ -15,14 +16,32 @@ const VERSION_TOO_OLD: CommandError = CommandError::new(
      raise-version",
 );
 
+/// Identifies an ACL SETUSER together with the record that it has left.
+fn digest(args: Args<'_>, record: &[u8]) -> Hash {
+    let words = args.iter_from(2).chain([record]);
+    Hash::of(words.map(|word| Hash::of(word).to_string()).collect::<String>().as_bytes())
+}
+
 /// ACL SETUSER, DELUSER and LOAD.
+///
+/// Cluster clients send ACL SETUSER to every master. A repetition succeeds as long as the user is
+/// unchanged, although the password that it removes is already gone.
 pub(super) fn change_users(
     core: &mut Core,
     connection: &mut Connection,
     subcommand: &str,
     args: Args<'_>,
 ) {
-    let result = changes_of(&core.context, subcommand, args).and_then(|edits| {
+    let may_repeat = subcommand == "setuser"
+        && (connection.scope.is_some() || core.replication.leadership.routes_by_slot());
+    let changes = changes_of(&core.context, subcommand, args);
+    if changes.is_err() && may_repeat {
+        let record = core.context.system.records().get(Section::Users, args.at(2));
+        if record.is_some_and(|it| core.context.config.totals().has_user_change(digest(args, it))) {
+            return connection.reply(|reply| reply.ok());
+        }
+    }
+    let result = changes.and_then(|edits| {
         let count = edits.iter().filter(|(_, record)| record.is_some()).count();
         let system_shard = core.store.shards.get(SYSTEM_SHARD.into());
         if system_shard.is_some_and(|system_shard| system_shard.system.awaits_login_rules)
@@ -32,6 +51,10 @@ pub(super) fn change_users(
         }
         system::edit(core, Section::Users, edits.clone())?;
         audit_users(&core.context, connection, subcommand, args, &edits);
+        for record in edits.iter().filter_map(|(_, record)| record.as_ref()).filter(|_| may_repeat)
+        {
+            core.context.config.totals().record_user_change(digest(args, record));
+        }
         Ok(count)
     });
     connection.reply(|reply| match result {

@@ -41,8 +41,7 @@ impl Links {
         shard: ShardId,
         push: impl FnOnce(&mut Outbox, ShardId) -> bool,
     ) -> bool {
-        let Some(conn) = self.peers.get(&to).and_then(|peer| peer.choose(shard, &self.identity))
-        else {
+        let Some(conn) = self.connection_to(to, shard) else {
             self.stats.dropped_unlinked += 1;
             return false;
         };
@@ -66,6 +65,11 @@ impl Links {
         self.link_of(to, shard).map_or(0, |link| link.outbox.bytes())
     }
 
+    /// The connection that this shard's messages use now.
+    pub(crate) fn connection_to(&self, to: NodeId, shard: ShardId) -> Option<ConnId> {
+        self.peers.get(&to)?.choose(shard, &self.identity)
+    }
+
     /// Records the progress of a partial send.
     pub fn on_sent_part(&mut self, conn: ConnId) {
         if let Some(Stage::Standing(link)) = self.connections.get_mut(conn).map(|it| &mut it.stage)
@@ -84,7 +88,7 @@ impl Links {
     }
 
     fn link_of(&mut self, node: NodeId, shard: ShardId) -> Option<&EstablishedLink> {
-        let conn = self.peers.get(&node)?.choose(shard, &self.identity)?;
+        let conn = self.connection_to(node, shard)?;
         match &self.connections.get_mut(conn)?.stage {
             Stage::Standing(established) => Some(established),
             _ => None,

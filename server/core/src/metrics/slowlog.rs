@@ -29,7 +29,6 @@ pub struct SlowCommand {
 pub struct SlowEntry {
     pub(crate) id: u64,
     pub(crate) unix_s: i64,
-    pub(crate) ended_ns: u64,
     /// Microseconds or bytes.
     pub(crate) amount: u64,
     pub(crate) command: OwnedArgs,
@@ -55,6 +54,7 @@ impl Slowlog {
     }
 
     /// Ids increase per core, and are unique because `id % cores` is the core.
+    #[deprecated = "the cores of a node share one sequence of ids"]
     pub fn push(
         &mut self,
         slow: &SlowCommand,
@@ -63,11 +63,13 @@ impl Slowlog {
         core: u16,
         cores: usize,
     ) {
-        let SlowCommand { unix_s, ended_ns, .. } = *slow;
+        self.add(self.total_pushed * cores as u64 + u64::from(core), slow, amount, client);
+    }
+
+    pub(crate) fn add(&mut self, id: u64, slow: &SlowCommand, amount: u64, client: &Connection) {
         self.entries.push_front(SlowEntry {
-            id: self.total_pushed * cores as u64 + u64::from(core),
-            unix_s,
-            ended_ns,
+            id,
+            unix_s: slow.unix_s,
             amount,
             command: slow.command.clone(),
             address: client.peer.to_string(),

@@ -88,6 +88,7 @@ impl Loan {
     pub fn into_worker(self, store: &Store) -> Shards {
         let mut shards = Shards::new(store.shards.count(), store.shards.hasher());
         shards.has_slot_cursors = store.shards.has_slot_cursors;
+        shards.lead_history.clone_from(&store.shards.lead_history);
         self.0.into_iter().for_each(|shard| shards.put(shard));
         shards
     }

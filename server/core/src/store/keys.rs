@@ -4,16 +4,20 @@
 //! available unless it is reserved for a cross-core transaction.
 
 use base::placement::{ShardSet, add_shard};
+use std::ops::Range;
+
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServedBy, ServerCommand};
-use engine::command::keys::{key_positions, needs_all_shards};
+use engine::command::keys::{key_of_patterns, key_positions, needs_all_shards};
 use engine::command::property::Property;
 use engine::command::scan;
 use engine::command::spec::flag::{
     ALL_SHARDS, LINKED_KEYS, PATTERN_KEYS, PUBSUB, SHARD_CURSOR, SYSTEM,
 };
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use engine::command::spread_scan;
 use engine::keyspace::{Shard, ValueRef};
+use engine::limits::DATABASE_COUNT;
 use engine::system::SYSTEM_SHARD;
 use engine::types::series::dry_run_deletion;
 
@@ -45,19 +49,23 @@ impl Store {
             return needed;
         }
         if needs_all_shards(spec, args) {
-            return self.all_shards();
+            match self.shards.are_spread().then(|| key_of_patterns(spec, args)).flatten() {
+                None => return self.all_shards(),
+                // The keys of SORT are in the slot of its patterns.
+                Some(_) if spec.names_keys() => {}
+                Some(key) => {
+                    let shard = self.shards.shard_of(key);
+                    needed.extend((!self.shards.is_hidden(shard)).then_some(shard as u16));
+                    return needed;
+                }
+            }
         }
         if spec.has(SYSTEM) {
             return ShardSet::from_slice(&[SYSTEM_SHARD]);
         }
         let (spec, args) = dry_run_deletion(spec, args).unwrap_or((spec, args));
         if spec.has(SHARD_CURSOR) {
-            let cursor = scan::parse_cursor(args.at(1)).unwrap_or(0);
-            let first = scan::shard_of_cursor(cursor, self.shards.count());
-            needed.extend((!self.shards.is_hidden(first)).then_some(first as u16));
-            let further = scan::further_shards(&self.shards, first, args);
-            needed.extend(further.map(|shard| shard as u16));
-            return needed;
+            return self.shards_of_cursor(spec, args, 0..DATABASE_COUNT as u16);
         }
         for position in key_positions(spec, args).unwrap_or_default() {
             add_shard(&mut needed, self.shards.shard_of(args.at(position as usize)) as u16);
@@ -73,6 +81,25 @@ impl Store {
                 .for_each_shard((spec, args), self.shards.count(), |it| add_shard(&mut needed, it));
         }
         needed
+    }
+
+    /// The shards of a command with a cursor. The keys of `databases` decide how far it may go.
+    #[inline(never)]
+    pub(crate) fn shards_of_cursor(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        databases: Range<u16>,
+    ) -> ShardSet {
+        if self.shards.are_spread() && spec.is(Property::MatchesKeys) {
+            let step = spread_scan::next_step(&self.shards, args);
+            return step.into_iter().map(|step| step.shard as u16).collect();
+        }
+        let cursor = scan::parse_cursor(args.at(1)).unwrap_or(0);
+        let first = scan::shard_of_cursor(cursor, self.shards.count());
+        let further = scan::further_shards_in(&self.shards, databases, first, args);
+        let first = (!self.shards.is_hidden(first)).then_some(first);
+        first.into_iter().chain(further).map(|shard| shard as u16).collect()
     }
 
     /// Marks the shards that a compaction rule may write to while an operation runs.

@@ -25,6 +25,7 @@ use engine::keyspace::{Shard, Shards};
 use gate::{Gate, Waiter};
 use lent::{LentShards, ShardSummary};
 use replication::buggify::{self, Point};
+use replication::fault::ExtraFault;
 use replication::ids::Lsn;
 use replication::log::LogWriter;
 use replication::release::ReleaseTracker;
@@ -115,13 +116,26 @@ impl Store {
         })
     }
 
-    pub(crate) fn set_per_shard_leaders(&mut self, is_per_shard: bool) {
+    /// `start` is the number of this start of the process.
+    pub(crate) fn set_per_shard_leaders(
+        &mut self,
+        context: &Context,
+        start: u64,
+        is_per_shard: bool,
+    ) {
+        let history = || context.config.totals().lead_history(context.node.node, start);
+        self.shards.lead_history = is_per_shard.then(history);
         let count = if is_per_shard { self.shards.count() } else { 0 };
         (self.frozen, self.shards.hidden) = (vec![true; count], vec![true; count]);
     }
 
     /// Used only with per-shard leaders.
     pub(crate) fn set_access(&mut self, shard: u16, state: LocalLeadState) {
+        if let Some(history) = &self.shards.lead_history {
+            let is_led =
+                state != LocalLeadState::No && !ExtraFault::ScanSkipsMovedShards.is_injected();
+            history.record(shard.into(), self.shards.count(), is_led);
+        }
         self.frozen[usize::from(shard)] = state != LocalLeadState::Serves;
         self.shards.hidden[usize::from(shard)] = state == LocalLeadState::No;
     }
@@ -163,16 +177,26 @@ impl Store {
         self.graves.push(shard);
     }
 
-    /// Frees a bounded amount of deleted data. Returns whether more remains.
-    pub(crate) fn free_slice(&mut self, context: &mut Context) -> bool {
+    /// Frees a bounded amount of deleted data. Returns whether more remains. `on_freed` sees each
+    /// shard in use that had some.
+    pub(crate) fn free_slice(
+        &mut self,
+        context: &mut Context,
+        mut on_freed: impl FnMut(&Context, &mut Shard),
+    ) -> bool {
         let mut budget = buggify::limit(Point::FreesLittle, FREED_PER_TURN_MAX, 1);
-        let mut free = |shard: &mut Shard| {
+        let mut free = |context: &mut Context, shard: &mut Shard| {
             let freed = shard.free_slice(budget).min(budget);
             context.stats.freed += freed as u64;
             budget -= freed;
+            freed > 0
         };
-        self.shards.for_each_in_use(&mut free);
-        self.graves.iter_mut().for_each(|shard| free(shard));
+        self.shards.for_each_in_use(|shard| {
+            if free(context, shard) {
+                on_freed(context, shard);
+            }
+        });
+        self.graves.iter_mut().for_each(|shard| _ = free(context, shard));
         self.graves.retain(|shard| shard.unfreed() > 0);
         budget == 0
     }

@@ -141,6 +141,8 @@ fn array_len(frame: &mut Frame<'_>, table: At) -> Result<Option<usize>, Exit> {
             frame.stack.drop_from(metatable);
             is_marked.then_some(0)
         })),
+        // Redis's index overflows here, which makes tables by time or by id objects.
+        Some(last) if last > i32::MAX as usize => Ok(None),
         Some(last) if sparse_ratio > 0 && last > sparse_safe.max(shape.count * sparse_ratio) => {
             match converts_sparse {
                 0 => Err(encode_error(frame, table, "excessively sparse array")),

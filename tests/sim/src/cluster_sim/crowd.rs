@@ -120,7 +120,7 @@ pub fn run([nodes, joining, shards, cores]: [u16; 4]) -> Result<(), String> {
     let kept_leader =
         |(now, then): (&(usize, u64), &(usize, u64))| then.0.is_multiple_of(3) || now == then;
     if !after.iter().zip(&before).all(kept_leader) {
-        return Err("a shard of another zone has had an election".into());
+        return Err(format!("a shard of another zone has had an election: {before:?}, {after:?}"));
     }
     world.run_for(5_000 * MS)?;
     await_balance(&mut world, "the zone is back")?;

@@ -22,9 +22,9 @@
 //! - [`standby`]: two clusters, and the switches between them.
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
-//! - The tests `transfers`, `takeovers`, `full_disks`, `stops`, `handovers`, `joins`, `pauses` and
-//!   `damaged_values` script scenarios that random seeds rarely reach, some with the clients of
-//!   `scripted`. `bounds` tests limits.
+//! - The tests `transfers`, `takeovers`, `full_disks`, `stops`, `handovers`, `joins`, `pauses`,
+//!   `scans`, `publications` and `damaged_values` script scenarios that random seeds rarely reach,
+//!   some with the clients of `scripted`. `bounds` tests limits.
 
 pub mod archive_slips;
 pub mod archives;
@@ -94,7 +94,11 @@ mod joins;
 #[cfg(test)]
 mod pauses;
 #[cfg(test)]
+mod publications;
+#[cfg(test)]
 mod regressions;
+#[cfg(test)]
+mod scans;
 #[cfg(test)]
 mod stops;
 #[cfg(test)]

@@ -20,20 +20,20 @@ fn hand_over(world: &mut World, to: usize) -> Result<(), String> {
     world.pass_time(200 * MS)
 }
 
-fn key_in(shard: u16, shards: u16) -> String {
+pub(super) fn key_in(shard: u16, shards: u16) -> String {
     let is_inside =
         |key: &String| shard_of_slot(slot_of(key.as_bytes()), shards.into()) == usize::from(shard);
     (0..).map(|number| format!("{{{number}}}")).find(is_inside).expect("each shard has keys")
 }
 
-fn serving_machine(world: &World, shard: u16) -> Option<usize> {
+pub(super) fn serving_machine(world: &World, shard: u16) -> Option<usize> {
     (0..world.machines.len()).find(|machine| {
         let replica = world.inspect(*machine, shard).and_then(|it| it.replica(shard));
         replica.is_some_and(|it| matches!(it.standing, ReplicaState::Serving { .. }))
     })
 }
 
-fn spread(world: &mut World) -> Result<(), String> {
+pub(super) fn spread(world: &mut World) -> Result<(), String> {
     world.order(MembershipChange::Spread(3));
     world.run_until(TIMEOUT_NS, "spread leaders", |world| {
         let leaders = [0, 1].map(|shard| serving_machine(world, shard));

@@ -4,6 +4,7 @@
 use anyhow::{Context, Result};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engine::effect::decode::{Change, Effect};
+use engine::effect::removal::Removal;
 use engine::keyspace::ValueRef;
 use engine::number::format_double;
 use engine::system::Section;
@@ -55,6 +56,16 @@ fn sample((time, value): (i64, f64)) -> Json {
 }
 
 fn single(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
+    match Removal::of(&effect.change) {
+        Some(Removal::Ranks { start, count }) => {
+            return Ok(Some(("zremrange", json!({"rank": start, "count": count}))));
+        }
+        Some(Removal::Matches { start, count, element }) => {
+            let args = json!({"index": start, "count": count, "value": text(element)});
+            return Ok(Some(("lremvalue", args)));
+        }
+        _ => {}
+    }
     Ok(Some(match effect.change {
         Change::Cut { .. } => return Ok(None),
         Change::System(record) => return Ok(from_system_record(effect, record)),

@@ -2,6 +2,7 @@
 //! small.
 
 use engine::effect::decode::Change;
+use engine::effect::removal::Removal;
 use engine::keyspace::{Entry, ValueRef};
 use engine::number::format_double;
 use engine::rdb::Format;
@@ -73,6 +74,10 @@ impl Editor<'_> {
                 self.run("ZADD @ ? ?", &[format_double(score).as_bytes(), member])
             }
             (Change::SortedSetRemove(member), _) => self.run("ZREM @ ?", &[member]),
+            (change @ Change::Extension { .. }, ValueRef::ZSet(_)) => {
+                let Removal::Ranks { start, count } = Removal::of(&change)? else { return None };
+                self.run(&format!("ZREMRANGEBYRANK @ {start} {}", start + count - 1), &[])
+            }
             (Change::Stream(edit), ValueRef::Stream(stream)) => self.stream(stream, edit.unpack()),
             _ => None,
         }

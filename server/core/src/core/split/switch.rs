@@ -48,7 +48,7 @@ pub(super) fn run(core: &mut Core, split: &OnlineSplit, parents: &[Parent]) {
         context.outbox.send(owner, Step::Children { from: context.id, shards }.into());
     }
     replication.start_child_groups(context, store, split, parents);
-    store.set_per_shard_leaders(replication.is_spread());
+    store.set_per_shard_leaders(context, checkpoints.incarnation.0, replication.is_spread());
     for shard in 0..count as u16 {
         replication.shard_state(shard).into_iter().for_each(|it| store.set_access(shard, it));
     }

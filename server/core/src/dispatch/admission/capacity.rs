@@ -64,10 +64,10 @@ impl Core {
         limits.check_words(transaction.effect_bytes).err()
     }
 
-    /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can
-    /// take any amount of it, and no write while the disk is full.
+    /// Why a command may not be queued. While memory or disk space is out, transactions that only
+    /// read or delete still run, so that a full server can be emptied.
     pub(super) fn queueing_error(&mut self, spec: &CommandSpec) -> Option<CommandError> {
-        if !self.evict_if_needed() {
+        if !self.evict_if_needed() && spec.has(DENYOOM) {
             return Some(CommandError::new(OUT_OF_MEMORY));
         }
         self.log_write_error(spec)

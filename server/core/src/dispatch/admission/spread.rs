@@ -5,13 +5,14 @@
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
-use engine::command::keys::{KeyPositions, key_positions, needs_all_shards};
+use engine::command::keys::{KeyPositions, key_of_patterns, key_positions, needs_all_shards};
 use engine::command::place::Place;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
     ADMIN, ALL_SHARDS, MAY_REPLICATE, READONLY, SHARD_CURSOR, SYSTEM, WRITE,
 };
+use engine::command::spread_scan::{self, ScanStep};
 use engine::command::table::find_command;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::system::SYSTEM_SHARD;
@@ -44,6 +45,8 @@ const NO_SYSTEM_LEASE: &str = "CLUSTERDOWN This node cannot reach the leader of 
                         users and functions may be outdated";
 const SORT_PATTERN: &str = "ERR BY and GET options of SORT denied in Cluster mode when keys \
                             formed by the pattern may be in different slots.";
+const SCAN_LOST: &str = "ERR This node no longer has a shard that the scan must cover. Scan all \
+                         masters again from cursor 0";
 
 /// Why a command does not run now.
 enum NotAdmitted {
@@ -83,7 +86,11 @@ pub(super) fn admit_by_slot(
         Some(unleased_ns) => check_without_lease(core, connection, spec, args, unleased_ns),
     };
     match decision {
-        Ok(()) if is_node_wide(spec) && engine::search::command_of(spec).is_none() => {
+        Ok(())
+            if is_node_wide(spec)
+                && connection.transaction.is_none()
+                && engine::search::command_of(spec).is_none() =>
+        {
             // Never forwarded, since the set of shards depends on this core's view.
             let needed = core.store.shards_needed(spec, args);
             match core.store.holds_all(&needed) {
@@ -196,7 +203,7 @@ fn check_routing(
     } else if is_slot_map(spec) && !in_multi && core.replication.spread.has_unknown_leaders() {
         return Err(NotAdmitted::Wait);
     }
-    if is_node_wide(spec) || spec.has(SYSTEM) {
+    if in_multi && leaves_slot(spec, args) || !in_multi && is_node_wide(spec) || spec.has(SYSTEM) {
         return match () {
             () if in_multi => Err(NOT_IN_TRANSACTIONS.into()),
             () if connection.is_at_replica_port(&core.context.config)
@@ -211,6 +218,7 @@ fn check_routing(
             }
             // Clients sum all nodes' replies, and would miss a shard that has no leader.
             () if spec.has(ALL_SHARDS) && any_shard_awaits_leader(core) => Err(NotAdmitted::Wait),
+            () if let Some(step) = moved_step(core, spec, args) => check_moved_step(core, step),
             () => {
                 let needed = core.store.shards_needed(spec, args);
                 needed
@@ -226,7 +234,7 @@ fn check_routing(
         Some(transaction) => {
             for args in transaction.commands().iter().map(OwnedArgs::as_args) {
                 let Ok(spec) = find_command(args) else { continue };
-                if is_node_wide(spec) || spec.has(SYSTEM) {
+                if leaves_slot(spec, args) || spec.has(SYSTEM) {
                     return Err(NOT_IN_TRANSACTIONS.into());
                 }
                 check_key_slots(&mut key, spec, args)?;
@@ -247,8 +255,8 @@ fn check_key_slots<'a>(
     spec: &CommandSpec,
     args: Args<'a>,
 ) -> Result<(), NotAdmitted> {
-    if needs_all_shards(spec, args) {
-        return Err(SORT_PATTERN.into());
+    if needs_all_shards(spec, args) || is_node_wide(spec) {
+        check_same_slot(first, key_of_patterns(spec, args).ok_or(SORT_PATTERN)?)?;
     }
     let (spec, args) = dry_run_deletion(spec, args).unwrap_or((spec, args));
     let positions: KeyPositions = match spec.properties() {
@@ -271,6 +279,25 @@ fn check_key_slots<'a>(
     positions
         .into_iter()
         .try_for_each(|position| check_same_slot(first, args.at(position as usize)))
+}
+
+/// The next step of a SCAN, if this node has ceased to lead its shard since the scan began.
+fn moved_step(core: &Core, spec: &CommandSpec, args: Args<'_>) -> Option<ScanStep> {
+    let is_scan = spec.has(SHARD_CURSOR) && spec.is(Property::MatchesKeys);
+    let step = is_scan.then(|| spread_scan::next_step(&core.store.shards, args))??;
+    core.store.shards.is_hidden(step.shard).then_some(step)
+}
+
+/// A scan continues in this node's copy, or fails. It never skips the shard.
+fn check_moved_step(core: &Core, step: ScanStep) -> Result<(), NotAdmitted> {
+    let shard = step.shard as u16;
+    match routing_decision(core, shard) {
+        _ if step.accepts_copy && core.replication.has_readable_copy(&core.context, shard) => {
+            Ok(())
+        }
+        RoutingDecision::Wait => Err(NotAdmitted::Wait),
+        _ => Err(SCAN_LOST.into()),
+    }
 }
 
 fn check_same_slot<'a>(first: &mut Option<&'a [u8]>, key: &'a [u8]) -> Result<(), NotAdmitted> {
@@ -343,8 +370,9 @@ pub(crate) fn admit_in_trip(core: &mut Core, connection: &mut Connection) -> boo
     let is_served = match find_command(args) {
         Ok(spec) if is_node_wide(spec) => {
             // A shard that has moved away since the command was queued is not in this trip.
+            let accepts_copy = moved_step(core, spec, args).is_some_and(|step| step.accepts_copy);
             core.store.holds_all(needed)
-                && serves_all(core, &core.store.shards_needed(spec, args), false)
+                && serves_all(core, &core.store.shards_needed(spec, args), accepts_copy)
         }
         spec => serves_all(core, needed, spec.is_ok_and(|it| is_replica_read(connection, it))),
     };
@@ -432,8 +460,17 @@ pub(crate) fn script_call_error(
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> Option<&'static str> {
-    if is_node_wide(spec) || spec.has(SYSTEM) || needs_all_shards(spec, args) {
-        return Some("ERR This Redis command is not allowed from script while leaders are spread");
+    const NOT_LOCAL: &str =
+        "ERR Script attempted to access a non local key in a cluster node script";
+    if spec.has(SYSTEM) || is_node_wide(spec) || needs_all_shards(spec, args) {
+        let Some(key) = key_of_patterns(spec, args) else {
+            return Some(
+                "ERR This Redis command is not allowed from script while leaders are spread",
+            );
+        };
+        if is_node_wide(spec) && core.store.shards.is_hidden(core.store.shards.shard_of(key)) {
+            return Some(NOT_LOCAL);
+        }
     }
     match core.store.shards_needed(spec, args)[..] {
         [] => None,
@@ -441,7 +478,7 @@ pub(crate) fn script_call_error(
             if core.store.shards.is_hidden(shard.into())
                 && !is_served(core, shard, job.accepts_copies) =>
         {
-            Some("ERR Script attempted to access a non local key in a cluster node script")
+            Some(NOT_LOCAL)
         }
         [shard] if job.touched.iter().all(|touched| *touched == shard) => None,
         _ => Some("ERR Script attempted to access keys that do not hash to the same slot"),
@@ -451,6 +488,11 @@ pub(crate) fn script_call_error(
 /// Whether a command covers all shards that this node leads.
 fn is_node_wide(spec: &CommandSpec) -> bool {
     spec.has(ALL_SHARDS | SHARD_CURSOR)
+}
+
+/// Whether a node-wide command has no pattern that confines it to one slot.
+fn leaves_slot(spec: &CommandSpec, args: Args<'_>) -> bool {
+    is_node_wide(spec) && key_of_patterns(spec, args).is_none()
 }
 
 fn is_slot_map(spec: &CommandSpec) -> bool {
@@ -468,7 +510,9 @@ fn starts_cluster_scan(spec: &CommandSpec, args: Args<'_>) -> bool {
 /// Whether a command or transaction may run on a follower copy.
 #[inline]
 pub(crate) fn is_replica_read(connection: &Connection, spec: &CommandSpec) -> bool {
-    let only_reads = |spec: &CommandSpec| spec.is_read() || spec.is_script() && spec.has(READONLY);
+    let only_reads = |spec: &CommandSpec| {
+        spec.is_read() && !is_node_wide(spec) || spec.is_script() && spec.has(READONLY)
+    };
     connection.session_flags.reads_follower_shards
         && match &connection.transaction {
             Some(transaction) if is_exec(spec) => {

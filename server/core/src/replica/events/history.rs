@@ -81,6 +81,16 @@ pub(crate) fn record_settings(
     update.store(context, shard);
 }
 
+/// Records a flush in its own log entry, so that both survive or neither does.
+pub(crate) fn record_flush(context: &Context, shard: &mut Shard, action: &str) {
+    if is_enabled(context) {
+        let mut update = HistoryUpdate::open(shard.system.records());
+        let message = format!("node {} {action}", context.node.node);
+        update.add(context.now.unix_ms, EventKind::Flush, &message);
+        update.store(context, shard);
+    }
+}
+
 impl HistoryUpdate {
     pub fn open(records: &Records) -> HistoryUpdate {
         let header =

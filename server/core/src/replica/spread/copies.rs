@@ -1,4 +1,5 @@
-//! With a leader per shard: which follower replicas (copies) the replica port may read (ADR 78).
+//! With a leader per shard: which follower replicas (copies) may be read, at the replica port
+//! (ADR 78) or by a scan whose shard has moved.
 //!
 //! Invariant: a copy is readable only while all cores know that it is. A client that blocks on a
 //! copy is therefore dispatched again when the copy is discarded or promoted.

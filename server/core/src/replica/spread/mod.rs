@@ -5,7 +5,7 @@
 //! - [`reports`]: leaders broadcast shard status. [`admission`]: run, delay or redirect a command.
 //! - [`balancer`]: chooses moves. [`balancing`]: runs the balancer and manual moves.
 //! - [`switch`]: entering and leaving this mode. `loans`: a large shard borrows memory.
-//! - `copies`: reads at followers. `split`: new shards.
+//! - `copies`: reads at followers. `split`: new shards. `publications`: pub/sub between nodes.
 
 pub mod admission;
 pub mod balancer;
@@ -14,12 +14,13 @@ mod copies;
 pub mod limits;
 mod loans;
 pub mod moves;
+mod publications;
 pub mod reports;
 pub mod shard_leader;
 mod split;
 pub mod switch;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use replication::group::NodeId;
 
@@ -49,15 +50,12 @@ pub struct Spread {
     unsent_reports: Vec<ShardReport>,
     /// Leadership claims have changed since `take_leaders_changed`.
     pub(super) leaders_changed: bool,
-    /// Pub/sub messages from other nodes, still encoded.
-    published: Vec<Vec<u8>>,
-    /// Likewise search messages, with their senders, shards and kinds.
+    publications: publications::Publications,
+    /// Search messages from other nodes, still encoded, with their senders, shards and kinds.
     searches: Vec<(NodeId, u16, u8, Vec<u8>)>,
     /// A cut (a consistent point across all shards, for the archive) is being taken, so this core
     /// makes no further writes visible to clients.
     pub(super) are_replies_paused: bool,
-    /// Peers that missed pub/sub messages from this core and have not been notified.
-    peers_with_pubsub_loss: BTreeSet<NodeId>,
 
     // On the coordinator.
     /// The newest report of each shard.
@@ -168,11 +166,7 @@ impl Spread {
     }
 
     pub(crate) fn take_published(&mut self) -> Vec<Vec<u8>> {
-        std::mem::take(&mut self.published)
-    }
-
-    pub(crate) fn has_lost_publications(&self) -> bool {
-        !self.peers_with_pubsub_loss.is_empty()
+        std::mem::take(&mut self.publications.received)
     }
 
     pub(crate) fn pause_replies(&mut self) {

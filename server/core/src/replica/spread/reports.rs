@@ -2,7 +2,7 @@
 //! second: its claim (leader and term), members and statistics. Reports pass through the
 //! coordinator (core 0) of both nodes.
 //!
-//! Also dispatches this mode's other peer messages, and sends pub/sub messages to all nodes.
+//! Also dispatches this mode's other peer messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,7 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 
 use super::Spread;
-use super::limits::LINK_PUBLISHED_BYTES_MAX;
 use crate::context::{COORDINATOR, Context};
-use crate::links::Links;
 use crate::mesh::cuts::CutMessage;
 use crate::mesh::fitness::UnfitReason;
 use crate::mesh::kinds::{
@@ -129,7 +127,7 @@ impl Replication {
                 .contains(&shard.0)
                 .then(|| self.spread.searches.push((from, shard.0, kind, body.to_vec()))),
             PUBLISHED => (self.leadership.mode() == Mode::PerShard)
-                .then(|| self.spread.published.push(body.to_vec())),
+                .then(|| self.spread.publications.received.push(body.to_vec())),
             _ => NodeStatus::decode(from, body).filter(|_| context.is_coordinator()).map(
                 |(status, reports)| {
                     self.spread.statuses.insert(from, status);
@@ -151,33 +149,16 @@ impl Replication {
         nodes.filter(|_| self.leadership.mode() == Mode::PerShard).collect()
     }
 
+    /// Whether some peer must be told that it may have missed published messages.
+    pub(crate) fn has_lost_publications(&mut self, now_ns: u64) -> bool {
+        self.spread.publications.has_loss(&self.links, now_ns)
+    }
+
     /// Sends published messages to all nodes. Returns whether publishers must wait for a link.
-    pub(crate) fn broadcast_publications(
-        &mut self,
-        context: &Context,
-        mut message: Vec<u8>,
-    ) -> bool {
-        let local_shards = context.local_shards();
-        // Always the same link, so the order holds.
-        let shard = ShardId(if local_shards.is_empty() { 0 } else { local_shards.start });
-        message.push(PUBLISHED);
-        let (had_missed, mut are_busy) =
-            (std::mem::take(&mut self.spread.peers_with_pubsub_loss), false);
-        for (node, _) in self.membership.other_nodes().collect::<Vec<_>>() {
-            let (is_responsive, links) =
-                (self.membership.is_peer_responsive(node), &mut self.links);
-            let is_busy =
-                |links: &mut Links| links.queued_bytes(node, shard) > LINK_PUBLISHED_BYTES_MAX;
-            // An unresponsive peer causes no backpressure. It gets only what fits in its queue.
-            let is_open = links.is_linked(node) && (is_responsive || !is_busy(links));
-            let mut send = |message: &[u8]| is_open && links.send(node, shard, message);
-            let is_notified = !had_missed.contains(&node) || send(&[PUBLISHED]);
-            if !is_notified || message.len() > 1 && !send(&message) {
-                self.spread.peers_with_pubsub_loss.insert(node);
-            }
-            are_busy |= is_responsive && is_busy(&mut self.links);
-        }
-        are_busy
+    pub(crate) fn broadcast_publications(&mut self, context: &Context, message: Vec<u8>) -> bool {
+        let Replication { spread, links, membership, .. } = self;
+        let peers = membership.other_nodes().map(|it| (it.0, membership.is_peer_responsive(it.0)));
+        spread.publications.broadcast((context, links), peers, message)
     }
 }
 

@@ -37,8 +37,8 @@ impl Spread {
         let Spread {
             is_configured,
             lease_check_ns,
-            published,
-            peers_with_pubsub_loss,
+            publications,
+
             statuses,
             max_shards_per_node,
             ..
@@ -46,8 +46,8 @@ impl Spread {
         *self = Spread {
             is_configured,
             lease_check_ns,
-            published,
-            peers_with_pubsub_loss,
+            publications,
+
             statuses,
             max_shards_per_node,
             leaders_changed: true,

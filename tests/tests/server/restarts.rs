@@ -1,0 +1,96 @@
+//! Tests what a restart needs: no more memory than the server had, and no flushed data.
+
+use std::time::{Duration, Instant};
+
+use tests::harness::cases::converse;
+use tests::harness::site::Site;
+use tests::harness::{Client, Server};
+
+use crate::resident::pipeline;
+
+fn peak_bytes(server: &Server) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.id())).unwrap();
+    let field = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    field.trim_end_matches("kB").trim().parse::<u64>().unwrap() * 1024
+}
+
+fn set_strings(client: &mut Client) {
+    let value = "v".repeat(2_000);
+    pipeline(client, (0..25_000).map(|n| format!("SET k{n} {value}")));
+}
+
+/// `write` runs twice, with a checkpoint and `between` in the middle.
+#[track_caller]
+fn assert_restart_fits(write: impl Fn(&mut Client), between: &str) {
+    assert_restart_fits_with("--cores 1", write, between);
+}
+
+#[track_caller]
+fn assert_restart_fits_with(flags: &str, write: impl Fn(&mut Client), between: &str) {
+    let site = Site::new().unwrap();
+    let flags = &format!("{flags} --checkpoint-log-bytes 1gb");
+    let server = site.start("data", flags).unwrap();
+    let mut client = server.client().unwrap();
+    write(&mut client);
+    converse(&mut client, between);
+    write(&mut client);
+    let (size, running) = (client.run("DBSIZE").unwrap(), peak_bytes(&server));
+    server.kill().unwrap();
+    let server = site.start("data", flags).unwrap();
+    assert_eq!(server.client().unwrap().run("DBSIZE").unwrap(), size);
+    let restarted = peak_bytes(&server);
+    assert!(restarted * 100 <= running * 115, "{restarted} bytes after {running}");
+}
+
+#[test]
+fn replay_of_overwrites_reuses_the_memory_of_the_checkpoint() {
+    assert_restart_fits(set_strings, "SAVE => OK");
+}
+
+#[test]
+fn rare_entries_of_one_shard_keep_no_log_in_memory() {
+    let write = |client: &mut Client| {
+        let value = "v".repeat(2_000);
+        let command = |n: u32| match n % 100 {
+            0 => "INCR {a}".into(),
+            _ => format!("SET {{b}} {value}"),
+        };
+        pipeline(client, (0..15_000).map(command));
+    };
+    assert_restart_fits_with("--cores 1 --shards 2", write, "PING");
+}
+
+#[test]
+fn replay_frees_flushed_databases() {
+    assert_restart_fits(set_strings, "SAVE => OK; SET kept 1; MOVE kept 1; FLUSHDB => OK");
+}
+
+#[test]
+fn replay_frees_replaced_collections() {
+    let copy = |client: &mut Client| {
+        pipeline(client, (0..20_000).map(|n| format!("SADD a member{n}")));
+        (0..60).for_each(|_| converse(client, "COPY a b REPLACE => 1"));
+    };
+    assert_restart_fits(copy, "CONFIG SET maxmemory 20mb => OK");
+}
+
+#[test]
+fn flush_makes_the_checkpoints_and_the_log_of_its_data_obsolete() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--cores 2 --log-segment-bytes 1mb").unwrap();
+    let (mut client, mut rng) = (server.client().unwrap(), engine::rng::Rng::new(1));
+    let mut noise = || String::from_iter((0..125).map(|_| format!("{:016x}", rng.next_u64())));
+    pipeline(&mut client, (0..15_000).map(|n| format!("SET k{n} {}", noise())));
+    converse(&mut client, "SAVE => OK; FLUSHALL => OK");
+    let stored_bytes = || -> u64 {
+        let folders = ["checkpoints", "core-0", "core-1"].map(|name| site.path("data").join(name));
+        let files = folders.iter().flat_map(|folder| std::fs::read_dir(folder).unwrap().flatten());
+        let is_journal = |file: &std::fs::DirEntry| file.file_name() == "0000000000000000.log";
+        files.filter(|it| !is_journal(it)).filter_map(|it| Some(it.metadata().ok()?.len())).sum()
+    };
+    let began = Instant::now();
+    while stored_bytes() > 10 << 20 {
+        assert!(began.elapsed().as_secs() < 60, "{} bytes", stored_bytes());
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
