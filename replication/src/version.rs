@@ -14,7 +14,7 @@
 //! | 8 | settings, events and indexes in the system keyspace; JSON documents and Bloom filters |
 //! | 9 | time series, sketches, suggestions, synonyms, index options; splits with an archive |
 //! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
-//! | 11 | notices of long turns, to each peer that supports them; LOADING; removals of ranges |
+//! | 11 | notices of long turns; LOADING; removals of ranges; logged cuts of spread leaders |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -64,6 +64,8 @@ impl Version {
     pub const BUSY_NOTICES: Version = Version(11);
     /// The system record that keeps applications out of an incomplete database.
     pub const LOADING: Version = Version(11);
+    /// The cuts of spread leaders are in the log of shard 0.
+    pub const LOGGED_CUTS: Version = Version(11);
 
     /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
     pub fn encode(self) -> [u8; 2] {

@@ -30,6 +30,30 @@ impl CutEffect {
         }
         Some((cut, effects.next().is_some()))
     }
+
+    /// Passes each cut of spread leaders in a payload to `found`, with the time of its predecessor.
+    /// Returns whether the payload has other effects.
+    pub fn find_spread(payload: &[u8], mut found: impl FnMut(CutEffect, Option<i64>)) -> bool {
+        let mut has_others = false;
+        for effect in Decoder::new(payload).map_while(Result::ok) {
+            let Change::Cut { at_ms, shards } = effect.change else {
+                has_others = true;
+                continue;
+            };
+            let mut reader = Reader::new(shards);
+            let numbers = Vec::from_iter(std::iter::from_fn(|| reader.varint().ok()));
+            let pairs = numbers.chunks_exact(2);
+            let &[since] = pairs.remainder() else {
+                has_others = true;
+                continue;
+            };
+            let (indexes, keys) = pairs.map(|pair| (pair[0], pair[1])).unzip();
+            let mark = String::from_utf8_lossy(effect.key).into();
+            let since_ms = since.checked_sub(1).map(|it| it as i64);
+            found(CutEffect { mark, time_ms: at_ms, indexes, keys }, since_ms);
+        }
+        has_others
+    }
 }
 
 impl Shards {
@@ -49,6 +73,17 @@ impl Shards {
 }
 
 impl Shard {
+    /// Logs a cut that spread leaders have agreed on. `since_ms` is the time of the previous one.
+    pub fn log_spread_cut(&mut self, cut: &CutEffect, since_ms: Option<i64>) {
+        let mut shards = Vec::new();
+        for (index, keys) in cut.indexes.iter().zip(&cut.keys) {
+            put_varint(&mut shards, *index);
+            put_varint(&mut shards, *keys);
+        }
+        put_varint(&mut shards, since_ms.map_or(0, |it| it.max(0) as u64 + 1));
+        self.effects.begin(Kind::Cut, 0, cut.mark.as_bytes()).i64(cut.time_ms).bytes(&shards);
+    }
+
     /// The total over all databases.
     pub fn key_count(&self) -> u64 {
         self.databases.iter().map(|database| database.len() as u64).sum()

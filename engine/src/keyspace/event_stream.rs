@@ -80,6 +80,8 @@ pub struct EventStreams {
 pub(crate) struct EventStream {
     settings: EventStreams,
     key: Box<[u8]>,
+    /// The streams that splits have left in this shard.
+    retired_keys: Vec<Box<[u8]>>,
     shard_count: usize,
 }
 
@@ -112,10 +114,31 @@ impl Shard {
     pub(super) fn configure_event_stream(&mut self, settings: EventStreams, shard_count: usize) {
         let wanted = settings.are_on().then_some(settings);
         if self.event_stream.as_ref().map(|stream| stream.settings) != wanted {
-            let key = key_of(self.id().into(), shard_count).into_bytes().into();
-            self.event_stream =
-                wanted.map(|settings| Box::new(EventStream { settings, key, shard_count }));
+            self.event_stream = wanted.map(|it| self.new_event_stream(it, shard_count));
         }
+    }
+
+    #[cold]
+    fn new_event_stream(&self, settings: EventStreams, shard_count: usize) -> Box<EventStream> {
+        let key: Box<[u8]> = key_of(self.id().into(), shard_count).into_bytes().into();
+        let databases = 0..self.databases.len() as u16;
+        let retired_keys = (self.possible_stream_keys(shard_count).into_iter())
+            .map(|it| Box::<[u8]>::from(it.into_bytes()))
+            .filter(|it| *it != key && databases.clone().any(|db| self.events_at(db, it).is_some()))
+            .collect();
+        Box::new(EventStream { settings, key, retired_keys, shard_count })
+    }
+
+    /// Each smaller number of shards may have left one stream here, which a split has retired.
+    fn possible_stream_keys(&self, shard_count: usize) -> BTreeSet<String> {
+        let last_slot = first_slot_of(usize::from(self.id()) + 1, shard_count) - 1;
+        (1..=shard_count).map(|it| key_of(shard_of_slot(last_slot, it), it)).collect()
+    }
+
+    /// The keys of the shard's stream and of its retired ones, which are never evicted.
+    pub(super) fn event_stream_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let streams = self.event_stream.iter();
+        streams.flat_map(|it| std::iter::once(&it.key).chain(&it.retired_keys)).map(|key| &**key)
     }
 
     pub(crate) fn streamed_classes(&self) -> Option<Classes> {
@@ -199,12 +222,9 @@ impl Shard {
         let Some(stream) = self.event_stream.as_ref().filter(|_| !self.effects.muted()) else {
             return;
         };
-        // Each smaller number of shards may have left one stream here, which a split has retired.
-        let last_slot = first_slot_of(usize::from(self.id()) + 1, stream.shard_count) - 1;
-        let keys = (1..=stream.shard_count).map(|it| key_of(shard_of_slot(last_slot, it), it));
-        let unconsumed = |key: String| self.unconsumed_events(db, key.as_bytes());
-        self.event_counts.lost +=
-            BTreeSet::from_iter(keys).into_iter().map(unconsumed).sum::<u64>();
+        let keys = self.possible_stream_keys(stream.shard_count);
+        let unconsumed = |key: &String| self.unconsumed_events(db, key.as_bytes());
+        self.event_counts.lost += keys.iter().map(unconsumed).sum::<u64>();
     }
 
     /// Shrinks a stream whose limit was lowered, by at most `max` entries. Returns their number.

@@ -227,7 +227,7 @@ impl Scorer<'_> {
         let Some(held) = shards.get(usize::from(candidate.shard)) else { return false };
         held.database(candidate.db).table.get(candidate.hash, &candidate.key).is_some_and(|entry| {
             (!self.eviction.policy.is_volatile() || entry.expires_at_ms().is_some())
-                && held.event_stream_key() != Some(entry.key())
+                && held.event_stream_keys().all(|key| key != entry.key())
                 && self.score(entry, held.observed_since_ms(self.now_ms)) >= candidate.score
         })
     }
@@ -255,16 +255,16 @@ impl Shard {
     }
 }
 
-/// The shard's event stream is never evicted.
+/// Event streams are never evicted.
 fn evictable(shard: &Shard, database: &Database, policy: Policy) -> usize {
-    let stream =
-        shard.event_stream_key().and_then(|key| database.table.get(database.table.hash(key), key));
+    let table = &database.table;
+    let streams = shard.event_stream_keys().filter_map(|key| table.get(table.hash(key), key));
     match policy {
         Policy::Noeviction => 0,
         _ if policy.is_volatile() => {
-            database.volatile() - stream.and_then(Entry::expires_at_ms).iter().len()
+            database.volatile() - streams.filter_map(Entry::expires_at_ms).count()
         }
-        _ => database.len() - stream.iter().len(),
+        _ => database.len() - streams.count(),
     }
 }
 

@@ -6,6 +6,11 @@ use super::shard::{Database, Shard};
 use crate::classes::Classes;
 use crate::limits::ENTRY_CLOSED_BYTES;
 
+/// Finding the due keys of a table's segment takes about 50 µs, however few they are. A slice ends
+/// after this many segments with few due keys. Later slices then find more keys in each segment.
+const SPARSE_SEGMENTS_MAX: usize = 40;
+const SPARSE_KEYS_MAX: usize = 8;
+
 impl Shard {
     /// Whether a key or hash field has been deleted that may have been alive at this time.
     pub fn has_expired_since(&self, unix_ms: i64) -> bool {
@@ -57,9 +62,12 @@ impl Shard {
         if self.databases[db_index].volatile == 0 {
             return 0;
         }
-        let mut work = 0;
+        let (mut work, mut sparse_count) = (0, 0);
         // Keys may be long, so also stop when the log entry is full.
-        while work < max && self.effects.len() < ENTRY_CLOSED_BYTES {
+        while work < max
+            && sparse_count < SPARSE_SEGMENTS_MAX
+            && self.effects.len() < ENTRY_CLOSED_BYTES
+        {
             let database = &mut self.databases[db_index];
             let (found, next) =
                 database.table.find_due(now_ms - 1, database.expiry_cursor, max - work);
@@ -81,6 +89,7 @@ impl Shard {
             }
             database.table.set_deadline(segment, next_ms);
             work += 1 + due.len();
+            sparse_count += usize::from(due.len() <= SPARSE_KEYS_MAX);
             for key in due {
                 let hash = self.databases[db_index].table.hash(&key);
                 // An earlier key's event may have renewed an expired event stream.

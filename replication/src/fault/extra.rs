@@ -67,6 +67,10 @@ open_list! {
         ScanSkipsMovedShards,
         /// Subscribers stay connected although a link broke with messages for them in flight.
         BrokenLinkHidesMessages,
+        /// A node evicts keys because it has become the leader of a large shard.
+        MovedShardEvicts,
+        /// The cuts of spread leaders wait only in memory.
+        CutsUnlogged,
         /// A leader's cores keep their shards while another of its cores hangs.
         HungCoreAwaited,
         /// A hand-over's deadline passes during a long turn.

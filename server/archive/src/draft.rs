@@ -18,6 +18,7 @@ use crate::catalogue::{Catalogue, End, Head, Position};
 use crate::decided::Entries;
 use crate::earlier::EarlierStarts;
 use crate::limits::OBJECT_CUTS_MAX;
+use crate::logged_cuts::LoggedCuts;
 use crate::node::{CoreView, NodeFiles, StepInput};
 use crate::object::{Kind, Record};
 use crate::split::FIRST_INDEX;
@@ -37,6 +38,7 @@ pub struct Draft {
     pub has_gap: bool,
     pub bases: Bases,
     pub(crate) tails: Vec<Tail>,
+    pub(crate) logged_cuts: LoggedCuts,
     /// Created by the first `fill`.
     earlier: Option<EarlierStarts>,
     entries: Vec<Entries>,
@@ -73,6 +75,7 @@ impl Draft {
             has_gap: false,
             bases: Bases::default(),
             tails: input.cores.iter().map(|view| Tail::new(view, &input.keyring)).collect(),
+            logged_cuts: LoggedCuts::default(),
             earlier: None,
             entries: (0..input.shard_count).map(|_| Entries::default()).collect(),
             pending_cut: None,
@@ -270,11 +273,14 @@ impl Draft {
                 self.holes.insert(shard);
                 return self.entries[shard].decided.push_front((index, effects));
             }
+            let mut has_changes = !effects.is_empty();
+            if shard == 0 && input.share.is_some() {
+                has_changes = self.logged_cuts.collect(index, &effects, input.shard_count);
+            }
             if index <= self.head.catalogue.shards[shard].index {
                 self.has_diverged |= self.contradicts(shard, index, &effects);
                 continue;
             }
-            let mut has_changes = !effects.is_empty();
             // With spread leaders, ignore cuts logged before the switch.
             if let Some((cut, has_more)) =
                 CutEffect::of_entry(&effects).filter(|_| input.share.is_none())

@@ -35,6 +35,7 @@ mod increments;
 pub mod inspection;
 mod joint_base;
 pub mod limits;
+mod logged_cuts;
 pub mod node;
 pub mod object;
 pub mod online_split;

@@ -16,6 +16,7 @@ use engine::effect::cut::CutEffect;
 use crate::Result;
 use crate::archiver::{Archiver, Need};
 use crate::catalogue::{Catalogue, Cut, End, Head, Point, Request, log_name};
+use crate::draft::Draft;
 use crate::joint_base::{JointBase, Preparation};
 use crate::limits::{OBJECT_CUTS_MAX, WAITING_CUTS_MAX};
 use crate::node::{NodeFiles, Share, StepInput};
@@ -102,13 +103,16 @@ impl Archiver {
         self.spread.shards = shards;
         // Create the draft before the refresh. A newer catalogue could be ahead of the log
         // positions in `input`, which would look like a diverged log.
-        let draft = self.draft.take().filter(|_| has_no_new_shards);
+        let has_unread_cuts =
+            |it: &Draft| it.logged_cuts.has_overflowed && it.logged_cuts.cuts.is_empty();
+        let draft = self.draft.take().filter(|it| has_no_new_shards && !has_unread_cuts(it));
         self.draft = Some(
             draft.unwrap_or_else(|| self.split_positions.new_draft(self.stored.as_ref(), input)),
         );
         self.refresh(store, input)?;
         let Some(draft) = &mut self.draft else { return Ok((Need::Nothing, true)) };
         self.stored.iter().for_each(|stored| draft.skip_stored(stored));
+        draft.logged_cuts.skip_stored(self.stored.as_ref());
         let peers = self.peers.to_ask(self.stored.as_ref(), input);
         draft.fill(store, files, input, self.incarnation, peers)?;
         let is_full = draft.is_full(input);
@@ -165,9 +169,11 @@ impl Archiver {
     ) -> Result<bool> {
         let Some(mut head) = self.next_head() else { return Ok(true) };
         self.inspection.record_findings(&mut head.catalogue);
-        let cut_count = if leads_first_shard { self.add_cuts(&mut head) } else { 0 };
+        let [cut_count, logged_count] =
+            if leads_first_shard { self.add_cuts(&mut head) } else { [0, 0] };
+        let unstored_logged = self.draft.as_ref().map_or(0, |it| it.logged_cuts.cuts.len());
         let next = &mut head.catalogue;
-        if self.cuts.0.len() == cut_count
+        if [self.cuts.0.len(), unstored_logged] == [cut_count, logged_count]
             && self.cuts_overdue_at_ms.is_some_and(|it| lacks_cut(next, it))
         {
             next.begin_gap();
@@ -198,6 +204,7 @@ impl Archiver {
         }
         (draft.body, draft.has_gap) = (Vec::new(), false);
         draft.head.catalogue.flushes.pending.clear();
+        draft.logged_cuts.cuts.drain(..logged_count);
         if has_changed {
             self.set_stored(head.catalogue);
         }
@@ -231,13 +238,14 @@ impl Archiver {
         Some(Head { cuts: Vec::new(), catalogue })
     }
 
-    /// Returns the number of waiting cuts consumed.
-    fn add_cuts(&self, Head { cuts, catalogue }: &mut Head) -> usize {
+    /// Returns the numbers of cuts consumed from memory and from the log.
+    fn add_cuts(&self, Head { cuts, catalogue }: &mut Head) -> [usize; 2] {
         let positions: Vec<u64> = catalogue.shards.iter().map(|position| position.index).collect();
-        let covered = self.cuts.0.iter().take_while(|cut| reaches(&positions, &cut.effect.indexes));
-        let mut count = 0;
-        for MadeCut { effect, since_ms } in covered.take(OBJECT_CUTS_MAX) {
-            count += 1;
+        let waiting = self.draft.iter().flat_map(|draft| draft.logged_cuts.merged(&self.cuts.0));
+        let covered = waiting.take_while(|(cut, _)| reaches(&positions, &cut.effect.indexes));
+        let mut count = [0, 0];
+        for (MadeCut { effect, since_ms }, taken) in covered.take(OBJECT_CUTS_MAX) {
+            count = taken;
             let cut = Cut { is_spread: true, ..catalogue.next_cut(effect.clone()) };
             let is_requested =
                 |base: &&JointBase| catalogue.request.as_ref() == Some(&base.request);

@@ -17,7 +17,7 @@ use super::replay::{Applier, Decided, Failed, Replayed};
 /// batches together, since an entry that waits keeps the whole buffer of its reader in memory.
 const BATCH_ENTRIES: usize = 1 << 10;
 const BATCH_BYTES: usize = 128 << 10;
-const BATCHES_MAX: usize = 4;
+const BATCHES_MAX: usize = 2;
 
 /// The queue to one applier thread.
 struct ApplierQueue<P> {

@@ -21,7 +21,7 @@ use super::segments::SegmentFiles;
 /// oversized entry.
 const BATCH_BYTES: usize = 128 << 10;
 const BATCH_ENTRIES: usize = 2 << 10;
-const BATCHES_MAX: usize = 4;
+const BATCHES_MAX: usize = 2;
 
 /// Entries whose payloads share one buffer, to avoid passing an allocation per entry between the
 /// reader and applier threads.

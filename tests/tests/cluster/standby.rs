@@ -105,6 +105,25 @@ fn encrypted_cluster_follows_through_a_failover_and_switches_without_a_copy() {
 }
 
 #[test]
+fn spread_standby_with_a_temporary_index_is_not_promoted() {
+    let site = Site::new().unwrap();
+    let primary = archived(&site, "east", "--archive @a --shards 4");
+    ask(&primary, "SET x 2");
+    let flags = "--standby-of @a --archive @b --archive-every 200ms --election-timeout-ms 3000";
+    let cluster = Cluster::start_with(3, &site.expand(flags).split(' ').collect::<Vec<_>>());
+    let cluster = cluster.unwrap();
+    let standby = cluster.servers[leader_of(&cluster)].as_ref().unwrap();
+    site.run(standby, "leaders spread", true);
+    ask(&primary, "FT.CREATE i PREFIX 1 doc: TEMPORARY 1000 SCHEMA t TAG");
+    wait(standby, "INFO search", "search_temporary_indexes:1");
+    for command in [&format!("promote --primary {}", primary.address()), "promote --force"] {
+        assert!(site.run(standby, command, false).contains("TEMPORARY"));
+    }
+    site.run(standby, "leaders together", true);
+    switch(&site, standby, &primary);
+}
+
+#[test]
 fn standby_waits_before_data_of_a_higher_cluster_version_and_loses_nothing() {
     for is_in_base in [false, true] {
         let site = Site::new().unwrap();

@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
+use tests::harness::ports::Port;
 use tests::harness::site::Site;
 use tests::harness::{Client, Server, Value};
 
@@ -302,6 +303,47 @@ fn flush_counts_the_events_of_a_stream_that_a_split_has_retired() {
     let server = start(3).unwrap();
     ask(&server, "FLUSHALL");
     server.client().unwrap().await_reply("INFO all", "event_stream_lost_events:100\r").unwrap();
+}
+
+#[test]
+fn stream_that_a_split_has_retired_is_not_evicted() {
+    let site = Site::new().unwrap();
+    let start = |shards| site.start("data", &format!("--event-stream-classes A --shards {shards}"));
+    let server = start(2).unwrap();
+    (0..100).for_each(|it| _ = ask(&server, &format!("SET key{it} 1")));
+    let streams = ask(&server, "EVENTSTREAMS");
+    server.stop().unwrap();
+    let server = start(3).unwrap();
+    ask(&server, "CONFIG SET maxmemory 1 maxmemory-policy allkeys-random");
+    server.client().unwrap().await_reply("SET key0 2", "OOM").unwrap();
+    assert_eq!(ask(&server, "KEYS key*"), "");
+    assert_eq!(ask(&server, &format!("EXISTS {streams}")), "2");
+}
+
+#[test]
+fn copy_that_has_grown_into_a_cluster_stays_out_of_the_archive() {
+    let (site, server, _) = filled();
+    server.stop().unwrap();
+    site.copy("data", "copy");
+    let before = site.files("archive");
+    let (port, token) = (Port::reserve().unwrap(), "a-token-for-tests");
+    std::fs::write(site.path("token"), token).unwrap();
+    let copy = site.start("copy", "").unwrap();
+    let flags = format!("--join 127.0.0.1:{} --peer-port 0 --cluster-token {token}", port.number);
+    let flags = Vec::from_iter(flags.split(' '));
+    let nodes =
+        ["second", "third"].map(|it| Server::start_waiting(&site.path(it), &flags).unwrap());
+    let grow =
+        format!("grow --token-file @token --advertise 127.0.0.1 --peer-port {}", port.number);
+    site.run(&copy, &grow, true);
+    site.run(&copy, "drain 1", true);
+    let mut client = nodes[0].client().unwrap();
+    client.await_reply(&site.expand("CONFIG SET archive @archive"), "OK").unwrap();
+    client.await_reply("SET k copy", "OK").unwrap();
+    for node in &nodes {
+        node.client().unwrap().await_reply("INFO archive", "is a copy").unwrap();
+    }
+    assert!(site.files("archive") == before);
 }
 
 #[test]

@@ -51,7 +51,7 @@ pub struct Options {
     /// With --force: the archive is lost too, so keep what is applied and leave no seal
     #[arg(long, conflicts_with_all = ["primary", "to", "latest"])]
     offline: bool,
-    /// With --force: take over even if many keys would be evicted
+    /// With --force: take over even if many keys would be evicted, or an index would not expire
     #[arg(long, conflicts_with = "primary")]
     yes: bool,
     /// Give up after this time without progress. A planned switch is then undone
@@ -89,6 +89,9 @@ fn force(run: &mut Promotion<'_, impl Write>, options: &Options) -> Result<bool>
             eprintln!("warning: {shortage}");
             ensure!(confirm("Promote it without raising maxmemory?")?, "nothing was changed");
         }
+    }
+    if let Some(obstacle) = checks::temporary_indexes(&infos).filter(|_| is_standby) {
+        require_consent(options.yes, obstacle)?;
     }
     let until_ms = options.to.or(options.latest.then_some(i64::MAX));
     let force = Force { until_ms, is_offline: options.offline };

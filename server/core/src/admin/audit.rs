@@ -65,8 +65,8 @@ pub(crate) fn record_flush(
     let origin = client.map_or(String::new(), |client| format!(" for client {}", client.peer));
     let action = format!("ran {name}{origin}; keys deleted: {keys}");
     // With spread leaders, another node may lead the shard that has the history.
-    let is_spread = shards.are_spread();
-    match shards.get_mut(SYSTEM_SHARD.into()).filter(|_| !is_spread) {
+    let is_led = !shards.is_hidden(SYSTEM_SHARD.into());
+    match shards.get_mut(SYSTEM_SHARD.into()).filter(|_| is_led) {
         Some(shard) => history::record_flush(context, shard, &action),
         None => events.record(context, EventKind::Flush, &action),
     }

@@ -29,9 +29,11 @@ pub fn info() -> String {
 pub fn info_search(context: &Context, totals: &Snapshot) -> String {
     let (count, bytes) = (context.settings.catalog.schemas().len(), totals.index_bytes);
     let status = if totals.is_backfilling { "IN_PROGRESS" } else { "NO_ACTIVITY" };
+    let temporary = context.settings.catalog.schemas().filter(|it| it.idle_ms.is_some()).count();
     format!(
         "# Search\r\nsearch_number_of_indexes:{count}\r\nsearch_used_memory_bytes:{bytes}\r\n\
-         search_background_indexing_status:{status}\r\nsearch_shard_queries:{}\r\n",
+         search_background_indexing_status:{status}\r\nsearch_shard_queries:{}\r\n\
+         search_temporary_indexes:{temporary}\r\n",
         totals.search_tasks
     )
 }

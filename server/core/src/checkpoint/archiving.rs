@@ -4,6 +4,7 @@
 //! A cut is a consistent point across all shards, and a mark is a named cut. A step is one
 //! background run of the archiver. A rehearsal is a test restore.
 
+pub(crate) mod copies;
 mod pace;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,7 +26,8 @@ use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
-use super::cutting::{CutState, CutWatch};
+use self::copies::CopyRecord;
+use super::cutting::{CutState, CutWatch, UnloggedCuts};
 use super::shutdowns::ShutdownTracker;
 use crate::context::Context;
 use crate::mesh::archive::Polled;
@@ -57,6 +59,7 @@ pub struct Archiving {
     /// With per-shard leaders: the cut in progress, and those since the last step.
     pub cutting: CutState,
     pub cuts: WaitingCuts,
+    pub(crate) unlogged: UnloggedCuts,
     pub shutdowns: ShutdownTracker,
     /// The cluster has other nodes.
     pub has_peers: bool,
@@ -158,8 +161,16 @@ impl Archiving {
                 "archive location changed; earlier restore points stay at the old one"
             );
         }
-        let Archiving { poll, marks, cutting, shutdowns, is_step_running, figures: stats, .. } =
-            std::mem::take(self);
+        let Archiving {
+            poll,
+            marks,
+            cutting,
+            unlogged,
+            shutdowns,
+            is_step_running,
+            figures: stats,
+            ..
+        } = std::mem::take(self);
         let ArchiveStats { rehearses, errors, .. } = stats;
         let is_sealed = context.config.archive.standby.sealed_archive.as_ref() == Some(location)
             && !is_injected(Fault::SealUnchecked);
@@ -172,6 +183,7 @@ impl Archiving {
             is_step_running,
             poll,
             marks,
+            unlogged,
             shutdowns,
             ..Archiving::default()
         };
@@ -222,12 +234,18 @@ impl Archiving {
         Ok(Owner { cluster, shard_count, copy_id: self.policy(context).copy_id })
     }
 
-    /// Nodes that joined a copy of a data directory lack its copy id, so a cluster ignores that id.
+    /// Nodes that joined a copy of a data directory lack its file, so a cluster uses its record.
     fn policy(&self, context: &Context) -> Policy {
         let settings = &context.config.archive;
         let parent = parent_for(&settings.policy.parent, &settings.location).into();
         let policy = Policy { parent, ..settings.policy.clone() };
-        if self.has_peers { Policy { copy_id: String::new(), ..policy } } else { policy }
+        match CopyRecord::of(context).map(|it| it.copy_id) {
+            recorded if self.has_peers => {
+                Policy { copy_id: recorded.unwrap_or_default(), ..policy }
+            }
+            Some(copy_id) if policy.copy_id.is_empty() => Policy { copy_id, ..policy },
+            _ => policy,
+        }
     }
 
     pub fn on_node_stopping(&mut self, context: &Context, node: NodeId, stage: ShutdownStage) {

@@ -2,13 +2,17 @@
 //! briefly withholds replies and sends a note of each shard's log position to the leader of shard
 //! 0. See `core/cuts.rs`.
 
+use std::collections::VecDeque;
+
 use archive::archiver::Archiver;
 use archive::limits::CUTS_MISSED_MAX;
 use archive::node::CoreView;
+use archive::spread::MadeCut;
 use replication::group::NodeId;
 
 use crate::context::Context;
 use crate::mesh::cuts::ShardCutPoint;
+use crate::mesh::routing::fan_out::Requester;
 
 #[derive(Default)]
 pub struct CutState {
@@ -91,6 +95,24 @@ impl CutAttempt {
 
     pub fn is_confirmed(&self) -> bool {
         self.notes.iter().all(|note| matches!(note, Some((_, _, true))))
+    }
+}
+
+/// At the leader of shard 0: confirmed cuts on their way into that shard's log, which keeps them
+/// through a crash of all nodes. A client that has asked for a mark waits until it is committed.
+#[derive(Default)]
+pub(crate) struct UnloggedCuts {
+    pub queue: VecDeque<(MadeCut, Option<Requester>)>,
+    /// Logged marks, by the index of their entry.
+    pub marks: VecDeque<(u64, Requester)>,
+    /// The changes of shard 0 when its position was last noted. Its index also counts the cuts.
+    pub noted_changes: u64,
+}
+
+impl UnloggedCuts {
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        !self.queue.is_empty() || !self.marks.is_empty()
     }
 }
 

@@ -30,7 +30,7 @@ use crate::store::custody::Loan;
 
 pub(super) const NOT_SERVING: &str = RefusalKind::CutNeedsLeader.text();
 const RELOCATED: &str = "no cut: the archive's location has changed";
-const LOG_FULL: &str = "no cut: the log refuses writes";
+pub(super) const LOG_FULL: &str = "no cut: the log refuses writes";
 pub(super) const SCRIPT_BUSY: &str = "no cut: a long script holds a shard";
 const VERSION_TOO_OLD: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
 

@@ -11,13 +11,15 @@
 use archive::spread::MadeCut;
 use base::refusal::RefusalKind;
 use engine::effect::cut::CutEffect;
-use replication::fault::{Fault, is_injected};
+use engine::system::SYSTEM_SHARD;
+use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::ShardId;
+use replication::version::Version;
 
 use super::Core;
-use super::archive::{NOT_SERVING, SCRIPT_BUSY, skip_cut};
-use crate::checkpoint::cutting::{CutAttempt, CutParticipation, max_cut_gap_ns};
+use super::archive::{LOG_FULL, NOT_SERVING, SCRIPT_BUSY, skip_cut};
+use crate::checkpoint::cutting::{CutAttempt, CutParticipation, UnloggedCuts, max_cut_gap_ns};
 use crate::context::COORDINATOR;
 use crate::mesh::cuts::{CutMessage, DeclineReason, ShardCutPoint, Step};
 use crate::mesh::routing::fan_out::CoreResponse;
@@ -91,11 +93,7 @@ pub(super) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
         (Step::Hold(max_hold_ms), _) => on_hold(core, from, id, max_hold_ms),
         (Step::Release, _) => on_release(core, id),
         (Step::Made { time_ms, since_ms, mark }, _) => {
-            let (indexes, keys) = notes.iter().map(|note| (note.index, note.keys)).unzip();
-            store_cut(
-                core,
-                MadeCut { effect: CutEffect { mark, time_ms, indexes, keys }, since_ms },
-            );
+            store_cut(core, made_cut(notes, (time_ms, since_ms), mark));
         }
         (Step::Noted, Some(attempt)) => {
             attempt.take_notes(from, notes);
@@ -184,6 +182,11 @@ fn report_positions(core: &mut Core) {
     {
         match store.shards.get(shard.into()) {
             Some(shard_data) if shard_data.effects.is_empty() => {
+                if shard == SYSTEM_SHARD {
+                    let revision = shard_data.system.records().revision();
+                    let unlogged = &mut checkpoints.archiving.unlogged;
+                    unlogged.noted_changes = shard_data.stats.changes.wrapping_add(revision);
+                }
                 notes.push(ShardCutPoint {
                     shard,
                     index: replica.group.last().0,
@@ -243,17 +246,72 @@ fn finish(core: &mut Core) {
     let doublings = archiving.cutting.late_count.min(CUT_DOUBLINGS_MAX);
     let enough = (0..doublings).find(|it| u64::from(hold_ms(*it)) > took_ms);
     (archiving.cutting.late_count, archiving.due_ns) = (enough.unwrap_or(doublings), 0);
-    let changes = notes.iter().fold(0, |sum, note| note.index.wrapping_add(sum));
+    let is_logged = core.replication.replicas.get(SYSTEM_SHARD).is_some_and(|it| {
+        it.group.version() >= Version::LOGGED_CUTS && !ExtraFault::CutsUnlogged.is_injected()
+    });
+    let changes = notes.iter().fold(0, |sum, note| match is_logged && note.shard == SYSTEM_SHARD {
+        true => archiving.unlogged.noted_changes.wrapping_add(sum),
+        false => note.index.wrapping_add(sum),
+    });
     match archiving.wants_cut(Some(changes)) {
         true => archiving.on_cut(context, changes, time_ms),
         false => notes.clear(),
     }
     let has_gap = context.now.mono_ns > archiving.cutting.made_ns + max_cut_gap_ns(context);
     let since_ms = if has_gap { Some(time_ms) } else { archiving.cutting.kept_ms };
-    let (mark, requester) = has_mark.then(|| archiving.marks.pop_front()).flatten().unzip();
-    let step = Step::Made { time_ms, since_ms, mark: mark.unwrap_or_default() };
-    broadcast_to_nodes(core, &CutMessage { step, id, notes });
+    let (mark, mut requester) = has_mark.then(|| archiving.marks.pop_front()).flatten().unzip();
+    let mark = mark.unwrap_or_default();
+    if is_logged && !notes.is_empty() {
+        let cut = made_cut(&notes, (time_ms, since_ms), mark.clone());
+        archiving.unlogged.queue.push_back((cut, requester.take()));
+    }
+    broadcast_to_nodes(
+        core,
+        &CutMessage { step: Step::Made { time_ms, since_ms, mark }, id, notes },
+    );
     requester.into_iter().for_each(|requester| core.send_response(requester, CoreResponse::Done));
+}
+
+fn made_cut(
+    notes: &[ShardCutPoint],
+    (time_ms, since_ms): (i64, Option<i64>),
+    mark: String,
+) -> MadeCut {
+    let (indexes, keys) = notes.iter().map(|note| (note.index, note.keys)).unzip();
+    MadeCut { effect: CutEffect { mark, time_ms, indexes, keys }, since_ms }
+}
+
+/// Writes confirmed cuts to the log of shard 0, and answers the marks that are committed there.
+#[cold]
+pub(super) fn log_cuts(core: &mut Core) {
+    let Core { context, store, checkpoints, replication, .. } = core;
+    let UnloggedCuts { queue, marks, .. } = &mut checkpoints.archiving.unlogged;
+    let mut answers = Vec::new();
+    let refusal = match () {
+        () if !replication.replicas.is_executing(SYSTEM_SHARD) => Some(NOT_SERVING),
+        () if store.log_full_error().is_some() => Some(LOG_FULL),
+        () => None,
+    };
+    if let Some(reason) = refusal {
+        let unanswered =
+            queue.drain(..).filter_map(|it| it.1).chain(marks.drain(..).map(|it| it.1));
+        answers.extend(unanswered.map(|it| (it, CoreResponse::Members(Err(reason.into())))));
+    } else if replication.may_edit_system(context, store)
+        && let Some(shard) = store.shards.get_mut(SYSTEM_SHARD.into())
+    {
+        for (cut, requester) in queue.drain(..) {
+            shard.log_spread_cut(&cut.effect, cut.since_ms);
+            marks.extend(requester.map(|it| (shard.open_index(), it)));
+        }
+        store.touch_changed(context, &[SYSTEM_SHARD]);
+    }
+    let decided = store.release.point(ShardId(SYSTEM_SHARD)).0;
+    while let Some((_, requester)) =
+        marks.front().is_some_and(|it| it.0 <= decided).then(|| marks.pop_front()).flatten()
+    {
+        answers.push((requester, CoreResponse::Done));
+    }
+    answers.into_iter().for_each(|(requester, response)| core.send_response(requester, response));
 }
 
 /// Keeps a cut on every node, so that it survives its creator during an archive outage.

@@ -10,6 +10,7 @@ use engine::tier::Mode;
 use replication::version::Version;
 
 use super::Core;
+use crate::checkpoint::archiving::copies::{COPY_RECORD, CopyRecord};
 use crate::context::Context;
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester};
 use crate::mesh::system::SettingsChange;
@@ -95,6 +96,7 @@ pub(super) fn drive(core: &mut Core) {
         core.context.broadcast_to_cores(&CoreRequest::Settings(values));
         core.send_response(request.requester, CoreResponse::Members(result.map_err(Into::into)));
     }
+    update_copy_record(core);
     let Core { context, store, checkpoints, replication, .. } = core;
     if replication.shares_settings(context) {
         replication.report_settings(context, checkpoints.archiving.is_unusable());
@@ -122,6 +124,19 @@ pub(super) fn update_period_record(core: &mut Core) {
     let every_ms = core.context.config.archive.every_ms;
     let period = (every_ms > EVERY_MS_DEFAULT).then(|| every_ms.to_string());
     update_record(core, EVERY_RECORD, period.as_ref().map(String::as_bytes));
+}
+
+/// At the only node of a cluster: records that its directory is a copy, for the nodes that join.
+pub(super) fn update_copy_record(core: &mut Core) {
+    let Core { context, replication, .. } = &*core;
+    if context.config.cluster.is_none() || replication.membership.other_nodes().next().is_some() {
+        return;
+    }
+    let (recorded, own_id) = (CopyRecord::of(context), &context.config.archive.policy.copy_id);
+    if recorded.as_ref().map_or(!own_id.is_empty(), |it| it.is_outdated(context)) {
+        let record = (!own_id.is_empty()).then(|| CopyRecord::encode(context));
+        update_record(core, COPY_RECORD, record.as_ref().map(String::as_bytes));
+    }
 }
 
 fn update_record(core: &mut Core, name: &[u8], value: Option<&[u8]>) {

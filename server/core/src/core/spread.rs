@@ -49,10 +49,14 @@ pub(super) fn drive(core: &mut Core) {
     }
     core.memory.account.set_part_count(core.replication.max_shards_per_node());
     core.replication.spread.send_reports(&mut core.context);
+    core.replication.send_urgent_events(&core.context);
     process_local_updates(core);
     if core.checkpoints.archiving.cutting.is_active() {
         cuts::drive(core);
         process_local_updates(core);
+    }
+    if core.checkpoints.archiving.unlogged.is_active() {
+        cuts::log_cuts(core);
     }
     if core.replication.spread.take_leaders_changed() || has_ticked {
         core.waiting.wake_for_leads();
@@ -259,6 +263,9 @@ fn on_leader_state(core: &mut Core, shard: u16, state: LocalLeadState) {
     core.replication.spread.mark_leaders_changed();
     if let Some(state) = core.replication.shard_state(shard) {
         core.store.set_access(shard, state);
+    }
+    if (previous == LocalLeadState::No) != (state == LocalLeadState::No) {
+        core.memory.account.on_shard_moved();
     }
 
     if state != LocalLeadState::No && core.replication.spread.cancel_unsubscribe(shard) {

@@ -5,6 +5,9 @@
 //! split into equal parts, one per shard of the node with the most shards. The shards that a node
 //! leads pool their parts, and only they count. A loan lets a shard exceed its part.
 //!
+//! A move of a lead changes the pool, but not the node's memory. The excess that it causes is
+//! tolerated while the node as a whole stays within `maxmemory`.
+//!
 //! With tiering, only the fixed memory of those shards counts; see `offload`.
 
 use base::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
@@ -28,6 +31,8 @@ pub struct MemoryAccount {
     /// Per shard: the largest size that its loan covers, and the bytes now exempt from the limit
     /// because of it. Empty with a single leader.
     loans: Vec<(u64, u64)>,
+    /// The part of the quota's excess that is due to moves. `u64::MAX` until it is measured.
+    tolerated_bytes: u64,
     /// Followed shards, and their part of the clients.
     uncounted_bytes: u64,
     /// Per local shard, as last recorded: bytes used, and how many of them are garbage.
@@ -76,7 +81,7 @@ impl MemoryAccount {
         if self.limit_bytes != limit_bytes {
             self.limit_bytes = limit_bytes;
             self.offload.on_new_limit();
-            self.inherited_excess_bytes = u64::MAX;
+            (self.inherited_excess_bytes, self.tolerated_bytes) = (u64::MAX, 0);
             if limit_bytes == 0 {
                 // No reports come without a limit.
                 (0..self.other_reports.len())
@@ -93,13 +98,34 @@ impl MemoryAccount {
     pub fn set_part_count(&mut self, part_count: u16) {
         if std::mem::replace(&mut self.part_count, part_count) != part_count {
             self.quota_bytes = self.led_share_of(self.limit_bytes);
+            self.on_shard_moved();
         }
+    }
+
+    /// Call when this node gains or loses the lead of a shard.
+    pub(crate) fn on_shard_moved(&mut self) {
+        let is_tolerant = self.is_spread() && !ExtraFault::MovedShardEvicts.is_injected();
+        self.tolerated_bytes = if is_tolerant { u64::MAX } else { 0 };
+    }
+
+    /// Evictions for new data also repay a tolerated excess, so it ends under writes.
+    pub(crate) fn on_evicted(&mut self, bytes: u64) {
+        self.tolerated_bytes = self.tolerated_bytes.saturating_sub(bytes / 2);
+    }
+
+    #[cold]
+    fn limit_tolerance(&mut self) {
+        let counted_bytes = if self.offload.is_on { None } else { self.node_bytes() };
+        let node_excess = counted_bytes.unwrap_or(0).saturating_sub(self.limit_bytes);
+        let excess = self.live_bytes().saturating_sub(self.quota_bytes);
+        self.tolerated_bytes = self.tolerated_bytes.min(excess.saturating_sub(node_excess));
     }
 
     /// Resets the loans. They are unlimited until the shards have reported their sizes.
     pub fn set_spread(&mut self, is_spread: bool) {
         self.loans = vec![(u64::MAX, 0); if is_spread { self.shard_usage.len() } else { 0 }];
         (self.others_bytes, self.others_garbage_bytes, self.led_shards.1) = (0, 0, 0);
+        self.on_shard_moved();
         for report in self.other_reports.clone() {
             self.replace_in_sums(MemoryReport::default(), report);
         }
@@ -164,11 +190,15 @@ impl MemoryAccount {
     pub fn note_rest(&mut self, led_shards: u16, followed_bytes: usize, client_bytes: usize) {
         if std::mem::replace(&mut self.led_shards.0, led_shards) != led_shards {
             self.quota_bytes = self.led_share_of(self.limit_bytes);
+            self.on_shard_moved();
         }
         let is_exempt = self.offload.is_on && !ExtraFault::BuffersEvict.is_injected();
         self.client_bytes = if is_exempt { 0 } else { self.led_share_of(client_bytes as u64) };
         self.uncounted_bytes = (followed_bytes + client_bytes) as u64 - self.client_bytes;
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
+        if self.tolerated_bytes > 0 {
+            self.limit_tolerance();
+        }
     }
 
     pub fn note_can_evict(&mut self, can_evict: bool) {
@@ -184,6 +214,9 @@ impl MemoryAccount {
         });
         if previous.bytes == 0 {
             self.inherited_excess_bytes = u64::MAX;
+        }
+        if previous.led != report.led {
+            self.on_shard_moved();
         }
         self.replace_in_sums(previous, report);
     }
@@ -228,7 +261,10 @@ impl MemoryAccount {
     /// Bytes by which all cores together exceed the limit, excluding garbage about to be freed.
     #[inline]
     pub fn excess_bytes(&self) -> u64 {
-        if self.limit_bytes == 0 { 0 } else { self.live_bytes().saturating_sub(self.quota_bytes) }
+        if self.limit_bytes == 0 {
+            return 0;
+        }
+        self.live_bytes().saturating_sub(self.quota_bytes).saturating_sub(self.tolerated_bytes)
     }
 
     /// Bytes that all cores together may still add.
@@ -300,7 +336,7 @@ impl MemoryAccount {
             can_evict: self.can_evict,
             led: if self.is_spread() { self.led_shards.0 } else { NOT_SPREAD },
             rank: self.rank,
-            uncounted_bytes: if self.offload.is_on {
+            uncounted_bytes: if self.offload.is_on || self.is_spread() {
                 self.used_bytes() - self.own_bytes()
             } else {
                 0
@@ -416,8 +452,28 @@ mod tests {
         account.set_spread(true);
         account.set_allowances(&[700, 0]);
         account.note_shard(0, 900, 0);
-        assert_eq!((account.excess_bytes(), account.used_bytes()), (60, 1550));
+        account.note_rest(1, 600, 50);
+        assert_eq!((account.excess_bytes(), account.used_bytes()), (70, 1550));
         account.set_part_count(0);
         assert_eq!(account.room_bytes(), 1000);
+    }
+
+    #[test]
+    fn excess_of_a_move_is_tolerated_while_the_node_has_room() {
+        let mut account = MemoryAccount::new(4, 1, 1000);
+        account.set_spread(true);
+        account.set_part_count(4);
+        account.set_allowances(&[0; 4]);
+        let mut note = |led: &[usize], followed_bytes| {
+            led.iter().enumerate().for_each(|(shard, bytes)| account.note_shard(shard, *bytes, 0));
+            account.note_rest(led.len() as u16, followed_bytes, 0);
+            account.excess_bytes()
+        };
+        assert_eq!(note(&[240], 700), 0);
+        assert_eq!(note(&[240, 500], 200), 0, "a large shard arrives");
+        assert_eq!(note(&[240, 510], 200), 10, "writes still count");
+        assert_eq!(note(&[240, 500], 300), 40, "the node exceeds its limit");
+        assert_eq!(note(&[240, 100], 300), 0);
+        assert_eq!(note(&[240, 300], 300), 40, "the tolerance has ended");
     }
 }

@@ -180,8 +180,8 @@ impl Memory {
         if !context.settings.eviction.policy.evicts() || !may_evict(context, store) {
             return 0;
         }
-        let target = self.account.own_bytes() - self.account.own_garbage_bytes();
-        let target = target.saturating_sub(bytes);
+        let before = self.account.own_bytes() - self.account.own_garbage_bytes();
+        let target = before.saturating_sub(bytes);
         let mut evicted = 0;
         if !is_injected(Fault::EvictsLocally) {
             self.evictor
@@ -207,6 +207,8 @@ impl Memory {
                 break;
             }
         }
+        let after = self.account.own_bytes() - self.account.own_garbage_bytes();
+        self.account.on_evicted(before.saturating_sub(after));
         evicted
     }
 

@@ -58,6 +58,10 @@ fn await_balance(world: &mut World, phase: &str) -> Result<(usize, usize), Strin
         let count = |machine| leaders.iter().filter(|(leader, _)| *leader == machine).count();
         let counts = || (0..world.machines.len()).map(count);
         let range = (counts().min().unwrap_or(0), counts().max().unwrap_or(0));
+        // The balancer pauses between its rounds.
+        if range.0 == 0 && world.now_ns < began_ns + PLACED_NS_MAX {
+            continue;
+        }
         println!("{phase}: balanced after {took_ms} ms, with {range:?} leads a node");
         return Ok(range);
     }

@@ -103,3 +103,49 @@ fn fixed_bytes(shard: &Shard, tiering: &Tiering) -> u64 {
     let movable_bytes: usize = resident.map(|(_, entry)| tiering.footprint(entry).1).sum();
     shard.memory_bytes().saturating_sub(movable_bytes + shard.garbage_bytes()) as u64
 }
+
+#[cfg(test)]
+mod tests {
+    use replication::fault::ExtraFault;
+    use server::mesh::members::MembershipChange;
+
+    use super::super::bounds::MS;
+    use super::super::plan::Plan;
+    use super::super::regressions::{key_in, serving_machine};
+    use super::super::scripted::{check_scene, quiet_plan};
+    use super::*;
+    use crate::sim::client::Reply;
+
+    const SHARDS: u16 = 6;
+
+    #[test]
+    fn large_shard_loses_no_key_when_its_leader_changes() {
+        let scene = |seed| {
+            let cores = 1 + seed as u16 % 2;
+            let plan = Plan { shards: SHARDS.into(), cores, redirects: true, ..quiet_plan(seed) };
+            let mut world = World::with_leader(plan)?;
+            world.order(MembershipChange::Spread(3));
+            world.run_until(20_000 * MS, "spread leaders", World::is_placed)?;
+            world.pass_time(3_000 * MS)?;
+            let order = |world: &mut World, command: &str| {
+                let operator = world.open_client(serving_machine(world, 0).ok_or("no leader")?);
+                world.run_command(operator, command)?;
+                world.pass_time(1_500 * MS)
+            };
+            order(&mut world, "NODES BALANCE OFF")?;
+            (0..SHARDS).try_for_each(|it| order(&mut world, &format!("NODES LEAD {it} 1")))?;
+            let (writer, tag, value) = (world.open_client(0), key_in(1, SHARDS), "v".repeat(4000));
+            (0..1200).try_for_each(|it| world.run_ok(writer, &format!("SET {tag}{it} {value}")))?;
+            order(&mut world, "CONFIG SET maxmemory 6mb maxmemory-policy allkeys-lru")?;
+            world.pass_time(3_000 * MS)?;
+            order(&mut world, "NODES LEAD 1 2")?;
+            world.pass_time(3_000 * MS)?;
+            let reader = world.open_client(1);
+            match world.run_command(reader, "DBSIZE")? {
+                Reply::Integer(1200) => Ok(()),
+                other => Err(format!("keys were evicted: {other:?}")),
+            }
+        };
+        check_scene(2, scene, ExtraFault::MovedShardEvicts, "keys were evicted");
+    }
+}

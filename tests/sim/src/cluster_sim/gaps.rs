@@ -86,7 +86,10 @@ mod tests {
 
     use super::super::bounds::MS;
     use super::super::plan::Plan;
+    use super::super::regressions::serving_machine;
+    use super::super::scripted::check_scene;
     use super::*;
+    use replication::fault::ExtraFault;
 
     /// Spread leaders with a cut every second. Clients write throughout.
     fn with_round_trip(seed: u64, round_trip_ms: u64) -> Result<World, String> {
@@ -128,6 +131,29 @@ mod tests {
             assert!(last_cut(&world).number >= before + 7, "{round_trip_ms} ms");
             assert_eq!(catalogue(&world).ranges.len(), 1);
         }
+    }
+
+    #[test]
+    fn cuts_and_marks_that_are_not_stored_survive_a_crash_of_all_nodes() {
+        let scene = |seed| {
+            let mut world = with_round_trip(seed, 2)?;
+            world.run_for(3_000 * MS)?;
+            let before = last_cut(&world).number;
+            world.hosts.store().is_down.store(true, Ordering::Relaxed);
+            world.run_for(6_000 * MS)?;
+            let operator = world.open_client(serving_machine(&world, 0).ok_or("no leader")?);
+            world.run_ok(operator, "ARCHIVE MARK pending")?;
+            world.start_all_again()?;
+            world.hosts.store().is_down.store(false, Ordering::Relaxed);
+            world.run_for(20_000 * MS)?;
+            world.left = 0;
+            world.audit_archive()?;
+            match catalogue(&world).marks.first() {
+                Some((_, point)) if point.number >= before + 6 => Ok(()),
+                mark => Err(format!("cuts are lost: after cut {before}, the mark is {mark:?}")),
+            }
+        };
+        check_scene(2, scene, ExtraFault::CutsUnlogged, "cuts are lost");
     }
 
     #[test]

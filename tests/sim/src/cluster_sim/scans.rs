@@ -31,6 +31,12 @@ fn filled_cluster(seed: u64) -> Result<World, String> {
         ..quiet_plan(seed)
     };
     let mut world = World::with_leader(plan)?;
+    // Real nodes derive their hash from the cluster's id, so a scan can continue at another.
+    for node in world.machines.iter_mut().filter_map(|machine| machine.node_mut()) {
+        node.disk.hash_seeds = Some([seed, 1, 2, 3]);
+    }
+    world.start_all_again()?;
+    world.pass_time(10_000 * MS)?;
     let writer = world.open_client(leader(&world));
     (0..SHARDS)
         .flat_map(keys_of)

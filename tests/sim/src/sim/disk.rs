@@ -88,6 +88,8 @@ pub struct Disk {
     pub available: Available,
     /// Logs, checkpoints and value files. `None` once they may have changed.
     known_used_bytes: Option<u64>,
+    /// Without these, each start hashes keys differently.
+    pub(crate) hash_seeds: Option<[u64; 4]>,
     /// As `node.toml` has them.
     pub(crate) splits: server::machine::online_split::SplitHistory,
     /// Encryption labels that the logs have used.

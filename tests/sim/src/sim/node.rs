@@ -312,7 +312,8 @@ impl Node {
         (clock, peers, credential): (TurnClock, Known, Option<Credential>),
         busy_nodes: &Arc<BusyNodes>,
     ) -> Result<(Vec<SimCore>, Option<Keys>), String> {
-        let hasher = Hasher64::new(std::array::from_fn(|_| rng.next_u64()));
+        let seeds = disk.hash_seeds.unwrap_or_else(|| std::array::from_fn(|_| rng.next_u64()));
+        let hasher = Hasher64::new(seeds);
         let config = &crate::tiering::configure(config, disk, rng)?;
         let recovered = recover_disk(config, disk, hasher)?;
         let (identity, seed, mut config) =

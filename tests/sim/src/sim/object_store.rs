@@ -23,6 +23,8 @@ pub struct FaultyStore {
     pub is_congested: AtomicBool,
     /// Reads of the seal time out.
     pub is_seal_unreadable: AtomicBool,
+    /// No request is answered.
+    pub(crate) is_down: AtomicBool,
     faults: Mutex<Option<Faults>>,
 }
 
@@ -51,6 +53,9 @@ impl FaultyStore {
         write: Option<(&str, &[u8])>,
         execute: impl Fn() -> Result<T>,
     ) -> Result<T> {
+        if self.is_down.load(Relaxed) {
+            return Err(TIMEOUT_ERROR.into());
+        }
         let Some(Faults { rng, refusals_left, late_write }) = &mut *self.faults() else {
             return execute();
         };

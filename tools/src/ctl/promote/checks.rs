@@ -46,6 +46,9 @@ pub fn check_switch(
             "{shortage}. Raise maxmemory at the standby, or set tiering yes; nothing was changed"
         );
     }
+    if let Some(obstacle) = temporary_indexes(&at_standby) {
+        bail!("{obstacle}; nothing was changed");
+    }
     let total_bytes = at_primary.iter().map(database_bytes).min().unwrap_or(0);
     for node in
         reachable_members(&standby.server, &Info::parse(&command(&standby.server, &["INFO"])?))
@@ -87,6 +90,15 @@ fn newest_cut_s(primary: &Database, timeout: Duration) -> Result<i64> {
             None => bail!("the primary's archive has no restore point yet; nothing was changed"),
         }
     }
+}
+
+/// Describes a standby whose TEMPORARY indexes would not expire once it is promoted.
+pub fn temporary_indexes(standby: &[Info]) -> Option<&'static str> {
+    let has_some = |info: &Info| info.number("search_temporary_indexes").unwrap_or(0) > 0;
+    standby.iter().any(|it| it.is_spread() && has_some(it)).then_some(
+        "the standby has a TEMPORARY search index, which never expires with spread leaders. Run \
+         quoring-ctl leaders together at the standby first",
+    )
 }
 
 /// Describes a standby that would evict keys, or refuse writes, once it is promoted. `primary` is

@@ -34,6 +34,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("total_system_memory", "memory_system_bytes", "Memory of the machine"),
     ("search_number_of_indexes", "search_indexes", "Search indexes"),
     ("search_used_memory_bytes", "memory_search_bytes", "Memory of search indexes"),
+    ("search_temporary_indexes", "search_temporary_indexes", "TEMPORARY search indexes"),
     ("search_shard_queries", "search_shard_queries", "Running search queries, in all shards"),
     ("lazyfree_pending_objects", "unfreed_values", "Deleted values that are not freed yet"),
     ("rdb_changes_since_last_save", "changes_since_checkpoint", "Changes not checkpointed"),

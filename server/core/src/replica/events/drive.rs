@@ -77,6 +77,15 @@ impl Replication {
         }
     }
 
+    /// Call in each turn.
+    #[inline]
+    pub(crate) fn send_urgent_events(&mut self, context: &Context) {
+        if std::mem::take(&mut self.events.is_send_urgent) {
+            self.events.next_send_ns = 0;
+            self.send_events(context);
+        }
+    }
+
     fn send_events(&mut self, context: &Context) {
         let EventRecorder { local_pending: pending, next_send_ns, received, .. } = &mut self.events;
         if pending.events.is_empty() || context.now.mono_ns < *next_send_ns {

@@ -24,6 +24,7 @@ pub struct EventRecorder {
     /// This node's events that the history lacks.
     local_pending: EventBatch,
     next_send_ns: u64,
+    is_send_urgent: bool,
     leaderless_since_ns: Option<u64>,
 
     // On the leader.
@@ -51,6 +52,8 @@ impl EventRecorder {
     }
 
     pub(crate) fn enqueue(&mut self, event: ClusterEvent) {
+        // The report of a flush leaves this node before the flush is acknowledged.
+        self.is_send_urgent |= event.kind == EventKind::Flush;
         if (self.local_pending.events.len() as u64) < EVENTS_PER_KIND_MAX {
             self.local_pending.events.push(event);
         }
