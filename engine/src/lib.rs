@@ -2,6 +2,7 @@
 //! source of its own: the engine is deterministic.
 //!
 //! # Layout
+//! `docs/internals/architecture.md` has the floors into which these modules are sorted.
 //! - [`command`]: the one command table and the commands, family by family.
 //! - [`keyspace`]: shards and the mutators, the only way to change data.
 //! - [`value`]: in-memory encodings; [`table`]: the hash table under them.
@@ -23,6 +24,7 @@
 pub mod args;
 pub mod checkpoint;
 pub mod classes;
+mod codec;
 pub mod command;
 pub mod defrag;
 pub mod effect;

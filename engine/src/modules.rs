@@ -2,6 +2,7 @@
 
 use crate::command::spec::CommandSpec;
 use crate::types::TYPES;
+use crate::types::suggestions::MODULE;
 
 #[derive(Clone, Copy)]
 pub struct Module {
@@ -13,7 +14,7 @@ pub struct Module {
 }
 
 pub(crate) const SEARCH: Module =
-    Module { name: "search", version: 21005, category: "search", group: "search" };
+    Module { name: MODULE.0, version: MODULE.1, category: "search", group: "search" };
 
 impl Module {
     pub fn all() -> impl Iterator<Item = Module> {

@@ -58,20 +58,6 @@ impl Settings {
         self.tiering.is_in_transaction
     }
 
-    /// Parses a search query of a client of database `db`.
-    pub fn search_request(
-        &self,
-        command: search::request::Command,
-        db: u16,
-        args: crate::args::Args<'_>,
-    ) -> Result<search::request::Request, CommandError> {
-        if command == search::request::Command::Labels {
-            let query = crate::types::series::query::Query::parse(db, args)?;
-            return Ok(search::request::Request::for_labels(db, query));
-        }
-        self.catalog.request_in(self.search_dialect, command, db, args)
-    }
-
     /// Fails if a value of a size that the client chose could not be stored.
     pub fn check_reservation(&self, bytes: usize) -> CommandResult {
         let limit = self.maxmemory_bytes;

@@ -26,7 +26,7 @@ use quoring_bench::workload::Workload;
 use report::Row;
 
 #[global_allocator]
-static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
 
 fn main() -> Result<()> {
     let options = Options::parse();

@@ -21,7 +21,7 @@ use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
 
 #[global_allocator]
-static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
 
 /// Bytes walked per event loop iteration.
 const SLICE_BYTES: usize = 64 * 1024;

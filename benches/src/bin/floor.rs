@@ -19,7 +19,7 @@ use server::runtime::signals::Signals;
 use server::runtime::{Config, Drives, run};
 
 #[global_allocator]
-static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
 
 static REQUESTS: AtomicU64 = AtomicU64::new(0);
 static TURNS: AtomicU64 = AtomicU64::new(0);

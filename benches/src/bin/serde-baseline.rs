@@ -7,7 +7,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 #[global_allocator]
-static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
 
 const ROUNDS: usize = 51;
 const REPEATS: u32 = 200;

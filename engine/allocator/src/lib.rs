@@ -9,15 +9,24 @@
 use std::alloc::{GlobalAlloc, Layout};
 
 pub use libmimalloc_sys as ffi;
+pub use mimalloc::MiMalloc;
 
 /// Every block has this alignment: `MI_MAX_ALIGN_SIZE` in `build.rs`.
 const BLOCK_ALIGN: usize = 8;
 
-/// The global allocator.
-pub struct MiMalloc;
+/// The global allocator: [`MiMalloc`], with a faster path for ordinary alignments.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Allocator;
+
+impl Allocator {
+    pub const fn new() -> Allocator {
+        Allocator
+    }
+}
 
 // SAFETY: mimalloc returns blocks of the given size and alignment, which `mi_free` takes back.
-unsafe impl GlobalAlloc for MiMalloc {
+unsafe impl GlobalAlloc for Allocator {
     /// The call with an alignment takes twice the instructions.
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

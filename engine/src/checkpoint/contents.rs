@@ -1,8 +1,7 @@
 //! A checkpoint's key counts, stored in its header. The loader uses them to presize tables and to
 //! verify the result.
 
-use crate::effect::decode::{DecodeError, Reader};
-use crate::effect::log::put_varint;
+use crate::codec::{DecodeError, Reader, put_varint};
 use crate::limits::DATABASE_COUNT;
 
 pub const FORMAT_VERSION: u8 = 1;

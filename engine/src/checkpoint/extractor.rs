@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::record::{self, Record};
-use crate::effect::decode::Reader;
+use crate::codec::Reader;
 use crate::hash::Hasher64;
 use crate::image;
 use crate::keyspace::Entry;

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::contents::Contents;
 use super::parts::{Parts, PartsError};
 use super::record::{self, Head, Record};
-use crate::effect::decode::{DecodeError, Reader};
+use crate::codec::{DecodeError, Reader};
 use crate::hash::Hasher64;
 use crate::image::{self, STRING};
 use crate::keyspace::entry::{Entry, Value};

@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::output::Output;
 use super::record::{self, Head, Record};
 use super::{Contents, Progress};
-use crate::effect::decode::Reader;
+use crate::codec::Reader;
 use crate::hash::Hasher64;
 use crate::image;
 use crate::keyspace::{Entry, Shard, Value};

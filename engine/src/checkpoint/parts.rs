@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::effect::decode::{DecodeError, Reader};
+use crate::codec::{DecodeError, Reader};
 use crate::hash::Hasher64;
 use crate::image::{EXPIRING_HASH, EXTENSION, HASH, LIST, SET, SORTED_SET, STREAM, STRING};
 use crate::keyspace::entry::Value;

@@ -1,7 +1,6 @@
 //! Encodes and decodes the records of `FORMAT.md`.
 
-use crate::effect::decode::{DecodeError, Reader};
-use crate::effect::log::{put_bytes, put_varint};
+use crate::codec::{DecodeError, Reader, put_bytes, put_varint};
 use crate::effect::relay::UPSTREAM;
 use crate::system::Section;
 use crate::value::walk::Piece;

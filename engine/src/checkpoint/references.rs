@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::record::{self, Record};
-use crate::effect::decode::Reader;
+use crate::codec::Reader;
 use crate::limits::{CHECKPOINT_BLOCK_BYTES, TIER_BATCH_VALUES};
 use crate::tier::{RecordId, Reference, ValueFile, ValueStore, read_sorted};
 

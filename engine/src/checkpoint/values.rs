@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::load::Unfinished;
 use super::parts::Parts;
 use super::record::{self, Head, Record};
-use crate::effect::decode::Reader;
+use crate::codec::Reader;
 use crate::hash::Hasher64;
 use crate::image::{self, STRING};
 use crate::keyspace::ValueRef;

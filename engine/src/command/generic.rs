@@ -5,8 +5,7 @@ use super::parse;
 use super::scan::type_of;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
 use crate::keyspace::ValueRef;
-use crate::keyspace::string::string_encoding;
-use crate::keyspace::strings;
+pub use crate::keyspace::value::encoding_of;
 use crate::limits::DATABASE_COUNT;
 use crate::number;
 use crate::types::series;
@@ -148,20 +147,6 @@ pub fn object_encoding(call: &mut Call<'_, '_>) -> CommandResult {
     let name = encoding_of(entry.try_value()?);
     call.reply.bulk(name.as_bytes());
     Ok(())
-}
-
-/// The name that OBJECT ENCODING reports.
-pub fn encoding_of(value: ValueRef<'_>) -> &'static str {
-    match value {
-        ValueRef::List(list) => list.encoding(),
-        ValueRef::Set(set) => set.encoding(),
-        ValueRef::Hash(hash) => hash.encoding(),
-        ValueRef::ExpiringHash(hash) => hash.encoding(),
-        ValueRef::ZSet(zset) => zset.encoding(),
-        ValueRef::Stream(_) => "stream",
-        ValueRef::Extension(_) => "raw",
-        strings!() => string_encoding(value).unwrap_or("raw"),
-    }
 }
 
 pub fn object_refcount(call: &mut Call<'_, '_>) -> CommandResult {

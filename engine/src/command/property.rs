@@ -3,6 +3,8 @@
 
 use std::sync::LazyLock;
 
+use super::call::Run;
+use super::handler::Handler;
 use super::spec::CommandSpec;
 use super::table;
 
@@ -138,6 +140,17 @@ impl CommandSpec {
         buckets[bucket_of(buckets, self)].1
     }
 
+    /// The handler that the row names. It takes precedence over the field `run`.
+    #[inline]
+    pub fn handler(&self) -> Option<Handler> {
+        static HANDLERS: LazyLock<Vec<(&CommandSpec, Handler)>> =
+            LazyLock::new(|| rows().filter_map(|(spec, row)| Some((spec, row.handler?))).collect());
+        let is_candidate =
+            matches!((self.run, Handler::RUN), (Run::Server(a), Run::Server(b)) if a == b);
+        let handlers = is_candidate.then(|| &*HANDLERS)?;
+        handlers.iter().find(|(spec, _)| std::ptr::eq(*spec, self)).map(|(_, handler)| *handler)
+    }
+
     #[inline]
     pub fn is(&self, property: Property) -> bool {
         self.properties().has(property)
@@ -148,6 +161,7 @@ impl CommandSpec {
 pub(crate) struct RowProperties {
     pub name: &'static str,
     pub bits: u64,
+    pub handler: Option<Handler>,
     pub subcommands: &'static [RowProperties],
 }
 
@@ -168,15 +182,19 @@ fn bucket_of(buckets: &Buckets, spec: &CommandSpec) -> usize {
     at
 }
 
+/// Each command and subcommand, with its row of the second table.
+fn rows() -> impl Iterator<Item = (&'static CommandSpec, &'static RowProperties)> {
+    table::PROPERTIES.iter().copied().flatten().flat_map(|row| {
+        let spec = table::find(row.name.as_bytes()).expect("both tables have the same rows");
+        spec.subcommands.iter().zip(row.subcommands).chain([(spec, row)])
+    })
+}
+
 fn build_buckets() -> Buckets {
     let mut buckets = [Default::default(); BUCKET_COUNT];
-    for row in table::PROPERTIES.iter().copied().flatten() {
-        let spec = table::find(row.name.as_bytes()).expect("both tables have the same rows");
-        let rows = spec.subcommands.iter().zip(row.subcommands).chain([(spec, row)]);
-        for (spec, row) in rows.filter(|(_, row)| row.bits != 0) {
-            let at = bucket_of(&buckets, spec);
-            buckets[at] = (std::ptr::from_ref(spec).addr(), Properties(row.bits));
-        }
+    for (spec, row) in rows().filter(|(_, row)| row.bits != 0) {
+        let at = bucket_of(&buckets, spec);
+        buckets[at] = (std::ptr::from_ref(spec).addr(), Properties(row.bits));
     }
     buckets
 }

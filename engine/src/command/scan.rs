@@ -6,7 +6,8 @@ use super::slots::as_slot;
 use super::{glob, spread_scan};
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, INVALID_CURSOR, SYNTAX};
-use crate::keyspace::{Entry, Shard, Shards, ValueRef};
+pub use crate::keyspace::value::type_name;
+use crate::keyspace::{Entry, Shard, Shards};
 use crate::limits::DATABASE_COUNT;
 use crate::number::{parse_i64, parse_u64};
 use crate::slot::{first_slot_of, shard_of_slot};
@@ -290,19 +291,6 @@ pub fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
     }
     call.reply.null();
     Ok(())
-}
-
-/// The name that TYPE reports.
-pub fn type_name(value: ValueRef<'_>) -> &'static str {
-    match value {
-        ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_) => "string",
-        ValueRef::List(_) => "list",
-        ValueRef::Set(_) => "set",
-        ValueRef::Hash(_) | ValueRef::ExpiringHash(_) => "hash",
-        ValueRef::ZSet(_) => "zset",
-        ValueRef::Stream(_) => "stream",
-        ValueRef::Extension(value) => value.kind().name,
-    }
 }
 
 pub fn type_of(entry: Option<&Entry>) -> &'static str {

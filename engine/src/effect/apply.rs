@@ -3,9 +3,10 @@
 
 use smallvec::SmallVec;
 
-use super::decode::{Change, DecodeError, Decoder, Effect, Reader};
+use super::decode::{Change, Decoder, Effect};
 use super::removal::{self, Removal};
 use super::{Kind, SAME_KEY};
+use crate::codec::{DecodeError, Reader};
 use crate::image;
 use crate::keyspace::key::{flush, swap};
 use crate::keyspace::string::patch_elements;

@@ -1,8 +1,8 @@
 //! A cut is a restore point: every shard's log index at one moment. Its effect changes no data.
 
 use super::Kind;
-use super::decode::{Change, Decoder, Reader};
-use super::log::put_varint;
+use super::decode::{Change, Decoder};
+use crate::codec::{Reader, put_varint};
 use crate::keyspace::{Shard, Shards};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

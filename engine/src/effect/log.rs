@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::decode::{Change, Decoder, Effect};
 use super::{FORMAT_VERSION, Kind, SAME_KEY};
+use crate::codec::{put_bytes, put_varint};
 use crate::image;
 use crate::keyspace::ValueRef;
 use crate::shared::{SharedBytes, Spliced};
@@ -208,19 +209,6 @@ impl Arguments<'_> {
         self.0.buffer.extend_from_slice(&value.to_le_bytes());
         self
     }
-}
-
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_varint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }
 
 #[cfg(test)]

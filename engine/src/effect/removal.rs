@@ -3,8 +3,9 @@
 //! It is an edit of the reserved extension id 0. It always follows another effect on its key, so
 //! that a search for one byte finds the payloads that may have one.
 
-use super::decode::{Change, Reader};
-use super::log::{Arguments, put_varint};
+use super::decode::Change;
+use super::log::Arguments;
+use crate::codec::{Reader, put_varint};
 
 pub(super) const ID: u8 = 0;
 

@@ -1,6 +1,7 @@
-use super::decode::{Change, DecodeError, Decoder, Effect};
+use super::decode::{Change, Decoder, Effect};
 use super::log::EffectLog;
 use super::*;
+use crate::codec::DecodeError;
 use crate::command::testing::Fixture;
 
 /// The bytes of FORMAT.md for a few kinds, written out by hand.

@@ -1,7 +1,6 @@
 //! Images: serialized values, as used by `Put` and checkpoints. See `effect/FORMAT.md`.
 
-use crate::effect::decode::{DecodeError, Reader};
-use crate::effect::log::{put_bytes, put_varint};
+use crate::codec::{DecodeError, Reader, put_bytes, put_varint};
 use crate::hash::Hasher64;
 use crate::keyspace::entry::{Value, ValueRef};
 use crate::number::parse_i64;

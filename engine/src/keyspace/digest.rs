@@ -8,8 +8,8 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::entry::ValueRef;
+use super::seam::Head;
 use super::shard::Shard;
-use crate::checkpoint::record::Head;
 use crate::value::stream::{Edit, Sequence, Stream, pack};
 
 /// A database's digest is the XOR of its keys' digests.

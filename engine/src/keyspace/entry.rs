@@ -19,13 +19,13 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
 use super::access::AccessClock;
+use super::seam::Slot;
 pub use super::value::{Value, ValueMut, ValueRef};
 use crate::defrag::{Defrag, Relocate};
 use crate::limits::{EMBEDDED_HASH_BYTES_MAX, EMBEDDED_STRING_BYTES_MAX};
 use crate::number::parse_i64;
 use crate::rng::Rng;
 use crate::table::Noted;
-use crate::tier::Slot;
 use crate::types::Extension;
 use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 

@@ -2,11 +2,11 @@
 //! the event loop. They count as used memory until then.
 
 use super::entry::{Entry, Value, ValueRef};
+use super::seam::Indexes;
 use super::shard::Database;
 use super::undo_log::Part;
 use super::{collections, strings};
 use crate::limits::{EXTENSION_ELEMENT_BYTES, FREED_AT_ONCE_MAX, FREED_WITH_TABLE_MAX};
-use crate::search::Indexes;
 use crate::table::alloc_size;
 use crate::types::Extension;
 use crate::types::series::index::LabelIndex;

@@ -3,7 +3,7 @@
 use super::entry::{Value, ValueMut};
 use super::undo_log::Part;
 use super::update::{Collection, Update};
-use crate::effect::log::put_bytes;
+use crate::codec::put_bytes;
 use crate::effect::removal::Removal;
 use crate::effect::{EFFECT_BYTES, Kind};
 use crate::error::CommandResult;

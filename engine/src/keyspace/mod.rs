@@ -7,6 +7,7 @@
 //! - [`entry`]: a key and its value in one allocation.
 //! - [`garbage`]: lazy freeing; [`eviction`]: `maxmemory`, using the LRU/LFU data of [`access`].
 //! - `undo_log`, `undo`: rollback of scripts.
+//! - `seam`: what the keyspace knows of checkpoints, search and tiering.
 //! - `expiry`: expiry of keys. [`timers`]: expiry inside values.
 //! - `key_table`: the keys of one database. `split`: splitting a shard.
 //! - `counts`: the cache of PFCOUNT. `lead_history`: the shards that a SCAN must cover.
@@ -31,6 +32,7 @@ pub mod list;
 pub mod notices;
 pub mod rebuild;
 mod restored;
+mod seam;
 pub mod set;
 pub mod shard;
 mod shard_bits;
@@ -45,7 +47,7 @@ mod undo;
 mod undo_log;
 pub mod update;
 mod usage;
-mod value;
+pub(crate) mod value;
 pub mod waiters;
 pub mod watched;
 pub mod zset;

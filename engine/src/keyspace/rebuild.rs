@@ -2,7 +2,7 @@
 
 use super::entry::{Entry, Value};
 use super::shard::Shard;
-use crate::effect::decode::DecodeError;
+use crate::codec::DecodeError;
 use crate::image;
 use crate::value::limits::EncodingLimits;
 

@@ -11,19 +11,16 @@ use super::event_stream::{EventCounts, EventStream};
 use super::garbage::Garbage;
 use super::key_table::KeyTable;
 use super::notices::{Notice, Notices};
+use super::seam::{Export, Indexes, Left, System, Tier, Walker};
 use super::touched::Touched;
 use super::undo_log::{PriorState, UndoLog};
 use super::waiters::Waiters;
 use super::watched::Watched;
-use crate::checkpoint::export::Export;
-use crate::checkpoint::walker::{Left, Walker};
 use crate::defrag::relocate_fields;
 use crate::effect::{EffectLog, Kind as EffectKind};
 use crate::hash::Hasher64;
 use crate::limits::DATABASE_COUNT;
 use crate::rng::Rng;
-use crate::search::Indexes;
-use crate::system::System;
 use crate::types::series::links::ShardLinks;
 
 use crate::types::Extension;
@@ -98,7 +95,7 @@ pub struct Shard {
     pub(crate) garbage: Garbage,
     /// Memory of the databases that were flushed since [`Shard::take_flushed_bytes`].
     flushed_bytes: usize,
-    pub(crate) tier: Option<Box<crate::tier::Tier>>,
+    pub(crate) tier: Option<Box<Tier>>,
     pub(crate) undo: UndoLog,
     pub(crate) links: ShardLinks,
     pub(super) event_stream: Option<Box<EventStream>>,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::ShardBits;
+use super::entry::Entry;
 use super::entry::ValueRef;
 use super::event_stream::EventStreams;
 use super::shard::Shard;
@@ -180,6 +181,13 @@ impl Shards {
     pub(crate) fn record_flush(&mut self) {
         self.has_notices = true;
         self.shown_mut().for_each(|shard| shard.notices.record_flush());
+    }
+
+    /// A key of a held shard, even if it has expired. It counts as no access.
+    #[inline]
+    pub fn entry(&self, db: u16, key: &[u8]) -> Option<&Entry> {
+        let place = self.locate(key);
+        self.get(place.shard.into())?.databases.get(usize::from(db))?.table.get(place.hash, key)
     }
 
     /// Applies to held and arriving shards.

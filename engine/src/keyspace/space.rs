@@ -1,7 +1,7 @@
 //! A command's view of the data: one database over the shards held here, at one moment. Reads are
 //! here; the mutators are in the sibling modules.
 
-use std::ops::{Deref, Range};
+use std::ops::Range;
 
 use smallvec::SmallVec;
 
@@ -9,6 +9,7 @@ use super::access::AccessClock;
 use super::entry::{Entry, ValueRef};
 use super::shard::Shard;
 use super::shards::{KeyPlace, Shards};
+pub use super::value::{StringBytes, StringRef};
 use crate::error::{CommandError, WRONG_TYPE};
 use crate::limits::PREFETCHED_KEYS_MAX;
 use crate::settings::Settings;
@@ -28,45 +29,6 @@ pub struct Space<'a> {
     /// The shards of the client's endpoint, if it serves a subset. Restricts keyspace-wide
     /// commands, but not explicitly named keys.
     pub scope: Option<Range<u16>>,
-}
-
-/// A string value; integers are kept as such and printed on demand.
-#[derive(Clone, Copy)]
-pub enum StringRef<'a> {
-    Integer(i64),
-    Bytes(&'a [u8]),
-}
-
-/// A string's bytes. An integer is formatted into an inline buffer.
-pub enum StringBytes<'a> {
-    Digits { text: [u8; 20], len: u8 },
-    Bytes(&'a [u8]),
-}
-
-impl<'a> StringRef<'a> {
-    pub fn bytes(self) -> StringBytes<'a> {
-        match self {
-            StringRef::Bytes(bytes) => StringBytes::Bytes(bytes),
-            StringRef::Integer(integer) => {
-                let mut buffer = itoa::Buffer::new();
-                let digits = buffer.format(integer).as_bytes();
-                let mut text = [0; 20];
-                text[..digits.len()].copy_from_slice(digits);
-                StringBytes::Digits { text, len: digits.len() as u8 }
-            }
-        }
-    }
-}
-
-impl Deref for StringBytes<'_> {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        match self {
-            StringBytes::Bytes(bytes) => bytes,
-            StringBytes::Digits { text, len } => &text[..usize::from(*len)],
-        }
-    }
 }
 
 impl<'a> Space<'a> {

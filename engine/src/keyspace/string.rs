@@ -3,6 +3,7 @@
 use super::entry::{Entry, Replaced, Value, ValueMut, ValueRef};
 use super::shard::Shard;
 use super::space::{Space, StringBytes, StringRef, string_of};
+pub use super::value::string_encoding;
 use crate::effect::Kind;
 use crate::error::{CommandError, CommandResult, STRING_TOO_LONG, WRONG_TYPE};
 use crate::limits::{STRING_BYTES_CEILING, UNLOGGED_STRING_BYTES_MIN};
@@ -345,15 +346,5 @@ fn check_length(start: usize, more: usize, max: usize) -> Result<(), CommandErro
     match start.checked_add(more) {
         Some(len) if len <= max => Ok(()),
         _ => Err(STRING_TOO_LONG),
-    }
-}
-
-/// The name that OBJECT ENCODING reports for a string.
-pub fn string_encoding(value: ValueRef<'_>) -> Option<&'static str> {
-    match value {
-        ValueRef::Integer(_) => Some("int"),
-        ValueRef::Embedded(text) if text.len() <= crate::limits::EMBSTR_BYTES_MAX => Some("embstr"),
-        ValueRef::Embedded(_) | ValueRef::Raw(_) => Some("raw"),
-        _ => None,
     }
 }

@@ -9,7 +9,7 @@ use super::space::Space;
 use super::strings;
 use super::undo_log::{Part, PriorState, UndoLog, UndoStep};
 use super::update::{Collection, Missing, Update};
-use crate::effect::decode::Reader;
+use crate::codec::Reader;
 use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
 use crate::settings::Settings;
 use crate::value::{ExpiringHash, Hash, List, Set, ZSet};

@@ -1,5 +1,7 @@
 //! A value of any type: owned, borrowed, and mutably borrowed.
 
+use std::ops::Deref;
+
 use crate::args::Args;
 use crate::defrag::{Defrag, Relocate};
 use crate::types::Extension;
@@ -219,5 +221,81 @@ impl Relocate for ValueMut<'_> {
             ValueMut::ExpiringHash(value) => value.relocate(defrag),
             ValueMut::Extension(value) => value.relocate(defrag),
         }
+    }
+}
+
+/// A string value; integers are kept as such and printed on demand.
+#[derive(Clone, Copy)]
+pub enum StringRef<'a> {
+    Integer(i64),
+    Bytes(&'a [u8]),
+}
+
+/// A string's bytes. An integer is formatted into an inline buffer.
+pub enum StringBytes<'a> {
+    Digits { text: [u8; 20], len: u8 },
+    Bytes(&'a [u8]),
+}
+
+impl<'a> StringRef<'a> {
+    pub fn bytes(self) -> StringBytes<'a> {
+        match self {
+            StringRef::Bytes(bytes) => StringBytes::Bytes(bytes),
+            StringRef::Integer(integer) => {
+                let mut buffer = itoa::Buffer::new();
+                let digits = buffer.format(integer).as_bytes();
+                let mut text = [0; 20];
+                text[..digits.len()].copy_from_slice(digits);
+                StringBytes::Digits { text, len: digits.len() as u8 }
+            }
+        }
+    }
+}
+
+impl Deref for StringBytes<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            StringBytes::Bytes(bytes) => bytes,
+            StringBytes::Digits { text, len } => &text[..usize::from(*len)],
+        }
+    }
+}
+
+/// The name that TYPE reports.
+pub fn type_name(value: ValueRef<'_>) -> &'static str {
+    match value {
+        ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_) => "string",
+        ValueRef::List(_) => "list",
+        ValueRef::Set(_) => "set",
+        ValueRef::Hash(_) | ValueRef::ExpiringHash(_) => "hash",
+        ValueRef::ZSet(_) => "zset",
+        ValueRef::Stream(_) => "stream",
+        ValueRef::Extension(value) => value.kind().name,
+    }
+}
+
+/// The name that OBJECT ENCODING reports.
+pub fn encoding_of(value: ValueRef<'_>) -> &'static str {
+    match value {
+        ValueRef::List(list) => list.encoding(),
+        ValueRef::Set(set) => set.encoding(),
+        ValueRef::Hash(hash) => hash.encoding(),
+        ValueRef::ExpiringHash(hash) => hash.encoding(),
+        ValueRef::ZSet(zset) => zset.encoding(),
+        ValueRef::Stream(_) => "stream",
+        ValueRef::Extension(_) => "raw",
+        strings!() => string_encoding(value).unwrap_or("raw"),
+    }
+}
+
+/// The name that OBJECT ENCODING reports for a string.
+pub fn string_encoding(value: ValueRef<'_>) -> Option<&'static str> {
+    match value {
+        ValueRef::Integer(_) => Some("int"),
+        ValueRef::Embedded(text) if text.len() <= crate::limits::EMBSTR_BYTES_MAX => Some("embstr"),
+        ValueRef::Embedded(_) | ValueRef::Raw(_) => Some("raw"),
+        _ => None,
     }
 }

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use super::input::Input;
 use super::{Format, RdbError, Result, require};
-use crate::keyspace::space::{StringBytes, StringRef};
+use crate::keyspace::value::{StringBytes, StringRef};
 use crate::number::parse_i64;
 use crate::value::stream::Word;
 

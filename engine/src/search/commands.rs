@@ -12,6 +12,7 @@ use search::scan::Cutoff;
 use search::schema::KeyType;
 
 use super::catalog::{UNKNOWN_TO_DROP, removal};
+use super::lexicon::{DICTIONARY, GROUPS_BY_WORD, PairSet};
 use super::{BACKFILL_OOM, ShardQuery, definition_edits, write_edit_reply, write_result};
 use crate::args::Args;
 use crate::command::call::Call;
@@ -305,4 +306,47 @@ pub(super) fn scan_all(
         }
     }
     Ok(all)
+}
+
+pub fn dump_dictionary(call: &mut Call<'_, '_>) -> CommandResult {
+    let (table, owner) = (&call.space.settings.catalog.table, call.args.at(1));
+    let set = PairSet { table, kind: DICTIONARY, owner };
+    call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
+    let words: std::collections::BTreeSet<_> = set.pairs().map(|(_, word)| word).collect();
+    call.reply.set(words.len());
+    words.into_iter().for_each(|word| call.reply.bulk(word));
+    Ok(())
+}
+
+pub fn dump_synonyms(call: &mut Call<'_, '_>) -> CommandResult {
+    let catalog = &call.space.settings.catalog;
+    let schema = catalog.find(call.args.at(1)).ok_or(CommandError::new(super::catalog::UNKNOWN))?;
+    let set = PairSet { table: &catalog.table, kind: GROUPS_BY_WORD, owner: &schema.name };
+    call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
+    let mut pairs = Vec::from_iter(set.pairs());
+    pairs.sort_unstable();
+    let words = pairs.chunk_by(|a, b| a.0 == b.0);
+    call.reply.map(words.clone().count());
+    for groups in words {
+        call.reply.bulk(groups[0].0);
+        call.reply.array(groups.len());
+        groups.iter().for_each(|(_, group)| call.reply.bulk(group));
+    }
+    Ok(())
+}
+
+impl crate::settings::Settings {
+    /// Parses a search query of a client of database `db`.
+    pub fn search_request(
+        &self,
+        command: search::request::Command,
+        db: u16,
+        args: crate::args::Args<'_>,
+    ) -> Result<search::request::Request, CommandError> {
+        if command == search::request::Command::Labels {
+            let query = crate::types::series::query::Query::parse(db, args)?;
+            return Ok(search::request::Request::for_labels(db, query));
+        }
+        self.catalog.request_in(self.search_dialect, command, db, args)
+    }
 }

@@ -9,8 +9,6 @@ use search::limits::{CLAUSES_MAX, PATTERN_BYTES_MAX};
 use search::lowercase;
 use search::rows::{Cell, Cells};
 
-use crate::command::call::Call;
-use crate::error::{CommandError, CommandResult};
 use crate::hash::murmur64a;
 use crate::limits::SYSTEM_BYTES_MAX;
 use crate::system::{Bytes, Edit, Table};
@@ -47,7 +45,7 @@ impl<'a> PairSet<'a> {
         names.filter_map(move |name| self.table.get(&name).map(|record| (name, record)))
     }
 
-    fn pairs(self) -> impl Iterator<Item = Pair<'a>> {
+    pub fn pairs(self) -> impl Iterator<Item = Pair<'a>> {
         self.parts().flat_map(|(_, record)| pairs_in(record))
     }
 
@@ -166,33 +164,6 @@ pub fn commands(table: &Table) -> Vec<Vec<&[u8]>> {
         }
     }
     commands
-}
-
-pub fn dump_dictionary(call: &mut Call<'_, '_>) -> CommandResult {
-    let (table, owner) = (&call.space.settings.catalog.table, call.args.at(1));
-    let set = PairSet { table, kind: DICTIONARY, owner };
-    call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
-    let words: BTreeSet<_> = set.pairs().map(|(_, word)| word).collect();
-    call.reply.set(words.len());
-    words.into_iter().for_each(|word| call.reply.bulk(word));
-    Ok(())
-}
-
-pub fn dump_synonyms(call: &mut Call<'_, '_>) -> CommandResult {
-    let catalog = &call.space.settings.catalog;
-    let schema = catalog.find(call.args.at(1)).ok_or(CommandError::new(super::catalog::UNKNOWN))?;
-    let set = PairSet { table: &catalog.table, kind: GROUPS_BY_WORD, owner: &schema.name };
-    call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
-    let mut pairs = Vec::from_iter(set.pairs());
-    pairs.sort_unstable();
-    let words = pairs.chunk_by(|a, b| a.0 == b.0);
-    call.reply.map(words.clone().count());
-    for groups in words {
-        call.reply.bulk(groups[0].0);
-        call.reply.array(groups.len());
-        groups.iter().for_each(|(_, group)| call.reply.bulk(group));
-    }
-    Ok(())
 }
 
 /// The first bytes of a pair, with a zero between its words.

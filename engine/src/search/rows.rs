@@ -3,7 +3,7 @@
 use search::request::Command;
 
 use super::commands::{config, drop_with_documents, explain, get, list, list_aliases, query};
-use super::lexicon::{dump_dictionary, dump_synonyms};
+use super::commands::{dump_dictionary, dump_synonyms};
 use crate::command::call::ServerCommand::Search;
 use crate::command::table::row::commands;
 
@@ -23,7 +23,7 @@ commands! {
         run: Server(Search), place: Primary,
     }
     "ft.dropindex" "index [DD]" {
-        summary: "Deletes an index, and with DD its documents.",
+        summary: "Deletes an index and, with DD, its documents.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -2, flags: [WRITE NOSCRIPT SYSTEM INDEX], acl: [DANGEROUS], keys: [],
         properties: [DropsIndex],
@@ -37,7 +37,7 @@ commands! {
         run: Engine(drop_with_documents), place: Primary, frees: Something,
     }
     "ft.aliasadd" "alias index" {
-        summary: "Adds another name for an index.",
+        summary: "Adds an alias for an index.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
         run: Server(Search), place: Primary,
@@ -103,7 +103,7 @@ commands! {
         run: Engine(|call| query(call, Command::TagValues)), place: Read,
     }
     "ft.profile" "index (SEARCH | AGGREGATE):type [LIMITED] (QUERY) query [option...]" {
-        summary: "Runs a query, and counts the work of its clauses and steps.",
+        summary: "Runs a query and reports document counts for each clause and step.",
         group: "search", since: "2.2.0", cost: "O(N) for N matching documents",
         arity: -5, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
         run: Engine(|call| query(call, Command::Profile)), place: Read,
@@ -178,7 +178,7 @@ commands! {
         run: Engine(explain), place: Read,
     }
     "ft.config" "(GET | SET):action name [value]" {
-        summary: "Reports the settings of search, or sets the default dialect.",
+        summary: "Reports the search settings, or sets the default dialect.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -3, flags: [INDEX], acl: [], keys: [],
         run: Engine(config), place: Node,

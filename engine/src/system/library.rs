@@ -2,8 +2,7 @@
 //!
 //! So a core lists and finds functions without running any Lua. `effect/FORMAT.md` has the bytes.
 
-use crate::effect::decode::Reader;
-use crate::effect::log::{put_bytes, put_varint};
+use crate::codec::{Reader, put_bytes, put_varint};
 
 /// Redis's flags, in the order of their bits. The next bit is `rollback`.
 pub const FLAG_NAMES: [&str; 5] =

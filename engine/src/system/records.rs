@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::SharedMap;
 use crate::checkpoint::record::{self, Record};
-use crate::effect::decode::Reader;
+use crate::codec::Reader;
 
 pub type Bytes = Arc<[u8]>;
 

@@ -4,15 +4,13 @@ use super::read::{Read, read_sorted};
 use super::reference::{Flag, Slot};
 use super::state::Tier;
 use super::{Blocking, COLD, RecordId, Residency, UNREADABLE};
-use crate::args::Args;
 use crate::checkpoint::record::Head;
-use crate::command::spec::CommandSpec;
 use crate::effect::decode::Effect;
 use crate::error::{CommandError, CommandResult};
 use crate::hash::Hasher64;
 use crate::keyspace::{Entry, Shard, Shards, Space, ValueRef};
 use crate::limits::{TIER_BATCH_BYTES, TIER_BATCH_VALUES};
-use crate::settings::{NO_MEMORY, Settings};
+use crate::settings::Settings;
 use crate::value::limits::EncodingLimits;
 
 /// Values that a thread has read for the commands of a job. No sweep can reach them while the job
@@ -111,7 +109,11 @@ impl Shard {
 
     /// Makes the unchanged values of earlier commands cold again, once they exceed the shard's
     /// share of the limit on loads.
-    fn drop_thread_loads(&mut self, bytes_max: usize, is_needed: impl Fn(RecordId) -> bool) {
+    pub(super) fn drop_thread_loads(
+        &mut self,
+        bytes_max: usize,
+        is_needed: impl Fn(RecordId) -> bool,
+    ) {
         self.with_tier(|shard, tier| {
             if tier.offload.thread_loads.bytes <= bytes_max {
                 return;
@@ -130,7 +132,11 @@ impl Shard {
     }
 
     /// Blocks.
-    fn load_for_use(&mut self, reads: Vec<Read>, limits: &EncodingLimits) -> CommandResult {
+    pub(super) fn load_for_use(
+        &mut self,
+        reads: Vec<Read>,
+        limits: &EncodingLimits,
+    ) -> CommandResult {
         if let Some(offload) = self.tier.as_mut().map(|tier| &mut tier.offload) {
             offload.thread_misses += reads.len() as u64;
             for Read { key, reference, .. } in &reads {
@@ -264,55 +270,6 @@ impl Shard {
 }
 
 impl Shards {
-    /// As [`Shards::load_for_command`], but fails before any read if the values would not fit.
-    pub fn load_within_limit(
-        &mut self,
-        db: u16,
-        spec: &CommandSpec,
-        args: Args<'_>,
-        settings: &Settings,
-    ) -> CommandResult {
-        let (mut needed, mut cold_count, mut bytes) = (std::collections::HashSet::new(), 0, 0);
-        self.needed_entries(db, spec, args, |entry| {
-            if let Some(reference) = entry.slot().and_then(Slot::reference)
-                && needed.insert(reference.id())
-                && entry.is_cold()
-            {
-                cold_count += 1;
-                bytes += reference.value_bytes();
-            }
-        });
-        let bytes_max = settings.load_bytes_max();
-        if cold_count > 1 && bytes > bytes_max {
-            return Err(CommandError::from_text(format!(
-                "{NO_MEMORY}: it needs {bytes} bytes of values from disk at once, and the limit \
-                 is {bytes_max}. Name fewer keys, or raise maxmemory"
-            )));
-        }
-        let share_bytes = bytes_max.saturating_sub(bytes) / self.count();
-        self.held_mut()
-            .for_each(|shard| shard.drop_thread_loads(share_bytes, |id| needed.contains(&id)));
-        settings.check_growth(0, bytes)?;
-        self.load_for_command(db, spec, args, &settings.encoding)
-    }
-
-    /// Loads the values that a command needs. Blocks.
-    pub fn load_for_command(
-        &mut self,
-        db: u16,
-        spec: &CommandSpec,
-        args: Args<'_>,
-        limits: &EncodingLimits,
-    ) -> CommandResult {
-        let mut reads = Vec::from_iter((0..self.count()).map(|_| Vec::new()));
-        self.needed_entries(db, spec, args, |entry| {
-            reads[self.shard_of(entry.key())].extend(entry.begin_read())
-        });
-        self.held_mut().try_for_each(|shard| {
-            shard.load_for_use(std::mem::take(&mut reads[usize::from(shard.id())]), limits)
-        })
-    }
-
     /// Adds a key to database 0 of a scratch keyspace, without an effect.
     pub fn insert_scratch(&mut self, entry: Entry) {
         let (shard, hash) = self.of_key(entry.key());

@@ -14,6 +14,7 @@
 //! - `repair`: unreadable values.
 
 mod appender;
+mod commands;
 mod fixed;
 mod load;
 #[cfg(any(test, feature = "testing"))]
@@ -35,7 +36,8 @@ mod upkeep;
 use std::sync::Arc;
 
 pub use appender::Appender;
-pub use needs::{Residency, needs_values};
+pub use commands::needs_values;
+pub use needs::Residency;
 pub use offload::can_store;
 pub use read::{Read, read_sorted};
 pub(crate) use reference::{Flag, Slot};

@@ -1,13 +1,9 @@
-//! The values that must be in memory before a command runs, or an effect is applied.
+//! The values that must be in memory before an effect is applied.
 
 use super::read::Read;
 use super::reference::Flag;
-use crate::args::Args;
-use crate::command::keys::key_positions;
-use crate::command::property::Property;
-use crate::command::spec::CommandSpec;
 use crate::effect::decode::{Change, Decoder, Effect};
-use crate::keyspace::{Entry, Shard, Shards};
+use crate::keyspace::{Entry, Shard};
 
 /// The state of some values. That of several is the greatest of theirs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,24 +16,6 @@ pub enum Residency {
     /// Cold, with a read in progress.
     Loading,
     Unreadable,
-}
-
-/// Whether a command may use the values of its keys. That is assumed unless its row denies it.
-pub fn needs_values(spec: &CommandSpec, args: Args<'_>) -> bool {
-    let properties = spec.properties();
-    if properties.has(Property::ReadsValueByOption) {
-        return args.iter_from(3).any(|it| matches!(it.first(), Some(b'g' | b'G' | b'i' | b'I')));
-    }
-    !properties.has(Property::IgnoresValues) && spec.names_keys()
-}
-
-/// The position of a key whose value the command replaces without reading it.
-fn destination_of(spec: &CommandSpec) -> Option<u32> {
-    match spec.properties() {
-        properties if properties.has(Property::ReplacesFirstArgument) => Some(1),
-        properties if properties.has(Property::ReplacesSecondArgument) => Some(2),
-        _ => None,
-    }
 }
 
 pub(crate) fn edits_value(change: &Change<'_>) -> bool {
@@ -88,39 +66,6 @@ impl Entry {
     #[inline]
     pub fn mark_used(&self) -> bool {
         self.slot().is_some_and(|slot| slot.set(Flag::Fresh, false))
-    }
-}
-
-impl Shards {
-    /// Visits the entries whose values a command needs, as far as their shards are held.
-    #[inline]
-    pub fn needed_entries<'a>(
-        &'a self,
-        db: u16,
-        spec: &CommandSpec,
-        args: Args<'_>,
-        mut visit: impl FnMut(&'a Entry),
-    ) -> Residency {
-        let mut residency = Residency::Unneeded;
-        if needs_values(spec, args) {
-            for entry in key_positions(spec, args)
-                .iter()
-                .flatten()
-                .filter(|at| args.len() < 3 || destination_of(spec) != Some(**at))
-                .filter_map(|at| self.entry(db, args.at(*at as usize)))
-            {
-                residency = residency.max(entry.residency());
-                visit(entry);
-            }
-        }
-        residency
-    }
-
-    /// A key of a held shard, even if it has expired. It counts as no access.
-    #[inline]
-    pub fn entry(&self, db: u16, key: &[u8]) -> Option<&Entry> {
-        let place = self.locate(key);
-        self.get(place.shard.into())?.databases.get(usize::from(db))?.table.get(place.hash, key)
     }
 }
 

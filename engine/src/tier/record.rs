@@ -6,10 +6,10 @@ use std::ops::Range;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use super::store::ValueFile;
-use crate::command::generic::encoding_of;
-use crate::effect::decode::Reader;
+use crate::codec::Reader;
 use crate::hash::Hasher64;
 use crate::image;
+use crate::keyspace::value::encoding_of;
 use crate::keyspace::{Entry, Value, ValueRef};
 use crate::limits::TIERED_STRING_BYTES_MAX;
 use crate::types::{self, Extension};

@@ -2,8 +2,7 @@
 //! that rebuild it, with their lengths. Each piece of a checkpoint has the same layout.
 
 use super::{Edits, Extension, ValueType};
-use crate::effect::decode::Reader;
-use crate::effect::log::put_bytes;
+use crate::codec::{Reader, put_bytes};
 use crate::limits::CHECKPOINT_PIECE_BYTES;
 use crate::value::walk::Piece;
 

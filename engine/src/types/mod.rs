@@ -9,6 +9,7 @@
 
 mod bitmap;
 pub mod bloom;
+mod commands;
 mod editor;
 mod extension;
 pub(crate) mod image;
@@ -19,15 +20,14 @@ pub mod suggestions;
 #[cfg(test)]
 mod tests;
 
+pub use commands::may_take_long;
 pub use editor::Editor;
 #[cfg(feature = "testing")]
 pub use editor::UNLOGGED_TYPE;
 pub use extension::{Extension, Object};
 
-use crate::args::Args;
 use crate::classes::Classes;
 use crate::command::spec::CommandSpec;
-use crate::command::spec::flag::FAST;
 use crate::rdb;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 
@@ -94,15 +94,5 @@ impl ValueType {
     /// The type that provides a command or subcommand.
     pub fn of_command(spec: &CommandSpec) -> Option<&'static ValueType> {
         TYPES.iter().copied().find(|kind| kind.commands[0].group == spec.group)
-    }
-}
-
-/// Whether this is a command of an extension type that may take long even on small values.
-#[inline]
-pub fn may_take_long(spec: &CommandSpec, args: Args<'_>) -> bool {
-    match spec.group {
-        "timeseries" => !spec.has(FAST),
-        "json" => json::may_be_large(spec, args),
-        _ => false,
     }
 }

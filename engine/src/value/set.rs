@@ -11,8 +11,8 @@ use super::packed::Packed;
 use super::pick;
 use super::thin::{ThinBox, ThinBytes};
 use super::walk::{Piece, TableWalk};
+use crate::codec::put_bytes;
 use crate::defrag::relocate_fields;
-use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
 use crate::table::{Entry, Probe, Table};
 

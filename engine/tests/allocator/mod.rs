@@ -6,7 +6,7 @@
 use std::ffi::c_void;
 
 #[global_allocator]
-static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
 
 /// The total size of the live blocks in this thread's heap, including size class padding.
 pub fn allocated_bytes() -> usize {

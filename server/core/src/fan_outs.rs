@@ -10,6 +10,7 @@ use crate::connection::Connection;
 use crate::connection::listener::Tracking;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
+use crate::mesh::internal::Opaque;
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 
 /// How the cores' answers become the client's reply.
@@ -72,11 +73,23 @@ pub enum ReplyKind {
     LastSave,
 }
 
+impl ReplyKind {
+    /// OK, or the first error among the responses. The variant's name is released.
+    pub(crate) const OUTCOME: ReplyKind = ReplyKind::Members;
+}
+
 pub(crate) struct PendingFanOut {
     pub(crate) conn: ConnId,
     pub(crate) purpose: ReplyKind,
     pub(crate) pending_cores: usize,
     pub(crate) responses: Vec<CoreResponse>,
+}
+
+pub(crate) struct PendingSurvey {
+    /// From the other cores.
+    pub answers: Vec<Opaque>,
+    /// Encodes the reply.
+    pub merge: Box<dyn FnOnce(Vec<Opaque>) -> Vec<u8> + Send + Sync>,
 }
 
 #[derive(Default)]
@@ -85,6 +98,8 @@ pub struct FanOuts {
     staged: Option<(CoreRequest, ReplyKind)>,
     /// Requests in flight, by ticket.
     pub(crate) pending: HashMap<u64, PendingFanOut>,
+    /// Those that are surveys.
+    pub(crate) surveys: HashMap<u64, PendingSurvey>,
     /// The other cores' answers to the command that a script is calling.
     pub(crate) prefetched: Vec<CoreResponse>,
 }

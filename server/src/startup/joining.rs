@@ -119,7 +119,7 @@ pub fn await_cluster(
         auto_init_failure: None,
         peer_status: String::new(),
         archive: ArchiveCheck::start(config)?,
-        awaits_restore: config.awaits_restore() || is_restore_awaited(&config.dir),
+        awaits_restore: config.options().awaits_restore || is_restore_awaited(&config.dir),
         restore_notices: BTreeMap::new(),
     };
     tracing::info!(

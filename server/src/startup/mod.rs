@@ -218,7 +218,7 @@ fn open_directory(
     founding::settle_cluster(config, &mut reception, tls.nodes.as_ref())?;
     lost_data::check_standalone(config)?;
     if lost_data::is_restore_awaited(&config.dir) {
-        config.await_restore();
+        config.options_mut().awaits_restore = true;
     }
     let address = reception.address().ok().map(tracing::field::display);
     tracing::info!(address, "listening; loading data");

@@ -40,7 +40,7 @@ fn apply(site: &Site, flags: &str, code: i32) -> String {
 /// Stands in for systemd while `apply` runs. Returns the nodes that it has restarted, at most
 /// `count_max` before it kills the command.
 fn supervise(site: &Site, nodes: &mut Vec<Server>, flags: &str, count_max: usize) -> Vec<u8> {
-    let mut child = command(site, &format!("{PROFILE} apply {flags}")).spawn().unwrap();
+    let mut child = command(site, format!("{PROFILE} apply {flags}").trim()).spawn().unwrap();
     let (mut restarted, began) = (Vec::new(), Instant::now());
     while child.try_wait().unwrap().is_none() && began.elapsed().as_secs() < 120 {
         for node in

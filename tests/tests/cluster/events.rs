@@ -53,7 +53,7 @@ fn history_has_exactly_the_flushes_that_took_effect() {
     let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
     converse(&mut client, "MSET a 1 b x; CLIENT ROLLBACK ON => OK; MULTI; FLUSHDB; RENAME a c");
     assert!(client.run("EXEC").unwrap().flat().contains("no such key"));
-    converse(&mut client, "DBSIZE => 2; FLUSHALL => OK");
+    converse(&mut client, "EXISTS a b => 2; FLUSHALL => OK");
     cluster.kill(leader).unwrap();
 
     let survivor = (leader + 1) % 3;

@@ -188,7 +188,7 @@ pub(super) fn import_sources(
         return Ok(false);
     }
     let is_addition = options.replace || options.resume;
-    let closes = if is_addition { Closes::NoOpenDatabase } else { Closes::EmptyDatabase };
+    let closes = if is_addition { Closes::OnlyIfClosed } else { Closes::IfEmpty };
     let loading = match options.is_restore {
         true => Loading::default(),
         false => Loading::begin(target, "import", closes)?,

@@ -22,14 +22,14 @@ const UNAVAILABLE: [&str; 3] = ["ERR unknown command", "ERR LOADING needs versio
 /// A process runs one command, and that command opens connections in many places.
 static IS_LOADER: AtomicBool = AtomicBool::new(false);
 
-/// The databases that a work closes. It always continues its own earlier attempt.
+/// When a work closes its database. It always continues its own earlier attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Closes {
     /// It adds to whatever is there, perhaps beside applications.
-    NoOpenDatabase,
-    EmptyDatabase,
+    OnlyIfClosed,
+    IfEmpty,
     /// It deletes the keys first.
-    AnyDatabase,
+    Always,
 }
 
 /// The state of the target, as one run of a command has found or made it.
@@ -91,9 +91,9 @@ impl Loading {
         let was_open = earlier.is_none();
         if earlier.as_ref() == Some(&work) {
             return Ok(Loading { is_closed: true, was_open });
-        } else if was_open && closes == Closes::NoOpenDatabase {
+        } else if was_open && closes == Closes::OnlyIfClosed {
             return Ok(Loading::default());
-        } else if closes != Closes::AnyDatabase && target.retry(has_keys)? {
+        } else if closes != Closes::Always && target.retry(has_keys)? {
             return match earlier {
                 Some(other) => bail!(advice(&other)),
                 None => Ok(Loading::default()),
@@ -109,7 +109,7 @@ impl Loading {
             return Ok(Loading::default());
         }
         let loading = Loading { is_closed: true, was_open };
-        if was_open && closes == Closes::EmptyDatabase && target.retry(has_keys)? {
+        if was_open && closes == Closes::IfEmpty && target.retry(has_keys)? {
             loading.end(target)?;
             bail!("a client has just written to the empty database. Nothing was sent");
         }

@@ -84,7 +84,7 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
     let shards = check(options, server)?;
     let start = |shard: &Shard| Scan::start(shard.clone(), options.trust_events);
     let scans = shards.iter().filter(|_| options.scan).map(start).collect::<Result<_>>()?;
-    let closes = if options.flush_target { Closes::AnyDatabase } else { Closes::EmptyDatabase };
+    let closes = if options.flush_target { Closes::Always } else { Closes::IfEmpty };
     let mut target = Failover::open(server)?.allowing_lossy_restarts();
     // Existing data stays in service until the source's snapshots are checked.
     let mut loading = None;
@@ -242,7 +242,7 @@ impl<W: Write> Migration<'_, W> {
     fn begin_changes(&mut self, refused_count: u64, replay: &mut Replay) -> Result<()> {
         require_supported(refused_count)?;
         if self.loading.is_none() {
-            self.loading = Some(Loading::begin(replay.failover(), WORK, Closes::AnyDatabase)?);
+            self.loading = Some(Loading::begin(replay.failover(), WORK, Closes::Always)?);
         }
         if self.options.flush_target {
             replay.clear()?;

@@ -191,7 +191,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     }
     let form = || cluster::form_for_restore(server, out).and_then(|()| Failover::open(server));
     let target = &mut target.map_or_else(form, Ok)?;
-    let closes = if options.only_missing { Closes::NoOpenDatabase } else { Closes::EmptyDatabase };
+    let closes = if options.only_missing { Closes::OnlyIfClosed } else { Closes::IfEmpty };
     let loading = match options.all {
         true => Loading::begin(target, &name_of_work(&command, cut), closes)?,
         false => Loading::default(),

@@ -106,20 +106,20 @@ pub fn check_compat(path: &str, text: &str, out: &mut Vec<String>) {
     }
 }
 
-fn is_compat(file: &str) -> bool {
+pub(crate) fn is_compat(file: &str) -> bool {
     file.split('/').any(|part| part == "compat" || part == "compat.rs")
 }
 
-fn module_of(file: &str) -> String {
+pub(crate) fn module_of(file: &str) -> String {
     file.trim_end_matches(".rs").trim_end_matches("/mod").replace('/', "::")
 }
 
-fn is_within(path: &str, outer: &str) -> bool {
+pub(crate) fn is_within(path: &str, outer: &str) -> bool {
     path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
 /// The paths into this crate that a file names outside comments and tests, from the crate's root.
-fn used_paths(module: &str, text: &str, modules: &BTreeSet<String>) -> BTreeSet<String> {
+pub(crate) fn used_paths(module: &str, text: &str, modules: &BTreeSet<String>) -> BTreeSet<String> {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines: Vec<&str> = text.lines().filter_map(|line| line.split("//").next()).collect();
     let code = lines.join(" ");

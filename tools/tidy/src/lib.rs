@@ -2,6 +2,7 @@
 //!
 //! [`OVER_LENGTH`] lists exceptions that predate the length rule; it may only shrink.
 
+mod floors;
 mod imports;
 
 use std::collections::BTreeMap;
@@ -69,6 +70,7 @@ pub fn run(root: &Path) -> Result<Vec<String>> {
     let chart = std::fs::read_to_string(root.join(CHART)).context(CHART)?;
     check_chart_version(&chart, env!("CARGO_PKG_VERSION"), &mut findings);
     let mut crates = vec![BTreeMap::new(); imports::CRATES.len()];
+    let mut engine = BTreeMap::new();
     for path in rust_files(root)? {
         let text = std::fs::read_to_string(root.join(&path))
             .with_context(|| format!("reading {}", path.display()))?;
@@ -77,6 +79,7 @@ pub fn run(root: &Path) -> Result<Vec<String>> {
         }
         let path = path.to_string_lossy();
         check_file(&path, &text, &mut findings);
+        engine.extend(path.strip_prefix(floors::FOLDER).map(|it| (it.to_owned(), text.clone())));
         for ((folder, _), files) in imports::CRATES.iter().zip(&mut crates) {
             if let Some(file) = path.strip_prefix(folder).filter(|_| !path.contains("tests")) {
                 files.insert(file.to_owned(), text.clone());
@@ -86,6 +89,7 @@ pub fn run(root: &Path) -> Result<Vec<String>> {
     for (krate, files) in imports::CRATES.iter().zip(&crates) {
         imports::check(*krate, files, &mut findings);
     }
+    floors::check(&engine, &mut findings);
     Ok(findings)
 }
 

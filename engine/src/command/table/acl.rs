@@ -5,17 +5,20 @@ use crate::command::call::ServerCommand::{Acl, Help};
 
 commands! {
     "acl" "" {
-        summary: "Manages users and their rights.",
+        summary: "Manages users and their permissions.",
         group: "server", since: "6.0.0", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Container, place: Node,
         subcommands: {
             "cat" "[category]" {
-                summary: "Lists the categories, or the commands of one.",
+                summary: "Lists the ACL categories, or the commands in one category.",
                 group: "server", since: "6.0.0", cost: "O(1)",
                 arity: -2, flags: [NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Acl), place: Session,
-                help: ["CAT [<category>]", "    Lists the categories, or the commands of one."],
+                help: [
+                    "CAT [<category>]",
+                    "    Lists the ACL categories, or the commands in one category.",
+                ],
             }
             "deluser" "username..." {
                 summary: "Deletes users and disconnects their clients.",
@@ -29,24 +32,24 @@ commands! {
                 ],
             }
             "dryrun" "username command [arg...]" {
-                summary: "Tells whether a user may run a command.",
+                summary: "Checks whether a user has permission to run a command.",
                 group: "server", since: "7.0.0", cost: "O(1)",
                 arity: -4, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 properties: [SecretCommand],
                 run: Server(Acl), place: Node,
                 help: [
                     "DRYRUN <username> <command> [<arg> ...]",
-                    "    Tells whether a user may run a command.",
+                    "    Checks whether a user has permission to run a command.",
                 ],
             }
             "genpass" "[bits:int]" {
-                summary: "Returns a random password, of 256 bits by default.",
+                summary: "Generates a random password, 256 bits long by default.",
                 group: "server", since: "6.0.0", cost: "O(1)",
                 arity: -2, flags: [NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Acl), place: Session,
                 help: [
                     "GENPASS [<bits>]",
-                    "    Returns a random password, of 256 bits by default.",
+                    "    Generates a random password, 256 bits long by default.",
                 ],
             }
             "getuser" "username" {
@@ -58,31 +61,34 @@ commands! {
                 help: ["GETUSER <username>", "    Returns the rules of a user."],
             }
             "help" "" {
-                summary: "Shows the forms of ACL.",
+                summary: "Lists the subcommands of ACL.",
                 group: "server", since: "6.0.0", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "list" "" {
-                summary: "Returns all users as the lines of an ACL file.",
+                summary: "Lists all users and their rules in ACL file format.",
                 group: "server", since: "6.0.0", cost: "O(N), N the number of users",
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Acl), place: Node,
-                help: ["LIST", "    Returns all users as the lines of an ACL file."],
+                help: ["LIST", "    Lists all users and their rules in ACL file format."],
             }
             "load" "" {
-                summary: "Replaces all users by those of the ACL file.",
+                summary: "Replaces all users with those defined in the ACL file.",
                 group: "server", since: "6.0.0", cost: "O(N), N the number of users",
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE SYSTEM], acl: [], keys: [],
                 run: Server(Acl), place: Primary,
-                help: ["LOAD", "    Replaces all users by those of the ACL file."],
+                help: ["LOAD", "    Replaces all users with those defined in the ACL file."],
             }
             "log" "[count:int | RESET]:operation" {
-                summary: "Returns or forgets the latest refusals.",
+                summary: "Returns or clears the log of recent access denials.",
                 group: "server", since: "6.0.0", cost: "O(N), N the number of entries",
                 arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Acl), place: Node,
-                help: ["LOG [<count> | RESET]", "    Returns or forgets the latest refusals."],
+                help: [
+                    "LOG [<count> | RESET]",
+                    "    Returns or clears the log of recent access denials.",
+                ],
             }
             "save" "" {
                 summary: "Writes all users to the ACL file.",
@@ -108,11 +114,11 @@ commands! {
                 help: ["USERS", "    Lists the names of all users."],
             }
             "whoami" "" {
-                summary: "Returns the user of the connection.",
+                summary: "Returns the name of the connection's current user.",
                 group: "server", since: "6.0.0", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Acl), place: Session,
-                help: ["WHOAMI", "    Returns the user of the connection."],
+                help: ["WHOAMI", "    Returns the name of the connection's current user."],
             }
         },
     }

@@ -9,37 +9,37 @@ use crate::command::spec::last_word;
 
 commands! {
     "asking" "" {
-        summary: "Lets the next command reach a slot that is being moved.",
+        summary: "Allows the next command to access a slot that is being migrated.",
         group: "cluster", since: "3.0.0", cost: "O(1)",
         arity: 1, flags: [FAST], acl: [CONNECTION], keys: [],
         run: Server(Asking), place: SessionChange,
     }
     "bgsave" "[SCHEDULE | CANCEL]:operation" {
-        summary: "Begins checkpoints of all shards.",
+        summary: "Starts a checkpoint of every shard in the background.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: -1, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
         run: Server(Bgsave), place: Node,
     }
     "save" "" {
-        summary: "Makes checkpoints of all shards.",
+        summary: "Writes a checkpoint of every shard.",
         group: "server", since: "1.0.0", cost: "O(N), N the number of keys in all databases",
         arity: 1, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
         run: Server(Save), place: Node,
     }
     "lastsave" "" {
-        summary: "Returns when the last checkpoint was made.",
+        summary: "Returns the Unix time of the last checkpoint.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [LOADING STALE FAST], acl: [ADMIN DANGEROUS], keys: [],
         run: Server(Lastsave), place: Node, tips: ["nondeterministic_output"],
     }
     "latency" "" {
-        summary: "Shows what took long.",
+        summary: "Reports latency spikes and command latency statistics.",
         group: "server", since: "2.8.13", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Container, place: Node,
         subcommands: {
             "doctor" "" {
-                summary: "Says in words what took long.",
+                summary: "Describes the recorded latency spikes in plain text.",
                 group: "server", since: "2.8.13", cost: "O(1)",
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Latency), place: Node,
@@ -48,10 +48,10 @@ commands! {
                     "request_policy:all_nodes",
                     "response_policy:special",
                 ],
-                help: ["DOCTOR", "    What took long, in words."],
+                help: ["DOCTOR", "    Describes the recorded latency spikes in plain text."],
             }
             "graph" "event" {
-                summary: "Draws the history of an event.",
+                summary: "Draws a text chart of an event's latency history.",
                 group: "server", since: "2.8.13", cost: "O(1)",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Latency), place: Node,
@@ -60,16 +60,16 @@ commands! {
                     "request_policy:all_nodes",
                     "response_policy:special",
                 ],
-                help: ["GRAPH <event>", "    The history of an event as a picture."],
+                help: ["GRAPH <event>", "    Draws a text chart of an event's latency history."],
             }
             "help" "" {
-                summary: "Shows the forms of LATENCY.",
+                summary: "Lists the subcommands of LATENCY.",
                 group: "server", since: "2.8.13", cost: "O(1)",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "histogram" "[command...]" {
-                summary: "Counts calls of commands by the time they took.",
+                summary: "Returns a latency histogram for each command.",
                 group: "server", since: "7.0.0", cost: "O(N), N the commands with a histogram",
                 arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Latency), place: Node,
@@ -80,11 +80,11 @@ commands! {
                 ],
                 help: [
                     "HISTOGRAM [<command> ...]",
-                    "    How often commands took how long (with latency-tracking yes).",
+                    "    Returns a latency histogram per command (needs latency-tracking yes).",
                 ],
             }
             "history" "event" {
-                summary: "Returns the recorded moments of an event.",
+                summary: "Returns the recorded latency samples of an event.",
                 group: "server", since: "2.8.13", cost: "O(1)",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Latency), place: Node,
@@ -93,10 +93,10 @@ commands! {
                     "request_policy:all_nodes",
                     "response_policy:special",
                 ],
-                help: ["HISTORY <event>", "    The moments of an event and how long it took."],
+                help: ["HISTORY <event>", "    Returns the recorded latency samples of an event."],
             }
             "latest" "" {
-                summary: "Returns the last and the longest time of every event.",
+                summary: "Returns the latest and the maximum latency of each event.",
                 group: "server", since: "2.8.13", cost: "O(1)",
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Latency), place: Node,
@@ -105,32 +105,35 @@ commands! {
                     "request_policy:all_nodes",
                     "response_policy:special",
                 ],
-                help: ["LATEST", "    The last and the longest time of each event."],
+                help: ["LATEST", "    Returns the latest and the maximum latency of each event."],
             }
             "reset" "[event...]" {
-                summary: "Forgets what was recorded of events.",
+                summary: "Clears the latency history of the given events, or of all events.",
                 group: "server", since: "2.8.13", cost: "O(1)",
                 arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Latency), place: Node,
                 tips: ["request_policy:all_nodes", "response_policy:agg_sum"],
-                help: ["RESET [<event> ...]", "    Forgets these events, or all."],
+                help: [
+                    "RESET [<event> ...]",
+                    "    Clears the latency history of the given events, or of all events.",
+                ],
             }
         },
     }
     "lolwut" "[VERSION version:int]" {
-        summary: "Draws something and shows the version.",
+        summary: "Returns a generated picture and the server version.",
         group: "server", since: "5.0.0", cost: "O(1)",
         arity: -1, flags: [READONLY FAST], acl: [], keys: [],
         run: Server(Lolwut), place: Node,
     }
     "memory" "" {
-        summary: "Shows how memory is used.",
+        summary: "Reports on memory usage.",
         group: "server", since: "4.0.0", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Container, place: Node,
         subcommands: {
             "doctor" "" {
-                summary: "Says in words how memory is used.",
+                summary: "Describes possible memory problems in plain text.",
                 group: "server", since: "4.0.0", cost: "O(1)",
                 arity: 2, flags: [], acl: [], keys: [],
                 run: Server(Memory), place: Node,
@@ -139,16 +142,16 @@ commands! {
                     "request_policy:all_shards",
                     "response_policy:special",
                 ],
-                help: ["DOCTOR", "    What is unusual about the memory used, in words."],
+                help: ["DOCTOR", "    Describes possible memory problems in plain text."],
             }
             "help" "" {
-                summary: "Shows the forms of MEMORY.",
+                summary: "Lists the subcommands of MEMORY.",
                 group: "server", since: "4.0.0", cost: "O(1)",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "malloc-stats" "" {
-                summary: "Returns what the allocator tells of itself.",
+                summary: "Returns the memory allocator's own statistics report.",
                 group: "server", since: "4.0.0",
                 cost: "O(1) and at most O(N), N the allocator's pages",
                 arity: 2, flags: [], acl: [], keys: [],
@@ -158,18 +161,18 @@ commands! {
                     "request_policy:all_shards",
                     "response_policy:special",
                 ],
-                help: ["MALLOC-STATS", "    The allocator's own report."],
+                help: ["MALLOC-STATS", "    Returns the memory allocator's own statistics report."],
             }
             "purge" "" {
-                summary: "Gives unused memory back to the system.",
+                summary: "Releases unused memory to the operating system.",
                 group: "server", since: "4.0.0", cost: "O(1)",
                 arity: 2, flags: [], acl: [], keys: [],
                 run: Server(Memory), place: Node,
                 tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
-                help: ["PURGE", "    Gives free memory back to the system."],
+                help: ["PURGE", "    Releases unused memory to the operating system."],
             }
             "stats" "" {
-                summary: "Returns figures of memory use.",
+                summary: "Returns memory usage statistics.",
                 group: "server", since: "4.0.0", cost: "O(1)",
                 arity: 2, flags: [], acl: [], keys: [],
                 run: Server(Memory), place: Node,
@@ -178,65 +181,67 @@ commands! {
                     "request_policy:all_shards",
                     "response_policy:special",
                 ],
-                help: ["STATS", "    Figures of the memory used."],
+                help: ["STATS", "    Returns memory usage statistics."],
             }
             "usage" "key [SAMPLES count:int]" {
-                summary: "Returns how many bytes a key and its value take.",
+                summary: "Returns the number of bytes that a key and its value occupy.",
                 group: "server", since: "4.0.0", cost: "O(N), N the parts of the value",
                 arity: -3, flags: [READONLY], acl: [], keys: [one(2) [RO]],
                 properties: [IgnoresValues],
                 run: Engine(memory::usage), place: Read,
                 help: [
                     "USAGE <key> [SAMPLES <count>]",
-                    "    Bytes that a key and its value take. The figure is exact, whatever the count.",
+                    "    Returns the exact size of a key and its value in bytes, regardless",
+                    "    of the SAMPLES count.",
                 ],
             }
         },
     }
     "readonly" "" {
-        summary: "Lets a replica of a cluster answer reads.",
+        summary: "Allows a follower to serve this connection's reads itself.",
         group: "cluster", since: "3.0.0", cost: "O(1)",
         arity: 1, flags: [LOADING STALE FAST], acl: [CONNECTION], keys: [],
         run: Server(Asking), place: SessionChange,
     }
     "readwrite" "" {
-        summary: "Takes READONLY back.",
+        summary: "Cancels the effect of READONLY on this connection.",
         group: "cluster", since: "3.0.0", cost: "O(1)",
         arity: 1, flags: [LOADING STALE FAST], acl: [CONNECTION], keys: [],
         run: Server(Asking), place: SessionChange,
     }
     "role" "" {
-        summary: "Returns the role in replication.",
+        summary: "Returns the replication role of this node.",
         group: "server", since: "2.8.12", cost: "O(1)",
         arity: 1, flags: [NOSCRIPT LOADING STALE FAST], acl: [ADMIN DANGEROUS], keys: [],
         run: Server(Role), place: Node,
     }
     "slowlog" "" {
-        summary: "Shows commands that took long.",
+        summary: "Reads or clears the log of slow commands.",
         group: "server", since: "2.2.12", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Container, place: Node,
         subcommands: {
             "get" "[count:int]" {
-                summary: "Returns the last slow commands.",
+                summary: "Returns the most recent slow log entries.",
                 group: "server", since: "2.2.12", cost: "O(N), N the number of entries",
                 arity: -2, flags: [ADMIN LOADING STALE], acl: [], keys: [],
                 run: Server(Slowlog), place: Node,
                 tips: ["request_policy:all_nodes", "nondeterministic_output"],
                 help: [
                     "GET [<count>]",
-                    "    The last slow commands, 10 if no count is given, all for -1. Each has its number,",
-                    "    time, duration in microseconds, words, client address and client name.",
+                    "    Returns the most recent entries: 10 by default, or all for -1.",
+                    "    Each has an ID, timestamp, duration in microseconds, arguments,",
+                    "    client address and client name.",
                 ],
             }
             "help" "" {
-                summary: "Shows the forms of SLOWLOG.",
+                summary: "Lists the subcommands of SLOWLOG.",
                 group: "server", since: "6.2.0", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "len" "" {
-                summary: "Counts the slow commands that are kept.",
+                summary: "Counts the entries in the slow log.",
                 group: "server", since: "2.2.12", cost: "O(1)",
                 arity: 2, flags: [ADMIN LOADING STALE], acl: [], keys: [],
                 run: Server(Slowlog), place: Node,
@@ -245,39 +250,39 @@ commands! {
                     "response_policy:agg_sum",
                     "nondeterministic_output",
                 ],
-                help: ["LEN", "    How many are kept."],
+                help: ["LEN", "    Counts the entries in the slow log."],
             }
             "reset" "" {
-                summary: "Forgets the slow commands.",
+                summary: "Clears the slow log.",
                 group: "server", since: "2.2.12", cost: "O(N), N the number of entries",
                 arity: 2, flags: [ADMIN LOADING STALE], acl: [], keys: [],
                 run: Server(Slowlog), place: Node,
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
-                help: ["RESET", "    Forgets them."],
+                help: ["RESET", "    Clears the slow log."],
             }
             "stages" "[count:int]" {
-                summary: "Returns the last slow writes, with the time of each stage.",
+                summary: "Returns recent slow writes, with the time spent in each stage.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of entries",
                 arity: -2, flags: [ADMIN LOADING STALE], acl: [], keys: [],
                 run: Server(Slowlog), place: Node,
                 tips: ["request_policy:all_nodes", "nondeterministic_output"],
                 help: [
                     "STAGES [<count>]",
-                    "    The last writes that were slow to get their replies, with their microseconds in",
-                    "    queue, run, log, quorum and send. The count is that of GET.",
+                    "    Returns recent slow writes, with the microseconds spent in each stage:",
+                    "    queue, run, log, quorum and send. The count works as in GET.",
                 ],
             }
         },
     }
     "wait" "numreplicas:int timeout:int" {
-        summary: "Waits until replicas have what this connection wrote.",
+        summary: "Blocks until replicas have stored this connection's writes.",
         group: "generic", since: "3.0.0", cost: "O(1)",
         arity: 3, flags: [BLOCKING], acl: [CONNECTION], keys: [],
         run: Server(Wait), place: Primary, timeout: Millis(last_word),
         tips: ["request_policy:all_shards", "response_policy:agg_min"],
     }
     "waitaof" "numlocal:int numreplicas:int timeout:int" {
-        summary: "Waits until what this connection wrote is on stable storage.",
+        summary: "Blocks until this connection's writes are on stable storage.",
         group: "generic", since: "7.2.0", cost: "O(1)",
         arity: 4, flags: [BLOCKING], acl: [CONNECTION], keys: [],
         run: Server(Waitaof), place: Primary, timeout: Millis(last_word),

@@ -14,7 +14,7 @@ commands! {
                 FAIL):overflow-block] (SET (encoding offset:int value:int):set-block | INCRBY \
                 (encoding offset:int \
                 increment:int):incrby-block):write-operation):write]:operation..." {
-        summary: "Reads and changes integers of any width in a string.",
+        summary: "Reads and modifies integer bit fields in a string.",
         group: "bitmap", since: "3.2.0", cost: "O(1) for each operation",
         arity: -2, flags: [WRITE DENYOOM], acl: [BITMAP],
         keys: [
@@ -26,13 +26,13 @@ commands! {
         run: Engine(bitfield::bitfield), place: Primary,
     }
     "bitfield_ro" "key [(GET (encoding offset:int):get-block)...]" {
-        summary: "Reads integers of any width in a string.",
+        summary: "Reads integer bit fields from a string.",
         group: "bitmap", since: "6.0.0", cost: "O(1) for each operation",
         arity: -2, flags: [READONLY FAST], acl: [BITMAP], keys: [one(1) [RO ACCESS]],
         run: Engine(bitfield::bitfield_ro), place: Read,
     }
     "bitop" "(AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE):operation destkey:key key@1..." {
-        summary: "Combines strings bit by bit and stores the result.",
+        summary: "Combines strings with a bitwise operation and stores the result.",
         group: "bitmap", since: "2.6.0", cost: "O(N*K), N the longest of K strings",
         arity: -4, flags: [WRITE DENYOOM], acl: [BITMAP],
         keys: [one(2) [OW UPDATE], rest(3) [RO ACCESS]],
@@ -46,7 +46,7 @@ commands! {
         run: Engine(bitmap::bitpos), place: Read,
     }
     "getbit" "key offset:int" {
-        summary: "Returns one bit.",
+        summary: "Returns the bit at an offset in a string.",
         group: "bitmap", since: "2.2.0", cost: "O(1)",
         arity: 3, flags: [READONLY FAST], acl: [BITMAP], keys: [one(1) [RO ACCESS]],
         run: Engine(bitmap::getbit), place: Read,

@@ -6,47 +6,50 @@ use crate::command::{cluster_scan, slots};
 
 commands! {
     "cluster" "" {
-        summary: "Describes the cluster to its clients.",
+        summary: "Reports the topology and state of the cluster.",
         group: "cluster", since: "3.0.0", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Server(Cluster), place: Session,
         subcommands: {
             "count-failure-reports" "node-id" {
-                summary: "Returns 0: nodes send no failure reports.",
+                summary: "Returns 0, because nodes send no failure reports.",
                 group: "cluster", since: "3.0.0", cost: "O(N), N the number of nodes",
                 arity: 3, flags: [ADMIN STALE], acl: [], keys: [],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
                 help: [
                     "COUNT-FAILURE-REPORTS <id>",
-                    "    Returns 0: nodes send no failure reports.",
+                    "    Returns 0, because nodes send no failure reports.",
                 ],
             }
             "countkeysinslot" "slot:int" {
-                summary: "Counts the keys of a slot.",
+                summary: "Counts the keys in a hash slot.",
                 group: "cluster", since: "3.0.0", cost: "O(N), N the number of keys",
                 arity: 3, flags: [READONLY STALE ALL_SHARDS], acl: [], keys: [],
                 run: Engine(slots::count_keys), place: Read,
-                help: ["COUNTKEYSINSLOT <slot>", "    Counts the keys of a slot."],
+                help: ["COUNTKEYSINSLOT <slot>", "    Counts the keys in a hash slot."],
             }
             "failover" "[FORCE | TAKEOVER]:options" {
-                summary: "Asks the leader to hand over to this node.",
+                summary: "Asks the leader to transfer leadership to this node.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: -2, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
                 help: [
                     "FAILOVER [FORCE|TAKEOVER]",
-                    "    Asks the leader to hand over to this node.",
+                    "    Asks the leader to transfer leadership to this node.",
                 ],
             }
             "getkeysinslot" "slot:int count:int" {
-                summary: "Returns keys of a slot.",
+                summary: "Lists keys that belong to a hash slot.",
                 group: "cluster", since: "3.0.0", cost: "O(N), N the number of keys",
                 arity: 4, flags: [READONLY STALE ALL_SHARDS], acl: [], keys: [],
                 run: Engine(slots::get_keys), place: Read, tips: ["nondeterministic_output"],
-                help: ["GETKEYSINSLOT <slot> <count>", "    Returns keys of a slot."],
+                help: [
+                    "GETKEYSINSLOT <slot> <count>",
+                    "    Lists keys that belong to a hash slot.",
+                ],
             }
             "help" "" {
-                summary: "Shows the forms of CLUSTER.",
+                summary: "Lists the subcommands of CLUSTER.",
                 group: "cluster", since: "5.0.0", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
@@ -66,47 +69,50 @@ commands! {
                 help: ["KEYSLOT <key>", "    Returns the slot of a key."],
             }
             "links" "" {
-                summary: "Lists the links with other nodes.",
+                summary: "Lists the connections between this node and its peers.",
                 group: "cluster", since: "7.0.0", cost: "O(N), N the number of nodes",
                 arity: 2, flags: [STALE], acl: [], keys: [],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
-                help: ["LINKS", "    Lists the links with other nodes."],
+                help: ["LINKS", "    Lists the connections between this node and its peers."],
             }
             "myid" "" {
-                summary: "Returns the id of this node.",
+                summary: "Returns the ID of this node.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: 2, flags: [STALE], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["MYID", "    Returns the id of this node."],
+                help: ["MYID", "    Returns the ID of this node."],
             }
             "myshardid" "" {
-                summary: "Returns the id that leader and followers share.",
+                summary: "Returns the shard ID that a leader and its followers share.",
                 group: "cluster", since: "7.2.0", cost: "O(N), N the number of nodes",
                 arity: 2, flags: [STALE], acl: [], keys: [],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
-                help: ["MYSHARDID", "    Returns the id that leader and followers share."],
+                help: [
+                    "MYSHARDID",
+                    "    Returns the shard ID that a leader and its followers share.",
+                ],
             }
             "nodes" "" {
-                summary: "Describes each node in a line.",
+                summary: "Lists the nodes of the cluster, one per line.",
                 group: "cluster", since: "3.0.0", cost: "O(N), N the number of nodes",
                 arity: 2, flags: [STALE], acl: [], keys: [],
                 properties: [MapsSlots],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
-                help: ["NODES", "    Describes each node in a line."],
+                help: ["NODES", "    Lists the nodes of the cluster, one per line."],
             }
             "replicas" "node-id" {
-                summary: "Describes each follower in a line.",
+                summary: "Lists the followers of a node, one per line.",
                 group: "cluster", since: "5.0.0", cost: "O(N), N the number of nodes",
                 arity: 3, flags: [ADMIN STALE], acl: [], keys: [],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
-                help: ["REPLICAS <id>", "    Describes each follower in a line."],
+                help: ["REPLICAS <id>", "    Lists the followers of a node, one per line."],
             }
             "saveconfig" "" {
-                summary: "Confirms that the members are on disk.",
+                summary: "Confirms that the cluster membership is stored on disk.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: 2, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["SAVECONFIG", "    Confirms that the members are on disk."],
+                help: ["SAVECONFIG", "    Confirms that the cluster membership is stored on disk."],
             }
             "shards" "" {
                 summary: "Returns the nodes with their slots and health.",
@@ -117,120 +123,123 @@ commands! {
                 help: ["SHARDS", "    Returns the nodes with their slots and health."],
             }
             "slaves" "node-id" {
-                summary: "As REPLICAS, under its earlier name.",
+                summary: "Lists the followers of a node; this is the old name of REPLICAS.",
                 group: "cluster", since: "3.0.0", cost: "O(N), N the number of nodes",
                 arity: 3, flags: [ADMIN STALE], acl: [], keys: [],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
-                help: ["SLAVES <id>", "    As REPLICAS, under its earlier name."],
+                help: [
+                    "SLAVES <id>",
+                    "    Lists the followers of a node; this is the old name of REPLICAS.",
+                ],
             }
             "slot-stats" "(SLOTSRANGE (start-slot:int end-slot:int):slotsrange | ORDERBY (metric \
                     [LIMIT limit:int] [ASC | DESC]:order):orderby):filter" {
-                summary: "Counts the keys of many slots.",
+                summary: "Returns the number of keys in each selected hash slot.",
                 group: "cluster", since: "8.2.0", cost: "O(N), N the number of keys",
                 arity: -4, flags: [READONLY STALE ALL_SHARDS], acl: [], keys: [],
                 run: Engine(slots::slot_stats), place: Read, tips: ["nondeterministic_output"],
                 help: [
                     "SLOT-STATS (SLOTSRANGE <first> <last>|ORDERBY KEY-COUNT [<option> ...])",
-                    "    Counts the keys of many slots.",
+                    "    Returns the number of keys in each selected hash slot.",
                 ],
             }
             "slots" "" {
-                summary: "Returns the slots with their nodes.",
+                summary: "Lists the slot ranges and the nodes that serve them.",
                 group: "cluster", since: "3.0.0", cost: "O(N), N the number of nodes",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 properties: [MapsSlots],
                 run: Server(Cluster), place: Session, tips: ["nondeterministic_output"],
-                help: ["SLOTS", "    Returns the slots with their nodes."],
+                help: ["SLOTS", "    Lists the slot ranges and the nodes that serve them."],
             }
             "addslots" "slot:int..." {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: -3, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["ADDSLOTS", "    Is refused: use quoring-ctl."],
+                help: ["ADDSLOTS", "    Returns an error; use quoring-ctl instead."],
             }
             "addslotsrange" "(start-slot:int end-slot:int):range..." {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "7.0.0", cost: "O(1)",
                 arity: -4, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["ADDSLOTSRANGE", "    Is refused: use quoring-ctl."],
+                help: ["ADDSLOTSRANGE", "    Returns an error; use quoring-ctl instead."],
             }
             "bumpepoch" "" {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: 2, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["BUMPEPOCH", "    Is refused: use quoring-ctl."],
+                help: ["BUMPEPOCH", "    Returns an error; use quoring-ctl instead."],
             }
             "delslots" "slot:int..." {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: -3, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["DELSLOTS", "    Is refused: use quoring-ctl."],
+                help: ["DELSLOTS", "    Returns an error; use quoring-ctl instead."],
             }
             "delslotsrange" "(start-slot:int end-slot:int):range..." {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "7.0.0", cost: "O(1)",
                 arity: -4, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["DELSLOTSRANGE", "    Is refused: use quoring-ctl."],
+                help: ["DELSLOTSRANGE", "    Returns an error; use quoring-ctl instead."],
             }
             "flushslots" "" {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: 2, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["FLUSHSLOTS", "    Is refused: use quoring-ctl."],
+                help: ["FLUSHSLOTS", "    Returns an error; use quoring-ctl instead."],
             }
             "forget" "node-id" {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: 3, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["FORGET", "    Is refused: use quoring-ctl."],
+                help: ["FORGET", "    Returns an error; use quoring-ctl instead."],
             }
             "meet" "ip port:int [cluster-bus-port:int]" {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: -4, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["MEET", "    Is refused: use quoring-ctl."],
+                help: ["MEET", "    Returns an error; use quoring-ctl instead."],
             }
             "replicate" "node-id" {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: 3, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["REPLICATE", "    Is refused: use quoring-ctl."],
+                help: ["REPLICATE", "    Returns an error; use quoring-ctl instead."],
             }
             "reset" "[HARD | SOFT]:reset-type" {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: -2, flags: [ADMIN NOSCRIPT STALE], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["RESET", "    Is refused: use quoring-ctl."],
+                help: ["RESET", "    Returns an error; use quoring-ctl instead."],
             }
             "set-config-epoch" "config-epoch:int" {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: 3, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["SET-CONFIG-EPOCH", "    Is refused: use quoring-ctl."],
+                help: ["SET-CONFIG-EPOCH", "    Returns an error; use quoring-ctl instead."],
             }
             "setslot" "slot:int state [node-id]" {
-                summary: "Is refused: use quoring-ctl.",
+                summary: "Returns an error; use quoring-ctl instead.",
                 group: "cluster", since: "3.0.0", cost: "O(1)",
                 arity: -4, flags: [ADMIN STALE NO_ASYNC_LOADING], acl: [], keys: [],
                 run: Server(Cluster), place: Session,
-                help: ["SETSLOT", "    Is refused: use quoring-ctl."],
+                help: ["SETSLOT", "    Returns an error; use quoring-ctl instead."],
             }
         },
     }
     "clusterscan" "cursor [MATCH match-pattern:pattern] [COUNT count:int] [TYPE type] [SLOT \
                    slot:int]" {
-        summary: "Walks over the keys of all slots; clients route it by its cursor.",
+        summary: "Iterates over the keys of all slots, with a cursor that clients use for routing.",
         group: "cluster", since: "9.1.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -2, flags: [READONLY], acl: [KEYSPACE], keys: [one(1) [NOT_KEY]],
         properties: [RoutedByCursor NodeCursor],

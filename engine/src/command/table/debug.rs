@@ -6,7 +6,7 @@ use crate::command::debug;
 
 commands! {
     "debug" "" {
-        summary: "Inspects internals, for developers.",
+        summary: "Provides diagnostic and testing subcommands for developers.",
         group: "server", since: "1.0.0", cost: "",
         arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
         run: Container, place: Node,
@@ -17,7 +17,10 @@ commands! {
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED ALL_SHARDS], acl: [],
                 keys: [],
                 run: Engine(debug::digest), place: Node,
-                help: ["DIGEST", "    A digest of all data, equal for equal data."],
+                help: [
+                    "DIGEST",
+                    "    Returns a digest of all data. Identical data has the same digest.",
+                ],
             }
             "digest-value" "" {
                 summary: "Returns digests of values.",
@@ -25,37 +28,40 @@ commands! {
                 arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [],
                 keys: [rest(2) [RO]],
                 run: Engine(debug::digest_value), place: Node,
-                help: ["DIGEST-VALUE <key> [<key> ...]", "    Digests of these keys' values."],
+                help: [
+                    "DIGEST-VALUE <key> [<key> ...]",
+                    "    Returns a digest of the value of each given key.",
+                ],
             }
             "error" "" {
-                summary: "Answers with an error.",
+                summary: "Returns the given text as an error reply.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
                 run: Server(Debug), place: Node,
-                help: ["ERROR <text>", "    Answers with this error."],
+                help: ["ERROR <text>", "    Returns the given text as an error reply."],
             }
             "help" "" {
-                summary: "Shows the forms of DEBUG.",
+                summary: "Lists the subcommands of DEBUG.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "listpack" "" {
-                summary: "Describes the packed form of a value.",
+                summary: "Describes a value that has the listpack encoding.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [],
                 keys: [one(2) [RO]],
                 run: Engine(debug::listpack), place: Node,
-                help: ["LISTPACK <key>", "    What the packed form of a value holds."],
+                help: ["LISTPACK <key>", "    Describes a value that has the listpack encoding."],
             }
             "loadaof" "" {
-                summary: "As RELOAD.",
+                summary: "Serializes and reloads all data, as RELOAD does.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED ALL_SHARDS], acl: [],
                 keys: [],
                 properties: [ReloadsData],
                 run: Engine(debug::reload), place: Node,
-                help: ["LOADAOF", "    The same as RELOAD."],
+                help: ["LOADAOF", "    Serializes and reloads all data, as RELOAD does."],
             }
             "log" "" {
                 summary: "Writes a line to the log.",
@@ -70,42 +76,43 @@ commands! {
                 arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [],
                 keys: [one(2) [RO]],
                 run: Engine(debug::object), place: Node,
-                help: ["OBJECT <key> [FAST]", "    How a key lies in memory."],
+                help: ["OBJECT <key> [FAST]", "    Describes how a key is stored in memory."],
             }
             "populate" "" {
-                summary: "Makes keys.",
+                summary: "Creates numbered keys for testing.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: -3, flags: [WRITE DENYOOM ADMIN NOSCRIPT LOADING STALE PROTECTED ALL_SHARDS],
                 acl: [], keys: [],
                 run: Engine(debug::populate), place: Primary,
                 help: [
                     "POPULATE <count> [<prefix>] [<size>]",
-                    "    Makes so many keys, named prefix:number.",
+                    "    Creates <count> keys, named prefix:number.",
                 ],
             }
             "protocol" "" {
-                summary: "Answers with a value of a type.",
+                summary: "Returns a sample reply of the given RESP type.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
                 run: Server(Debug), place: Node,
                 help: [
                     "PROTOCOL <type>",
-                    "    Answers with a value of a type: string, integer, double, bignum, null, array,",
-                    "    set, map, attrib, push, verbatim, true, false.",
+                    "    Returns a sample reply of the given type: string, integer, double,",
+                    "    bignum, null, array, set, map, attrib, push, verbatim, true, false.",
                 ],
             }
             "quicklist-packed-threshold" "" {
-                summary: "Sets from which size on an element has a node of its own.",
+                summary: "Sets the size at which a list element is stored in its own node.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
                 run: Server(Debug), place: Node,
                 help: [
                     "QUICKLIST-PACKED-THRESHOLD <size>",
-                    "    From which size on an item of a list has a node of its own; 0 for the default.",
+                    "    Sets the size at which a list element is stored in its own node.",
+                    "    A size of 0 restores the default.",
                 ],
             }
             "reload" "" {
-                summary: "Rebuilds all data from their images.",
+                summary: "Serializes every value and loads it back.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED ALL_SHARDS], acl: [],
                 keys: [],
@@ -113,46 +120,58 @@ commands! {
                 run: Engine(debug::reload), place: Node,
                 help: [
                     "RELOAD [NOSAVE] [NOFLUSH] [MERGE]",
-                    "    Writes every value as its image and reads it back. The options change nothing.",
+                    "    Serializes every value and loads it back. The options have no effect.",
                 ],
             }
             "set-active-expire" "" {
-                summary: "Turns the deletion of expired keys off or on.",
+                summary: "Enables or disables the background deletion of expired keys.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
                 run: Server(Debug), place: Node,
                 help: [
                     "SET-ACTIVE-EXPIRE (0|1)",
-                    "    Whether keys whose time is over are deleted without being asked for.",
+                    "    Enables or disables the background deletion of expired keys.",
                 ],
             }
             "set-disable-deny-scripts" "" {
-                summary: "Lets scripts call DEBUG, or not.",
+                summary: "Controls whether scripts may call DEBUG.",
                 group: "server", since: "7.0.0", cost: "",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
                 run: Server(Debug), place: Node,
-                help: ["SET-DISABLE-DENY-SCRIPTS (0|1)", "    Whether scripts may call DEBUG."],
+                help: [
+                    "SET-DISABLE-DENY-SCRIPTS (0|1)",
+                    "    Controls whether scripts may call DEBUG.",
+                ],
             }
             "sleep" "" {
-                summary: "Lets this core do nothing.",
+                summary: "Blocks this core for the given number of seconds.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
                 run: Server(Debug), place: Node,
-                help: ["SLEEP <seconds>", "    Holds up this core and its clients."],
+                help: [
+                    "SLEEP <seconds>",
+                    "    Blocks this core and its clients for the given number of seconds.",
+                ],
             }
             "spin" "" {
-                summary: "Keeps this core busy with one long turn.",
+                summary: "Runs a busy loop on this core for the given number of seconds.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
                 run: Server(Debug), place: Node,
-                help: ["SPIN <seconds>", "    Like SLEEP, but the core uses its processor."],
+                help: [
+                    "SPIN <seconds>",
+                    "    Blocks this core as SLEEP does, but in a busy loop that uses CPU time.",
+                ],
             }
             "stringmatch-len" "" {
-                summary: "Matches a pattern.",
+                summary: "Tests whether a string matches a glob-style pattern.",
                 group: "server", since: "1.0.0", cost: "",
                 arity: 4, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
                 run: Server(Debug), place: Node,
-                help: ["STRINGMATCH-LEN <pattern> <text>", "    Whether a text matches a pattern."],
+                help: [
+                    "STRINGMATCH-LEN <pattern> <text>",
+                    "    Tests whether a string matches a glob-style pattern.",
+                ],
             }
         },
     }

@@ -32,7 +32,7 @@ commands! {
         run: Engine(dump::dump), place: Read, tips: ["nondeterministic_output"],
     }
     "exists" "key..." {
-        summary: "Counts which of the keys exist.",
+        summary: "Counts how many of the given keys exist.",
         group: "generic", since: "1.0.0", cost: "O(N), N the number of keys",
         arity: -2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [rest(1) [RO]],
         properties: [IgnoresValues SplitsIntoSum],
@@ -47,14 +47,14 @@ commands! {
         run: Engine(expiry::expire), place: Primary, frees: Nothing,
     }
     "expireat" "key unix-time-seconds:unix-time [NX | XX | GT | LT]:condition" {
-        summary: "Sets the expiry of a key to a second since 1970.",
+        summary: "Sets the expiry of a key to a Unix time in seconds.",
         group: "generic", since: "1.2.0", cost: "O(1)",
         arity: -3, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
         properties: [IgnoresValues],
         run: Engine(expiry::expireat), place: Primary, frees: Nothing,
     }
     "expiretime" "key" {
-        summary: "Returns the expiry of a key as a second since 1970.",
+        summary: "Returns the expiry of a key as a Unix time in seconds.",
         group: "generic", since: "7.0.0", cost: "O(1)",
         arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
         properties: [IgnoresValues],
@@ -76,7 +76,7 @@ commands! {
         run: Engine(generic::move_), place: Primary, frees: Nothing,
     }
     "object" "" {
-        summary: "Looks at how a value is kept.",
+        summary: "Inspects the encoding and access statistics of a key.",
         group: "generic", since: "2.2.3", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Container, place: Node,
@@ -94,7 +94,7 @@ commands! {
                 ],
             }
             "freq" "key" {
-                summary: "Returns how often a key is used.",
+                summary: "Returns the access frequency counter of a key.",
                 group: "generic", since: "4.0.0", cost: "O(1)",
                 arity: 3, flags: [READONLY], acl: [KEYSPACE], keys: [one(2) [RO]],
                 properties: [IgnoresValues],
@@ -139,7 +139,7 @@ commands! {
         },
     }
     "persist" "key" {
-        summary: "Takes the expiry of a key away.",
+        summary: "Removes the expiry of a key.",
         group: "generic", since: "2.2.0", cost: "O(1)",
         arity: 2, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
         properties: [IgnoresValues],
@@ -153,28 +153,28 @@ commands! {
         run: Engine(expiry::pexpire), place: Primary, frees: Nothing,
     }
     "pexpireat" "key unix-time-milliseconds:unix-time [NX | XX | GT | LT]:condition" {
-        summary: "Sets the expiry of a key to a millisecond since 1970.",
+        summary: "Sets the expiry of a key to a Unix time in milliseconds.",
         group: "generic", since: "2.6.0", cost: "O(1)",
         arity: -3, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
         properties: [IgnoresValues],
         run: Engine(expiry::pexpireat), place: Primary, frees: Nothing,
     }
     "pexpiretime" "key" {
-        summary: "Returns the expiry of a key as a millisecond since 1970.",
+        summary: "Returns the expiry of a key as a Unix time in milliseconds.",
         group: "generic", since: "7.0.0", cost: "O(1)",
         arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
         properties: [IgnoresValues],
         run: Engine(expiry::pexpiretime), place: Read,
     }
     "pttl" "key" {
-        summary: "Returns the milliseconds a key has left.",
+        summary: "Returns the remaining time to live of a key in milliseconds.",
         group: "generic", since: "2.6.0", cost: "O(1)",
         arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
         properties: [IgnoresValues],
         run: Engine(expiry::pttl), place: Read, tips: ["nondeterministic_output"],
     }
     "randomkey" "" {
-        summary: "Returns some key.",
+        summary: "Returns the name of a randomly chosen key.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [READONLY ALL_SHARDS], acl: [KEYSPACE], keys: [],
         properties: [Approximate],
@@ -182,7 +182,7 @@ commands! {
         tips: ["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
     }
     "rename" "key newkey:key@1" {
-        summary: "Gives a key another name.",
+        summary: "Renames a key, replacing any key that has the new name.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE LINKED_KEYS], acl: [KEYSPACE],
         keys: [one(1) [RW ACCESS DELETE], one(2) [OW UPDATE]],
@@ -190,7 +190,7 @@ commands! {
         run: Engine(generic::rename), place: Primary, frees: Nothing,
     }
     "renamenx" "key newkey:key@1" {
-        summary: "Gives a key another name if that is free.",
+        summary: "Renames a key unless the new name is already in use.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE FAST LINKED_KEYS], acl: [KEYSPACE],
         keys: [one(1) [RW ACCESS DELETE], one(2) [OW INSERT]],
@@ -199,7 +199,7 @@ commands! {
     }
     "restore" "key ttl:int serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:int] [FREQ \
                frequency:int]" {
-        summary: "Creates a key from a payload of DUMP.",
+        summary: "Creates a key from a payload that DUMP returned.",
         group: "generic", since: "2.6.0", cost: "O(N), N the size of the value",
         arity: -4, flags: [WRITE DENYOOM BRIEF], acl: [KEYSPACE DANGEROUS],
         keys: [one(1) [OW UPDATE]],
@@ -207,7 +207,7 @@ commands! {
         run: Engine(dump::restore), place: Primary,
     }
     "scan" "cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]" {
-        summary: "Walks over the keys in slices.",
+        summary: "Iterates over the keys of the database with a cursor.",
         group: "generic", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -2, flags: [READONLY SHARD_CURSOR], acl: [KEYSPACE], keys: [],
         properties: [NodeCursor MatchesKeys],
@@ -217,7 +217,7 @@ commands! {
     "sort" "key [BY by-pattern:pattern\"pattern\"@1] [LIMIT (offset:int count:int):limit] [(GET \
             get-pattern:pattern\"pattern\"@1)...] [ASC | DESC]:order [ALPHA=sorting] [STORE \
             destination:key@2]" {
-        summary: "Sorts a list, set or sorted set, and may store the result.",
+        summary: "Sorts a list, set or sorted set, and optionally stores the result.",
         group: "generic", since: "1.0.0", cost: "",
         arity: -2, flags: [WRITE DENYOOM PATTERN_KEYS], acl: [SET SORTEDSET LIST DANGEROUS],
         keys: [
@@ -236,7 +236,7 @@ commands! {
         run: Engine(sort::sort_ro), place: Read,
     }
     "touch" "key..." {
-        summary: "Counts which keys exist and notes their use.",
+        summary: "Marks keys as accessed and returns how many of them exist.",
         group: "generic", since: "3.2.1", cost: "O(N), N the number of keys",
         arity: -2, flags: [READONLY FAST TOUCHES], acl: [KEYSPACE], keys: [rest(1) [RO]],
         properties: [IgnoresValues SplitsIntoSum],
@@ -244,7 +244,7 @@ commands! {
         tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
     }
     "ttl" "key" {
-        summary: "Returns the seconds a key has left.",
+        summary: "Returns the remaining time to live of a key in seconds.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
         properties: [IgnoresValues],
@@ -266,7 +266,7 @@ commands! {
         tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
     }
     "dbsize" "" {
-        summary: "Counts the keys of the database.",
+        summary: "Counts the keys in the selected database.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [READONLY FAST ALL_SHARDS], acl: [KEYSPACE], keys: [],
         properties: [Approximate],
@@ -274,21 +274,21 @@ commands! {
         tips: ["request_policy:all_shards", "response_policy:agg_sum"],
     }
     "flushall" "[ASYNC | SYNC]:flush-type" {
-        summary: "Deletes the keys of all databases.",
+        summary: "Deletes all keys in all databases.",
         group: "server", since: "1.0.0", cost: "O(N), N the number of keys of all databases",
         arity: -1, flags: [WRITE ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
         run: Engine(generic::flushall), place: Primary, frees: Everything,
         tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
     }
     "flushdb" "[ASYNC | SYNC]:flush-type" {
-        summary: "Deletes the keys of the database.",
+        summary: "Deletes all keys in the selected database.",
         group: "server", since: "1.0.0", cost: "O(N), N the number of keys of the database",
         arity: -1, flags: [WRITE ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
         run: Engine(generic::flushdb), place: Primary, frees: Everything,
         tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
     }
     "swapdb" "index1:int index2:int" {
-        summary: "Exchanges two databases.",
+        summary: "Swaps the contents of two databases.",
         group: "server", since: "4.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE FAST ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
         run: Engine(generic::swapdb), place: Primary, frees: Nothing,

@@ -6,7 +6,7 @@ use crate::command::geo::{self, search};
 commands! {
     "geoadd" "key [NX | XX]:condition [CH=change] (longitude:double latitude:double \
               member):data..." {
-        summary: "Adds members at their coordinates.",
+        summary: "Adds members with their coordinates to a geospatial index.",
         group: "geo", since: "3.2.0", cost: "O(log(N)), N the members, for each one named",
         arity: -5, flags: [WRITE DENYOOM BRIEF], acl: [GEO], keys: [one(1) [RW UPDATE]],
         run: Engine(geo::geoadd), place: Primary,
@@ -33,7 +33,7 @@ commands! {
                  [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count:int [ANY]]:count-block [ASC | \
                  DESC]:order [STORE storekey:key\"key\"@1 | STOREDIST \
                  storedistkey:key\"key\"@2]:store" {
-        summary: "Returns or stores the members around a point.",
+        summary: "Returns or stores the members within a radius of a point.",
         group: "geo", since: "3.2.0",
         cost: "O(log(N)+M), N the members, M those in or near the area",
         arity: -6, flags: [WRITE DENYOOM], acl: [GEO],
@@ -47,7 +47,7 @@ commands! {
     "georadius_ro" "key longitude:double latitude:double radius:double (M | KM | FT | MI):unit \
                     [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count:int [ANY]]:count-block [ASC | \
                     DESC]:order" {
-        summary: "Returns the members around a point.",
+        summary: "Returns the members within a radius of a point.",
         group: "geo", since: "3.2.10",
         cost: "O(log(N)+M), N the members, M those in or near the area",
         arity: -6, flags: [READONLY], acl: [GEO], keys: [one(1) [RO ACCESS]],
@@ -57,7 +57,7 @@ commands! {
                          [WITHHASH] [COUNT count:int [ANY]]:count-block [ASC | DESC]:order \
                          [STORE storekey:key\"key\"@1 | STOREDIST \
                          storedistkey:key\"key\"@2]:store" {
-        summary: "Returns or stores the members around a member.",
+        summary: "Returns or stores the members within a radius of another member.",
         group: "geo", since: "3.2.0",
         cost: "O(log(N)+M), N the members, M those in or near the area",
         arity: -5, flags: [WRITE DENYOOM], acl: [GEO],
@@ -71,7 +71,7 @@ commands! {
     "georadiusbymember_ro" "key member radius:double (M | KM | FT | MI):unit [WITHCOORD] \
                             [WITHDIST] [WITHHASH] [COUNT count:int [ANY]]:count-block [ASC | \
                             DESC]:order" {
-        summary: "Returns the members around a member.",
+        summary: "Returns the members within a radius of another member.",
         group: "geo", since: "3.2.10",
         cost: "O(log(N)+M), N the members, M those in or near the area",
         arity: -5, flags: [READONLY], acl: [GEO], keys: [one(1) [RO ACCESS]],

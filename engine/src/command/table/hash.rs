@@ -11,7 +11,7 @@ commands! {
         run: Engine(hash::hset), place: Primary,
     }
     "hsetnx" "key field value" {
-        summary: "Sets a field of a hash if it is absent.",
+        summary: "Sets a field of a hash unless the field already exists.",
         group: "hash", since: "2.0.0", cost: "O(1)",
         arity: 4, flags: [WRITE DENYOOM FAST BRIEF], acl: [HASH], keys: [one(1) [RW INSERT]],
         run: Engine(hash::hsetnx), place: Primary,
@@ -47,7 +47,7 @@ commands! {
         run: Engine(hash::hdel), place: Primary, frees: Something,
     }
     "hexists" "key field" {
-        summary: "Tells whether a hash has a field.",
+        summary: "Checks whether a hash contains a field.",
         group: "hash", since: "2.0.0", cost: "O(1)",
         arity: 3, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO]],
         run: Engine(hash::hexists), place: Read,
@@ -77,26 +77,26 @@ commands! {
         run: Engine(hash::hvals), place: Read, tips: ["nondeterministic_output_order"],
     }
     "hincrby" "key field increment:int" {
-        summary: "Raises an integer field by a number.",
+        summary: "Increments a hash field by an integer.",
         group: "hash", since: "2.0.0", cost: "O(1)",
         arity: 4, flags: [WRITE DENYOOM FAST BRIEF], acl: [HASH], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(hash::hincrby), place: Primary,
     }
     "hincrbyfloat" "key field increment:double" {
-        summary: "Raises a field by a floating point number.",
+        summary: "Increments a hash field by a floating-point number.",
         group: "hash", since: "2.6.0", cost: "O(1)",
         arity: 4, flags: [WRITE DENYOOM FAST], acl: [HASH], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(hash::hincrbyfloat), place: Primary,
     }
     "hrandfield" "key [count:int [WITHVALUES]]:options" {
-        summary: "Returns fields of a hash by chance.",
+        summary: "Returns randomly chosen fields of a hash.",
         group: "hash", since: "6.2.0", cost: "O(N), N the number of elements returned",
         arity: -2, flags: [READONLY], acl: [HASH], keys: [one(1) [RO ACCESS]],
         properties: [UnboundedWork],
         run: Engine(hash::hrandfield), place: Read, tips: ["nondeterministic_output"],
     }
     "hscan" "key cursor:int [MATCH pattern] [COUNT count:int] [NOVALUES]" {
-        summary: "Walks over the fields of a hash in slices.",
+        summary: "Iterates over the fields of a hash with a cursor.",
         group: "hash", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -3, flags: [READONLY], acl: [HASH], keys: [one(1) [RO ACCESS]],
         properties: [NodeCursor],

@@ -6,7 +6,7 @@ use crate::command::hash_expiry;
 commands! {
     "hexpire" "key seconds:int [NX | XX | GT | LT]:condition FIELDS (numfields:int \
                field...):fields" {
-        summary: "Lets fields of a hash expire in so many seconds.",
+        summary: "Sets the expiry of hash fields in seconds from now.",
         group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
         arity: -6, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
         run: Engine(hash_expiry::hexpire), place: Primary,
@@ -14,7 +14,7 @@ commands! {
     }
     "hpexpire" "key milliseconds:int [NX | XX | GT | LT]:condition FIELDS (numfields:int \
                 field...):fields" {
-        summary: "Lets fields of a hash expire in so many milliseconds.",
+        summary: "Sets the expiry of hash fields in milliseconds from now.",
         group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
         arity: -6, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
         run: Engine(hash_expiry::hpexpire), place: Primary,
@@ -22,7 +22,7 @@ commands! {
     }
     "hexpireat" "key unix-time-seconds:unix-time [NX | XX | GT | LT]:condition FIELDS (numfields:int \
                  field...):fields" {
-        summary: "Lets fields of a hash expire at a Unix time in seconds.",
+        summary: "Sets the expiry of hash fields to a Unix time in seconds.",
         group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
         arity: -6, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
         run: Engine(hash_expiry::hexpireat), place: Primary,
@@ -30,7 +30,7 @@ commands! {
     }
     "hpexpireat" "key unix-time-milliseconds:unix-time [NX | XX | GT | LT]:condition FIELDS \
                   (numfields:int field...):fields" {
-        summary: "Lets fields of a hash expire at a Unix time in milliseconds.",
+        summary: "Sets the expiry of hash fields to a Unix time in milliseconds.",
         group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
         arity: -6, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
         run: Engine(hash_expiry::hpexpireat), place: Primary,
@@ -63,7 +63,7 @@ commands! {
         run: Engine(hash_expiry::hpexpiretime), place: Read,
     }
     "hpersist" "key FIELDS (numfields:int field...):fields" {
-        summary: "Removes the deadlines of fields of a hash.",
+        summary: "Removes the expiry of hash fields.",
         group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
         arity: -5, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
         run: Engine(hash_expiry::hpersist), place: Primary,
@@ -80,7 +80,7 @@ commands! {
     "hgetex" "key [EX seconds:int | PX milliseconds:int | EXAT unix-time-seconds:unix-time | PXAT \
               unix-time-milliseconds:unix-time | PERSIST]:expiration FIELDS (numfields:int \
               field...):fields" {
-        summary: "Returns fields of a hash and changes their deadlines.",
+        summary: "Returns the values of hash fields and optionally changes their expiry.",
         group: "hash", since: "8.0.0", cost: "O(N), N the number of fields named",
         arity: -5, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW ACCESS UPDATE]],
         properties: [ProportionalWork],
@@ -90,7 +90,7 @@ commands! {
     "hsetex" "key [NX | XX]:key-condition [FNX | FXX]:condition [EX seconds:int | PX \
               milliseconds:int | EXAT unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time \
               | KEEPTTL]:expiration FIELDS (numfields:int (field value):data...):fields" {
-        summary: "Sets fields of a hash and their deadlines.",
+        summary: "Sets the values of hash fields and optionally their expiry.",
         group: "hash", since: "8.0.0", cost: "O(N), N the number of fields named",
         arity: -6, flags: [WRITE DENYOOM FAST BRIEF], acl: [HASH], keys: [one(1) [RW UPDATE]],
         run: Engine(hash_expiry::hsetex), place: Primary,

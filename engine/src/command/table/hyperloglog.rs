@@ -18,7 +18,7 @@ commands! {
         run: Engine(hyperloglog::pfcount), place: Read,
     }
     "pfdebug" "subcommand key" {
-        summary: "Shows or converts the form of a HyperLogLog.",
+        summary: "Inspects or converts the internal encoding of a HyperLogLog.",
         group: "hyperloglog", since: "2.8.9", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM ADMIN], acl: [HYPERLOGLOG], keys: [one(2) [RW ACCESS]],
         run: Engine(hyperloglog::pfdebug), place: Primary,
@@ -31,7 +31,7 @@ commands! {
         run: Engine(hyperloglog::pfmerge), place: Primary,
     }
     "pfselftest" "" {
-        summary: "Checks the arithmetic of HyperLogLog.",
+        summary: "Runs a self-test of the HyperLogLog implementation.",
         group: "hyperloglog", since: "2.8.9", cost: "O(1)",
         arity: 1, flags: [ADMIN], acl: [HYPERLOGLOG], keys: [],
         run: Engine(hyperloglog::pfselftest), place: Node,

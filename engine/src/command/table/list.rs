@@ -7,7 +7,7 @@ use crate::command::{list, list_move, move_many};
 commands! {
     "blmove" "source:key destination:key@1 (LEFT | RIGHT):wherefrom (LEFT | RIGHT):whereto \
               timeout:double" {
-        summary: "Moves an element between lists, waiting for one.",
+        summary: "Moves an element between lists, blocking while the source is empty.",
         group: "list", since: "6.2.0", cost: "O(1)",
         arity: 6, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
@@ -17,7 +17,7 @@ commands! {
     "blmovem" "source:key destination:key@1 (LEFT | RIGHT):wherefrom (LEFT | RIGHT):whereto \
                timeout:double \
                [(COUNT count:int | EXACTLY exactly:int):selector (OBO | BULK):ordering]:how-many" {
-        summary: "Moves several elements between lists, waiting for them.",
+        summary: "Moves several elements between lists, blocking until they are available.",
         group: "list", since: "8.10.0", cost: "O(N), N the elements moved",
         arity: -6, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
@@ -25,7 +25,7 @@ commands! {
         run: Engine(move_many::blmovem), place: Primary, timeout: Seconds(|_| Some(5)),
     }
     "blmpop" "timeout:double numkeys:int key... (LEFT | RIGHT):where [COUNT count:int]" {
-        summary: "Takes elements off the first list that has some, waiting for one.",
+        summary: "Pops elements from the first non-empty list, blocking while all are empty.",
         group: "list", since: "7.0.0",
         cost: "O(N+M), N the number of keys, M the elements returned",
         arity: -5, flags: [WRITE BLOCKING], acl: [LIST], keys: [counted(2, 1) [RW ACCESS DELETE]],
@@ -33,21 +33,21 @@ commands! {
         timeout: Seconds(first_word),
     }
     "blpop" "key... timeout:double" {
-        summary: "Takes the first element of a list, waiting for one.",
+        summary: "Pops the head of the first non-empty list, blocking while all are empty.",
         group: "list", since: "2.0.0", cost: "O(N), N the number of keys",
         arity: -3, flags: [WRITE BLOCKING], acl: [LIST], keys: [range(1, -2, 1) [RW ACCESS DELETE]],
         run: Engine(list_move::blpop), place: Primary, frees: Something,
         timeout: Seconds(last_word),
     }
     "brpop" "key... timeout:double" {
-        summary: "Takes the last element of a list, waiting for one.",
+        summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
         group: "list", since: "2.0.0", cost: "O(N), N the number of keys",
         arity: -3, flags: [WRITE BLOCKING], acl: [LIST], keys: [range(1, -2, 1) [RW ACCESS DELETE]],
         run: Engine(list_move::brpop), place: Primary, frees: Something,
         timeout: Seconds(last_word),
     }
     "brpoplpush" "source:key destination:key@1 timeout:double" {
-        summary: "Moves the last element of a list to another's front, waiting for one.",
+        summary: "Moves the tail of a list to the head of another, blocking until there is one.",
         group: "list", since: "2.2.0", cost: "O(1)",
         arity: 4, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
@@ -55,13 +55,13 @@ commands! {
         run: Engine(list_move::brpoplpush), place: Primary, timeout: Seconds(last_word),
     }
     "lindex" "key index:int" {
-        summary: "Returns the element at a position of a list.",
+        summary: "Returns the element at an index in a list.",
         group: "list", since: "1.0.0", cost: "O(N), N the elements walked over",
         arity: 3, flags: [READONLY], acl: [LIST], keys: [one(1) [RO ACCESS]],
         run: Engine(list::lindex), place: Read,
     }
     "linsert" "key (BEFORE | AFTER):where pivot element" {
-        summary: "Puts an element before or behind another.",
+        summary: "Inserts an element into a list before or after a given element.",
         group: "list", since: "2.2.0", cost: "O(N), N the elements walked over",
         arity: 5, flags: [WRITE DENYOOM], acl: [LIST], keys: [one(1) [RW INSERT]],
         run: Engine(list::linsert), place: Primary,
@@ -88,14 +88,14 @@ commands! {
         run: Engine(move_many::lmovem), place: Primary,
     }
     "lmpop" "numkeys:int key... (LEFT | RIGHT):where [COUNT count:int]" {
-        summary: "Takes elements off the first list that has some.",
+        summary: "Pops elements from the first non-empty list.",
         group: "list", since: "7.0.0",
         cost: "O(N+M), N the number of keys, M the elements returned",
         arity: -4, flags: [WRITE], acl: [LIST], keys: [counted(1, 1) [RW ACCESS DELETE]],
         run: Engine(list_move::lmpop), place: Primary, frees: Something,
     }
     "lpop" "key [count:int]" {
-        summary: "Takes elements off the front of a list.",
+        summary: "Removes and returns elements from the head of a list.",
         group: "list", since: "1.0.0", cost: "O(1)",
         arity: -2, flags: [WRITE FAST], acl: [LIST], keys: [one(1) [RW ACCESS DELETE]],
         properties: [WorkByArgument],
@@ -108,19 +108,19 @@ commands! {
         run: Engine(list::lpos), place: Read,
     }
     "lpush" "key element..." {
-        summary: "Puts elements at the front of a list.",
+        summary: "Inserts elements at the head of a list.",
         group: "list", since: "1.0.0", cost: "O(1)",
         arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [LIST], keys: [one(1) [RW INSERT]],
         run: Engine(list::lpush), place: Primary,
     }
     "lpushx" "key element..." {
-        summary: "Puts elements at the front of a list that exists.",
+        summary: "Inserts elements at the head of a list, only if the list exists.",
         group: "list", since: "2.2.0", cost: "O(1)",
         arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [LIST], keys: [one(1) [RW INSERT]],
         run: Engine(list::lpushx), place: Primary,
     }
     "lrange" "key start:int stop:int" {
-        summary: "Returns a range of a list.",
+        summary: "Returns the elements of a list between two indexes.",
         group: "list", since: "1.0.0",
         cost: "O(S+N), S the elements before the first, N those returned",
         arity: 4, flags: [READONLY], acl: [LIST], keys: [one(1) [RO ACCESS]],
@@ -133,40 +133,40 @@ commands! {
         run: Engine(list::lrem), place: Primary, frees: Something,
     }
     "lset" "key index:int element" {
-        summary: "Replaces the element at a position of a list.",
+        summary: "Replaces the element at an index in a list.",
         group: "list", since: "1.0.0", cost: "O(N), N the elements walked over",
         arity: 4, flags: [WRITE DENYOOM], acl: [LIST], keys: [one(1) [RW UPDATE]],
         run: Engine(list::lset), place: Primary,
     }
     "ltrim" "key start:int stop:int" {
-        summary: "Keeps a range of a list only.",
+        summary: "Trims a list to the elements between two indexes.",
         group: "list", since: "1.0.0", cost: "O(N), N the elements walked over",
         arity: 4, flags: [WRITE], acl: [LIST], keys: [one(1) [RW DELETE]],
         properties: [ConstantWork],
         run: Engine(list::ltrim), place: Primary, frees: Something,
     }
     "rpop" "key [count:int]" {
-        summary: "Takes elements off the back of a list.",
+        summary: "Removes and returns elements from the tail of a list.",
         group: "list", since: "1.0.0", cost: "O(1)",
         arity: -2, flags: [WRITE FAST], acl: [LIST], keys: [one(1) [RW ACCESS DELETE]],
         properties: [WorkByArgument],
         run: Engine(list::rpop), place: Primary, frees: Something,
     }
     "rpoplpush" "source:key destination:key@1" {
-        summary: "Moves the last element of a list to another's front.",
+        summary: "Moves the last element of a list to the head of another.",
         group: "list", since: "1.2.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM], acl: [LIST],
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
         run: Engine(list_move::rpoplpush), place: Primary,
     }
     "rpush" "key element..." {
-        summary: "Puts elements at the back of a list.",
+        summary: "Inserts elements at the tail of a list.",
         group: "list", since: "1.0.0", cost: "O(1)",
         arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [LIST], keys: [one(1) [RW INSERT]],
         run: Engine(list::rpush), place: Primary,
     }
     "rpushx" "key element..." {
-        summary: "Puts elements at the back of a list that exists.",
+        summary: "Inserts elements at the tail of a list, only if the list exists.",
         group: "list", since: "2.2.0", cost: "O(1)",
         arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [LIST], keys: [one(1) [RW INSERT]],
         run: Engine(list::rpushx), place: Primary,

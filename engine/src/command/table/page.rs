@@ -8,14 +8,14 @@ const HEAD: &str = "# Commands
 <!-- made from the rows and support.txt in engine/src/command/table -->
 
 This page lists every command of Redis 8.8 and Valkey 9.1, except those of Sentinel and of modules other than JSON, search, time series, Bloom filters and sketches.
-[Compatibility](compatibility.md) has the reasons for differences, and those that concern all commands.
+[Compatibility](compatibility.md) explains the differences and lists those common to all commands.
 
 | state | meaning |
 | --- | --- |
-| works | answers as Redis does, or as Valkey where only Valkey has it |
-| differs | works, with the difference named |
-| refused | answers an error, by design |
-| not yet | answers an error; the note says what to use meanwhile |
+| works | behaves as in Redis, or as in Valkey if only Valkey has the command |
+| differs | works, with the difference that the note describes |
+| refused | returns an error by design |
+| not yet | returns an error; the note gives an alternative |
 ";
 
 fn page() -> String {

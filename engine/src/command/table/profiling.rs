@@ -22,7 +22,7 @@ commands! {
                 ],
             }
             "help" "" {
-                summary: "Shows the forms of COMMANDLOG.",
+                summary: "Lists the subcommands of COMMANDLOG.",
                 group: "server", since: "8.1.0", cost: "O(1)",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
@@ -56,7 +56,7 @@ commands! {
         run: Container, place: Node,
         subcommands: {
             "get" "" {
-                summary: "Returns the results of the tracking.",
+                summary: "Returns the results of hot key tracking.",
                 group: "server", since: "8.6.0", cost: "O(N), N the number of entries",
                 arity: 2, flags: [ADMIN NOSCRIPT], acl: [], keys: [],
                 run: Server(Hotkeys), place: Read,
@@ -65,25 +65,25 @@ commands! {
                     "request_policy:special",
                     "response_policy:special",
                 ],
-                help: ["GET", "    Returns the results of the tracking."],
+                help: ["GET", "    Returns the results of hot key tracking."],
             }
             "help" "" {
-                summary: "Shows the forms of HOTKEYS.",
+                summary: "Lists the subcommands of HOTKEYS.",
                 group: "server", since: "8.6.0", cost: "O(1)",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "reset" "" {
-                summary: "Discards the results of a stopped tracking.",
+                summary: "Discards the results after tracking has stopped.",
                 group: "server", since: "8.6.0", cost: "O(N), N the number of entries",
                 arity: 2, flags: [ADMIN NOSCRIPT], acl: [], keys: [],
                 run: Server(Hotkeys), place: Read,
                 tips: ["request_policy:special"],
-                help: ["RESET", "    Discards the results of a stopped tracking."],
+                help: ["RESET", "    Discards the results after tracking has stopped."],
             }
             "start" "METRICS (count:int [CPU] [NET]):metrics [COUNT k:int] [DURATION \
                      seconds:int] [SAMPLE ratio:int] [SLOTS (count:int slot:int...):slots]" {
-                summary: "Starts tracking. The options are COUNT, DURATION, SAMPLE and SLOTS.",
+                summary: "Starts tracking hot keys by CPU time or network traffic.",
                 group: "server", since: "8.6.0", cost: "O(1)",
                 arity: -2, flags: [ADMIN NOSCRIPT], acl: [], keys: [],
                 run: Server(Hotkeys), place: Read,

@@ -5,14 +5,14 @@ use crate::command::call::ServerCommand::{Help, Monitor, Publish, Pubsub, Subscr
 
 commands! {
     "monitor" "" {
-        summary: "Shows the commands of all clients as they come.",
+        summary: "Streams the commands of all clients to this connection in real time.",
         group: "server", since: "1.0.0", cost: "",
         arity: 1, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
         properties: [Monitors IrregularReplies],
         run: Server(Monitor), place: Primary,
     }
     "psubscribe" "pattern..." {
-        summary: "Listens to the channels that match patterns.",
+        summary: "Subscribes to the channels that match the given patterns.",
         group: "pubsub", since: "2.0.0", cost: "O(N), N the number of channels or patterns named",
         arity: -2, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
         properties: [Subscribes ChannelPatterns],
@@ -26,68 +26,69 @@ commands! {
         run: Server(Publish), place: Primary,
     }
     "pubsub" "" {
-        summary: "Who listens to what.",
+        summary: "Reports on Pub/Sub channels and their subscribers.",
         group: "pubsub", since: "2.8.0", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Container, place: Node,
         subcommands: {
             "channels" "[pattern]" {
-                summary: "The channels with subscribers.",
+                summary: "Lists the channels that have subscribers.",
                 group: "pubsub", since: "2.8.0", cost: "O(N), N the channels with subscribers",
                 arity: -2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
                 run: Server(Pubsub), place: Primary,
                 help: [
                     "CHANNELS [<pattern>]",
-                    "    The channels with subscribers, all or those that match.",
+                    "    Lists the channels with subscribers, optionally filtered by a pattern.",
                 ],
             }
             "help" "" {
-                summary: "The subcommands.",
+                summary: "Lists the subcommands of PUBSUB.",
                 group: "pubsub", since: "6.2.0", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "numpat" "" {
-                summary: "How many patterns have subscribers.",
+                summary: "Counts the patterns that have subscribers.",
                 group: "pubsub", since: "2.8.0", cost: "O(1)",
                 arity: 2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
                 run: Server(Pubsub), place: Primary,
-                help: ["NUMPAT", "    How many patterns have subscribers."],
+                help: ["NUMPAT", "    Counts the patterns that have subscribers."],
             }
             "numsub" "[channel...]" {
-                summary: "How many subscribers channels have.",
+                summary: "Counts the subscribers of each given channel.",
                 group: "pubsub", since: "2.8.0", cost: "O(N), N the number of channels named",
                 arity: -2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
                 run: Server(Pubsub), place: Primary,
                 help: [
                     "NUMSUB [<channel> ...]",
-                    "    How many subscribers each of these channels has, those by pattern not counted.",
+                    "    Counts the subscribers of each channel, excluding pattern subscribers.",
                 ],
             }
             "shardchannels" "[pattern]" {
-                summary: "The shard channels with subscribers.",
+                summary: "Lists the shard channels that have subscribers.",
                 group: "pubsub", since: "7.0.0", cost: "O(N), N the channels with subscribers",
                 arity: -2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
                 run: Server(Pubsub), place: Primary,
                 help: [
                     "SHARDCHANNELS [<pattern>]",
-                    "    The shard channels with subscribers, all or those that match.",
+                    "    Lists the shard channels with subscribers, optionally filtered by",
+                    "    a pattern.",
                 ],
             }
             "shardnumsub" "[shardchannel...]" {
-                summary: "How many subscribers shard channels have.",
+                summary: "Counts the subscribers of each given shard channel.",
                 group: "pubsub", since: "7.0.0", cost: "O(N), N the number of channels named",
                 arity: -2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
                 run: Server(Pubsub), place: Primary,
                 help: [
                     "SHARDNUMSUB [<shardchannel> ...]",
-                    "    How many subscribers each of these shard channels has.",
+                    "    Counts the subscribers of each given shard channel.",
                 ],
             }
         },
     }
     "punsubscribe" "[pattern...]" {
-        summary: "Listens no more to what matches patterns.",
+        summary: "Unsubscribes from the given patterns, or from all patterns.",
         group: "pubsub", since: "2.0.0",
         cost: "O(N), N the number of channels or patterns named, or subscribed to where none is",
         arity: -1, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
@@ -103,7 +104,7 @@ commands! {
         run: Server(Publish), place: Primary,
     }
     "ssubscribe" "shardchannel..." {
-        summary: "Listens to shard channels.",
+        summary: "Subscribes to the given shard channels.",
         group: "pubsub", since: "7.0.0", cost: "O(N), N the number of channels or patterns named",
         arity: -2, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [],
         keys: [rest(1) [NOT_KEY]],
@@ -111,14 +112,14 @@ commands! {
         run: Server(Subscribe), place: Primary,
     }
     "subscribe" "channel..." {
-        summary: "Listens to channels.",
+        summary: "Subscribes to the given channels.",
         group: "pubsub", since: "2.0.0", cost: "O(N), N the number of channels or patterns named",
         arity: -2, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
         properties: [Subscribes],
         run: Server(Subscribe), place: Primary,
     }
     "sunsubscribe" "[shardchannel...]" {
-        summary: "Listens no more to shard channels.",
+        summary: "Unsubscribes from the given shard channels, or from all of them.",
         group: "pubsub", since: "7.0.0",
         cost: "O(N), N the number of channels or patterns named, or subscribed to where none is",
         arity: -1, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [],
@@ -127,7 +128,7 @@ commands! {
         run: Server(Subscribe), place: Primary,
     }
     "unsubscribe" "[channel...]" {
-        summary: "Listens no more to channels.",
+        summary: "Unsubscribes from the given channels, or from all channels.",
         group: "pubsub", since: "2.0.0",
         cost: "O(N), N the number of channels or patterns named, or subscribed to where none is",
         arity: -1, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],

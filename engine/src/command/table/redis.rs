@@ -5,7 +5,7 @@ use crate::command::call::ServerCommand::{Bgsave, Help, Module, Replicaof, Sync}
 
 commands! {
     "bgrewriteaof" "" {
-        summary: "Begins checkpoints of all shards, which keep the log short.",
+        summary: "Starts a checkpoint of every shard, so that the log can be truncated.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
         run: Server(Bgsave), place: Node,
@@ -17,7 +17,7 @@ commands! {
         run: Container, place: Node,
         subcommands: {
             "help" "" {
-                summary: "Shows the forms of MODULE.",
+                summary: "Lists the subcommands of MODULE.",
                 group: "server", since: "4.0.0", cost: "O(1)",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
@@ -31,44 +31,53 @@ commands! {
                 help: ["LIST", "    Returns the built-in modules."],
             }
             "load" "path [arg...]" {
-                summary: "Is always refused.",
+                summary: "Returns an error, because only built-in modules are supported.",
                 group: "server", since: "4.0.0", cost: "O(1)",
                 arity: -3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
                 run: Server(Module), place: Node,
-                help: ["LOAD", "    Is always refused."],
+                help: [
+                    "LOAD",
+                    "    Returns an error, because only built-in modules are supported.",
+                ],
             }
             "loadex" "path [arg...]" {
-                summary: "Is always refused.",
+                summary: "Returns an error, because only built-in modules are supported.",
                 group: "server", since: "7.0.0", cost: "O(1)",
                 arity: -3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
                 run: Server(Module), place: Node,
-                help: ["LOADEX", "    Is always refused."],
+                help: [
+                    "LOADEX",
+                    "    Returns an error, because only built-in modules are supported.",
+                ],
             }
             "unload" "name" {
-                summary: "Is always refused.",
+                summary: "Returns an error, because only built-in modules are supported.",
                 group: "server", since: "4.0.0", cost: "O(1)",
                 arity: 3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
                 run: Server(Module), place: Node,
-                help: ["UNLOAD", "    Is always refused."],
+                help: [
+                    "UNLOAD",
+                    "    Returns an error, because only built-in modules are supported.",
+                ],
             }
         },
     }
     "replicaof" "host port" {
-        summary: "Says whether this server follows another one.",
+        summary: "Accepts only NO ONE, because Quoring replicates by consensus.",
         group: "server", since: "5.0.0", cost: "O(1)",
         arity: 3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT STALE NO_MULTI], acl: [DANGEROUS],
         keys: [],
         run: Server(Replicaof), place: Node,
     }
     "slaveof" "host port" {
-        summary: "As REPLICAOF, under its earlier name.",
+        summary: "Accepts only NO ONE; this is the old name of REPLICAOF.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT STALE NO_MULTI], acl: [DANGEROUS],
         keys: [],
         run: Server(Replicaof), place: Node,
     }
     "psync" "replicationid offset:int [FAILOVER]" {
-        summary: "Says that there is no replication stream.",
+        summary: "Returns an error, because Quoring has no Redis replication stream.",
         group: "server", since: "2.8.0", cost: "O(1)",
         arity: -3, flags: [NO_ASYNC_LOADING ADMIN NO_MULTI NOSCRIPT], acl: [], keys: [],
         properties: [IrregularReplies],

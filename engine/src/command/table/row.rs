@@ -6,7 +6,7 @@
 //!     group: "list", since: "2.0.0", cost: "O(1)",
 //!     arity: -3, flags: [WRITE BLOCKING], acl: [LIST], keys: [rest(1) [RW ACCESS DELETE]],
 //!     properties: [MovesWhenWoken],  where a `Property` applies
-//!     run: Engine(list::blpop), place: Primary,
+//!     run: Engine(list::blpop), place: Primary,  or Handler(Name) for a command of the server
 //!     frees: Something,              exactly for writes without DENYOOM
 //!     timeout: Seconds(last_word),   exactly for BLOCKING commands
 //!     tips: ["…"],                   where Redis gives some
@@ -26,6 +26,15 @@ use crate::command::spec::flag::{BLOCKING, DENYOOM, READONLY, WRITE};
 macro_rules! commands {
     (@option) => { None };
     (@option $value:expr) => { Some($value) };
+    (@run Handler($handler:expr)) => { $crate::command::handler::Handler::RUN };
+    (@run $runner:ident $(($handler:expr))?) => {
+        $crate::command::call::Run::$runner $(($handler))?
+    };
+    (@handler Handler($handler:expr)) => {{
+        use $crate::command::handler::Handler::*;
+        Some($handler)
+    }};
+    (@handler $($other:tt)*) => { None };
     (@pick specs $spec:expr, $properties:expr) => { $spec };
     (@pick properties $spec:expr, $properties:expr) => { $properties };
     (@rows $table:ident $prefix:expr; $($name:literal $syntax:literal {
@@ -58,7 +67,7 @@ macro_rules! commands {
                 flags: &[$(stringify!($key_flag)),*],
                 ..$crate::command::spec::KeySpec::$find($($at),*)$(.$with($detail))*
             }),*],
-            run: $crate::command::call::Run::$runner $(($handler))?,
+            run: commands!(@run $runner $(($handler))?),
             placement: $crate::command::place::Placement::$place,
             frees: commands!(@option $($crate::command::spec::Frees::$frees)?),
             timeout: commands!(@option $($crate::command::spec::Timeout::$unit($timeout_at))?),
@@ -68,6 +77,7 @@ macro_rules! commands {
         }), RowProperties {
             name: $name,
             bits: 0 $($(| 1 << $crate::command::property::Property::$property as u32)*)?,
+            handler: commands!(@handler $runner $(($handler))?),
             subcommands: commands!(@rows properties ""; $($($subcommands)*)?),
         })),*]
     };

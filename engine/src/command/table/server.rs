@@ -8,7 +8,7 @@ use crate::command::call::ServerCommand::{
 
 commands! {
     "auth" "[username] password" {
-        summary: "Proves who the client is.",
+        summary: "Authenticates the client with a password and an optional user name.",
         group: "connection", since: "1.0.0", cost: "O(1)",
         arity: -2, flags: [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY], acl: [CONNECTION],
         keys: [],
@@ -16,18 +16,21 @@ commands! {
         run: Server(Auth), place: SessionChange,
     }
     "client" "" {
-        summary: "Looks at and steers connections.",
+        summary: "Inspects and manages client connections.",
         group: "connection", since: "2.4.0", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Server(ClientCommand), place: Session,
         subcommands: {
             "caching" "(YES | NO):mode" {
-                summary: "Says whether the keys of the next command are tracked.",
+                summary: "Controls whether the keys of the next command are tracked.",
                 group: "connection", since: "6.0.0", cost: "O(1)",
                 arity: 3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 properties: [SetsCaching],
                 run: Server(Tracking), place: PrimaryIfSubscribed,
-                help: ["CACHING (YES|NO)", "    Tracks the next command, or not: OPTIN, OPTOUT."],
+                help: [
+                    "CACHING (YES|NO)",
+                    "    Controls tracking of the next command's keys in OPTIN or OPTOUT mode.",
+                ],
             }
             "capa" "capability..." {
                 summary: "Declares capabilities of the client.",
@@ -42,31 +45,32 @@ commands! {
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 properties: [SharesTrip Repeatable],
                 run: Server(ClientCommand), place: Session,
-                help: ["GETNAME", "    The name that SETNAME gave this connection."],
+                help: ["GETNAME", "    Returns the connection name that was set with SETNAME."],
             }
             "getredir" "" {
-                summary: "Returns the client that gets the notes of tracking.",
+                summary: "Returns the ID of the client that receives invalidation messages.",
                 group: "connection", since: "6.0.0", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(Tracking), place: PrimaryIfSubscribed,
                 help: [
                     "GETREDIR",
-                    "    Who gets the notes of tracking for this connection; -1 for nobody.",
+                    "    Returns the ID of the client that receives this connection's",
+                    "    invalidation messages, or -1 if tracking is off.",
                 ],
             }
             "help" "" {
-                summary: "Shows the forms of CLIENT.",
+                summary: "Lists the subcommands of CLIENT.",
                 group: "connection", since: "5.0.0", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(Help), place: Session,
             }
             "id" "" {
-                summary: "Returns the id of the connection.",
+                summary: "Returns the ID of the connection.",
                 group: "connection", since: "5.0.0", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 properties: [Repeatable RevealsClientId],
                 run: Server(ClientCommand), place: Session,
-                help: ["ID", "    The number of this connection."],
+                help: ["ID", "    Returns the ID of the connection."],
             }
             "info" "" {
                 summary: "Describes the connection.",
@@ -75,7 +79,7 @@ commands! {
                 properties: [Repeatable],
                 run: Server(ClientCommand), place: PrimaryIfSubscribed,
                 tips: ["nondeterministic_output"],
-                help: ["INFO", "    This connection's line of LIST."],
+                help: ["INFO", "    Describes this connection in the format of LIST."],
             }
             "kill" "(old-format\"ip:port\" | (ID client-id:int | TYPE (normal=normal | \
                     master=master | slave=slave | replica=replica | pubsub=pubsub):client-type | \
@@ -97,8 +101,9 @@ commands! {
                     "KILL <ip:port>",
                     "    Closes the connection from this address.",
                     "KILL <option> <value> [<option> <value> ...]",
-                    "    Closes all connections that fit every option: ADDR ip:port, LADDR ip:port,",
-                    "    ID number, TYPE (NORMAL|MASTER|REPLICA|PUBSUB), USER name, SKIPME (YES|NO).",
+                    "    Closes the connections that match every filter: ADDR ip:port,",
+                    "    LADDR ip:port, ID number, TYPE (NORMAL|MASTER|REPLICA|PUBSUB),",
+                    "    USER name, SKIPME (YES|NO).",
                 ],
             }
             "list" "[TYPE (normal=normal | master=master | replica=replica | \
@@ -117,17 +122,18 @@ commands! {
                 run: Server(ClientCommand), place: Read, tips: ["nondeterministic_output"],
                 help: [
                     "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)] [ID <id> [<id> ...]]",
-                    "    A line for each connection.",
+                    "    Lists the connections, one per line.",
                 ],
             }
             "maint_notifications" "(ON | OFF):enabled [option ...]" {
-                summary: "Sets whether a connection is told of slots that have moved.",
+                summary: "Sets whether the connection is notified when slots move.",
                 group: "connection", since: "7.2.4", cost: "O(1)",
                 arity: -3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(ClientCommand), place: Session,
                 help: [
                     "MAINT_NOTIFICATIONS (ON|OFF)",
-                    "    Whether this connection gets SMIGRATED, where leaders are spread.",
+                    "    Sets whether this connection receives SMIGRATED notifications",
+                    "    in a cluster with spread leaders.",
                 ],
             }
             "no-evict" "(ON | OFF):enabled" {
@@ -137,37 +143,40 @@ commands! {
                 run: Server(ClientCommand), place: SessionChange,
                 help: [
                     "NO-EVICT (ON|OFF)",
-                    "    Whether this connection is kept when memory runs out.",
+                    "    Sets whether this connection is exempt from client eviction.",
                 ],
             }
             "no-touch" "(ON | OFF):enabled" {
-                summary: "Sets whether reads count as uses of keys.",
+                summary: "Sets whether this connection's reads update key access times.",
                 group: "connection", since: "7.2.0", cost: "O(1)",
                 arity: 3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(ClientCommand), place: SessionChange,
                 help: [
                     "NO-TOUCH (ON|OFF)",
-                    "    Whether what this connection reads keeps its time of last access.",
+                    "    Sets whether this connection's reads leave key access times unchanged.",
                 ],
             }
             "pause" "timeout:int [WRITE | ALL]:mode" {
-                summary: "Lets the commands of all clients wait.",
+                summary: "Pauses all client commands, or only writes, for a given time.",
                 group: "connection", since: "3.0.0", cost: "O(1)",
                 arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(ClientCommand), place: Read,
                 help: [
                     "PAUSE <milliseconds> [WRITE|ALL]",
-                    "    Lets the commands of all clients wait, or only those that write.",
+                    "    Pauses all client commands, or only writes, for a given time.",
                 ],
             }
             "reply" "(ON | OFF | SKIP):action" {
-                summary: "Switches replies on and off.",
+                summary: "Enables, disables or skips replies on this connection.",
                 group: "connection", since: "3.2.0", cost: "O(1)",
                 arity: 3, flags: [NOSCRIPT LOADING STALE SETS_REPLY_MODE], acl: [CONNECTION],
                 keys: [],
                 properties: [SharesTrip IrregularReplies],
                 run: Server(ClientCommand), place: Session,
-                help: ["REPLY (ON|OFF|SKIP)", "    Whether this connection gets replies."],
+                help: [
+                    "REPLY (ON|OFF|SKIP)",
+                    "    Enables, disables or skips replies on this connection.",
+                ],
             }
             "rollback" "(ON | OFF):enabled" {
                 summary: "Sets whether a failed command rolls its transaction back.",
@@ -176,32 +185,32 @@ commands! {
                 run: Server(ClientCommand), place: SessionChange,
                 help: [
                     "ROLLBACK (ON|OFF)",
-                    "    Whether EXEC undoes a transaction in which a command fails.",
+                    "    Sets whether EXEC rolls back a transaction in which a command fails.",
                 ],
             }
             "setinfo" "(LIB-NAME libname | LIB-VER libver):attr" {
-                summary: "Names the client's library.",
+                summary: "Records the name or version of the client library.",
                 group: "connection", since: "7.2.0", cost: "O(1)",
                 arity: 4, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(ClientCommand), place: SessionChange,
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
                 help: [
                     "SETINFO (LIB-NAME|LIB-VER) <text>",
-                    "    Says which client library this is.",
+                    "    Records the name or version of the client library.",
                 ],
             }
             "setname" "connection-name" {
-                summary: "Names the connection.",
+                summary: "Assigns a name to the connection.",
                 group: "connection", since: "2.6.9", cost: "O(1)",
                 arity: 3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 properties: [SharesTrip],
                 run: Server(ClientCommand), place: SessionChange,
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
-                help: ["SETNAME <name>", "    Gives this connection a name."],
+                help: ["SETNAME <name>", "    Assigns a name to the connection."],
             }
             "tracking" "(ON | OFF):status [REDIRECT client-id:int] [PREFIX prefix]... [BCAST] \
                         [OPTIN] [OPTOUT] [NOLOOP]" {
-                summary: "Switches invalidations for a client-side cache on or off.",
+                summary: "Enables or disables invalidation messages for client-side caching.",
                 group: "connection", since: "6.0.0", cost: "O(1); O(N^2) for N prefixes",
                 arity: -3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 properties: [SetsTracking],
@@ -209,30 +218,33 @@ commands! {
                 help: [
                     "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...]",
                     "         [OPTIN] [OPTOUT] [NOLOOP]",
-                    "    Sends invalidations for the keys that this connection may have cached.",
+                    "    Enables or disables invalidation messages for client-side caching.",
                 ],
             }
             "trackinginfo" "" {
-                summary: "Returns how keys are tracked for the connection.",
+                summary: "Returns the key tracking settings of the connection.",
                 group: "connection", since: "6.2.0", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(Tracking), place: PrimaryIfSubscribed,
-                help: ["TRACKINGINFO", "    How keys are tracked for this connection."],
+                help: ["TRACKINGINFO", "    Returns the key tracking settings of the connection."],
             }
             "unblock" "client-id:int [TIMEOUT | ERROR]:unblock-type" {
-                summary: "Ends another connection's wait.",
+                summary: "Unblocks a client that is waiting in a blocking command.",
                 group: "connection", since: "5.0.0",
                 cost: "O(1), and O(N) for N clients where one is looked for",
                 arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(ClientCommand), place: Read,
-                help: ["UNBLOCK <id> [TIMEOUT|ERROR]", "    Ends the wait of a blocked client."],
+                help: [
+                    "UNBLOCK <id> [TIMEOUT|ERROR]",
+                    "    Unblocks a client that is waiting in a blocking command.",
+                ],
             }
             "unpause" "" {
-                summary: "Ends a pause.",
+                summary: "Resumes the commands that CLIENT PAUSE suspended.",
                 group: "connection", since: "6.2.0", cost: "O(1)",
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(ClientCommand), place: Read,
-                help: ["UNPAUSE", "    Ends a pause."],
+                help: ["UNPAUSE", "    Resumes the commands that CLIENT PAUSE suspended."],
             }
         },
     }
@@ -241,44 +253,47 @@ commands! {
         group: "server", since: "2.8.13", cost: "O(N), N the number of commands",
         arity: -1, flags: [LOADING STALE], acl: [CONNECTION], keys: [],
         run: Server(Command), place: Session, tips: ["nondeterministic_output_order"],
-        help: ["(no subcommand)", "    Everything about every command."],
+        help: ["(no subcommand)", "    Describes all commands."],
         subcommands: {
             "count" "" {
                 summary: "Counts the commands.",
                 group: "server", since: "2.8.13", cost: "O(1)",
                 arity: 2, flags: [LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(Command), place: Session,
-                help: ["COUNT", "    How many commands there are."],
+                help: ["COUNT", "    Returns the number of commands."],
             }
             "docs" "[command-name...]" {
-                summary: "Returns what is written of commands.",
+                summary: "Returns the documentation of commands.",
                 group: "server", since: "7.0.0", cost: "O(N), N the number of commands",
                 arity: -2, flags: [LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(Command), place: Session, tips: ["nondeterministic_output_order"],
-                help: ["DOCS [<command> ...]", "    What is written of these commands, or of all."],
+                help: [
+                    "DOCS [<command> ...]",
+                    "    Returns the documentation of the given commands, or of all commands.",
+                ],
             }
             "getkeys" "command [arg...]" {
-                summary: "Tells which arguments of a command are keys.",
+                summary: "Returns the arguments of a command that are keys.",
                 group: "server", since: "2.8.13", cost: "O(N), N the number of words",
                 arity: -3, flags: [LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(Command), place: Session,
                 help: [
                     "GETKEYS <command> [<arg> ...]",
-                    "    The keys among the words of a command.",
+                    "    Returns the arguments of a command that are keys.",
                 ],
             }
             "getkeysandflags" "command [arg...]" {
-                summary: "Finds the keys among the words of a command and what is done to them.",
+                summary: "Returns the key arguments of a command with their access flags.",
                 group: "server", since: "7.0.0", cost: "O(N), N the number of words",
                 arity: -3, flags: [LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(Command), place: Session,
                 help: [
                     "GETKEYSANDFLAGS <command> [<arg> ...]",
-                    "    The same, with what is done to each key.",
+                    "    Returns the key arguments of a command with their access flags.",
                 ],
             }
             "help" "" {
-                summary: "Shows the forms of COMMAND.",
+                summary: "Lists the subcommands of COMMAND.",
                 group: "server", since: "5.0.0", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [CONNECTION], keys: [],
                 run: Server(Help), place: Session,
@@ -290,7 +305,7 @@ commands! {
                 run: Server(Command), place: Session, tips: ["nondeterministic_output_order"],
                 help: [
                     "INFO [<command> ...]",
-                    "    Everything about these commands, or about all.",
+                    "    Describes the given commands, or all commands.",
                 ],
             }
             "list" "[FILTERBY (MODULE module-name | ACLCAT category | PATTERN pattern):filterby]" {
@@ -300,7 +315,7 @@ commands! {
                 run: Server(Command), place: Session, tips: ["nondeterministic_output_order"],
                 help: [
                     "LIST [FILTERBY (ACLCAT <category>|PATTERN <pattern>|MODULE <name>)]",
-                    "    The names of the commands.",
+                    "    Lists the names of the commands.",
                 ],
             }
         },
@@ -318,32 +333,32 @@ commands! {
                 run: Server(Config), place: Node,
                 help: [
                     "GET <pattern> [<pattern> ...]",
-                    "    The settings whose names match, with their values.",
+                    "    Returns the names and values of the settings that match a pattern.",
                 ],
             }
             "help" "" {
-                summary: "Shows the forms of CONFIG.",
+                summary: "Lists the subcommands of CONFIG.",
                 group: "server", since: "5.0.0", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "reset" "parameter..." {
-                summary: "Gives cluster settings the values of the nodes' files and flags.",
+                summary: "Resets cluster settings to the values in the nodes' files and flags.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of settings named",
                 arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Config), place: Node,
                 help: [
                     "RESET <name> [<name> ...]",
-                    "    Gives cluster settings the values of the nodes' files and flags.",
+                    "    Resets cluster settings to the values in the nodes' files and flags.",
                 ],
             }
             "resetstat" "" {
-                summary: "Sets counters to zero.",
+                summary: "Resets the statistics counters that INFO reports.",
                 group: "server", since: "2.0.0", cost: "O(1)",
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Config), place: Node,
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
-                help: ["RESETSTAT", "    Sets the counters of INFO back to zero."],
+                help: ["RESETSTAT", "    Resets the statistics counters that INFO reports."],
             }
             "rewrite" "" {
                 summary: "Writes the settings to the configuration file.",
@@ -351,7 +366,7 @@ commands! {
                 arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
                 run: Server(Config), place: Node,
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
-                help: ["REWRITE", "    Writes what holds now into the configuration file."],
+                help: ["REWRITE", "    Writes the current settings to the configuration file."],
             }
             "set" "(parameter value):data..." {
                 summary: "Changes settings.",
@@ -362,7 +377,7 @@ commands! {
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
                 help: [
                     "SET <name> <value> [<name> <value> ...]",
-                    "    Changes settings, all of them or none.",
+                    "    Changes the given settings atomically.",
                 ],
             }
         },
@@ -374,7 +389,7 @@ commands! {
         run: Server(Echo), place: Session,
     }
     "failover" "[TO (host port:int [FORCE]):target] [ABORT] [TIMEOUT milliseconds:int]" {
-        summary: "Hands the lead over to another node.",
+        summary: "Transfers leadership to another node.",
         group: "server", since: "6.2.0", cost: "",
         arity: -1, flags: [ADMIN NOSCRIPT STALE], acl: [], keys: [],
         run: Server(Failover), place: Node,
@@ -384,21 +399,21 @@ commands! {
         | BALANCE (ON | OFF | PLAN):balancing \
         | MOVE (shard:int from:int to:int):replica | LEAD (shard:int node:int):lead \
         | GROW (token [ADVERTISE host] [PEER-PORT port:int]):growth]:change" {
-        summary: "Shows or changes the nodes of the cluster, or makes a lone server the first.",
+        summary: "Lists or changes cluster members, or turns a standalone server into a cluster.",
         group: "server", since: "7.2.4", cost: "",
         arity: -1, flags: [ADMIN NOSCRIPT STALE], acl: [], keys: [],
         properties: [ForOperators],
         run: Server(Nodes), place: Read, tips: ["nondeterministic_output"],
     }
     "hello" "[protover:int [AUTH (username password):auth] [SETNAME clientname]]:arguments" {
-        summary: "Chooses the protocol and introduces the client.",
+        summary: "Negotiates the protocol version, and can authenticate and name the client.",
         group: "connection", since: "6.0.0", cost: "O(1)",
         arity: -1, flags: [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY], acl: [CONNECTION],
         keys: [],
         run: Server(Hello), place: SessionChange,
     }
     "info" "[section...]" {
-        summary: "Tells about the server.",
+        summary: "Reports the state and statistics of the server.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: -1, flags: [LOADING STALE], acl: [DANGEROUS], keys: [],
         properties: [ForOperators],
@@ -406,7 +421,7 @@ commands! {
         tips: ["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
     }
     "ping" "[message]" {
-        summary: "Answers that the server is alive.",
+        summary: "Returns PONG or the given message, to show that the server is responding.",
         group: "connection", since: "1.0.0", cost: "O(1)",
         arity: -1, flags: [FAST WHILE_SUBSCRIBED], acl: [CONNECTION], keys: [],
         run: Server(Ping), place: Session,
@@ -421,14 +436,14 @@ commands! {
         run: Server(Quit), place: Node,
     }
     "reset" "" {
-        summary: "Makes the connection as new.",
+        summary: "Restores the connection to its initial state.",
         group: "connection", since: "6.2.0", cost: "O(1)",
         arity: 1, flags: [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY UNQUEUED WHILE_SUBSCRIBED],
         acl: [CONNECTION], keys: [],
         run: Server(Reset), place: NodeIfSubscribed,
     }
     "select" "index:int" {
-        summary: "Chooses the database.",
+        summary: "Selects the database that the connection uses.",
         group: "connection", since: "1.0.0", cost: "O(1)",
         arity: 2, flags: [LOADING STALE FAST], acl: [CONNECTION], keys: [],
         run: Server(Select), place: SessionChange,
@@ -441,7 +456,7 @@ commands! {
         run: Server(Shutdown), place: Node,
     }
     "time" "" {
-        summary: "Returns the time.",
+        summary: "Returns the current time of the server's clock.",
         group: "server", since: "2.6.0", cost: "O(1)",
         arity: 1, flags: [LOADING STALE FAST], acl: [], keys: [],
         run: Server(Time), place: Session, tips: ["nondeterministic_output"],

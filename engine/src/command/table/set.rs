@@ -11,7 +11,7 @@ commands! {
         run: Engine(set::sadd), place: Primary,
     }
     "srem" "key member..." {
-        summary: "Removes members of a set.",
+        summary: "Removes members from a set.",
         group: "set", since: "1.0.0", cost: "O(N), N the number of members named",
         arity: -3, flags: [WRITE FAST BRIEF], acl: [SET], keys: [one(1) [RW DELETE]],
         run: Engine(set::srem), place: Primary, frees: Something,
@@ -23,13 +23,13 @@ commands! {
         run: Engine(set::scard), place: Read,
     }
     "sismember" "key member" {
-        summary: "Tells whether a set has a member.",
+        summary: "Checks whether a set contains a member.",
         group: "set", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [READONLY FAST], acl: [SET], keys: [one(1) [RO]],
         run: Engine(set::sismember), place: Read,
     }
     "smismember" "key member..." {
-        summary: "Tells which of several members a set has.",
+        summary: "Checks which of the given members a set contains.",
         group: "set", since: "6.2.0", cost: "O(N), N the number of members named",
         arity: -3, flags: [READONLY FAST], acl: [SET], keys: [one(1) [RO ACCESS]],
         run: Engine(set::smismember), place: Read,
@@ -48,42 +48,42 @@ commands! {
         run: Engine(set::smove), place: Primary, frees: Something,
     }
     "spop" "key [count:int]" {
-        summary: "Takes members out of a set by chance.",
+        summary: "Removes and returns randomly chosen members of a set.",
         group: "set", since: "1.0.0", cost: "O(N), N the number of elements returned",
         arity: -2, flags: [WRITE FAST], acl: [SET], keys: [one(1) [RW ACCESS DELETE]],
         properties: [WorkByArgument],
         run: Engine(set::spop), place: Primary, frees: Something, tips: ["nondeterministic_output"],
     }
     "srandmember" "key [count:int]" {
-        summary: "Returns members of a set by chance.",
+        summary: "Returns randomly chosen members of a set.",
         group: "set", since: "1.0.0", cost: "O(N), N the number of elements returned",
         arity: -2, flags: [READONLY], acl: [SET], keys: [one(1) [RO ACCESS]],
         properties: [UnboundedWork],
         run: Engine(set::srandmember), place: Read, tips: ["nondeterministic_output"],
     }
     "sscan" "key cursor:int [MATCH pattern] [COUNT count:int]" {
-        summary: "Walks over the members of a set in slices.",
+        summary: "Iterates over the members of a set with a cursor.",
         group: "set", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -3, flags: [READONLY], acl: [SET], keys: [one(1) [RO ACCESS]],
         properties: [NodeCursor],
         run: Engine(set::sscan), place: Read, tips: ["nondeterministic_output"],
     }
     "sinter" "key..." {
-        summary: "Returns the members common to sets.",
+        summary: "Computes the intersection of sets and returns its members.",
         group: "set", since: "1.0.0",
         cost: "O(N*M), N the smallest set's members, M the number of sets",
         arity: -2, flags: [READONLY], acl: [SET], keys: [rest(1) [RO ACCESS]],
         run: Engine(set_store::sinter), place: Read, tips: ["nondeterministic_output_order"],
     }
     "sintercard" "numkeys:int key... [LIMIT limit:int]" {
-        summary: "Counts the members common to sets.",
+        summary: "Counts the members in the intersection of sets.",
         group: "set", since: "7.0.0",
         cost: "O(N*M), N the smallest set's members, M the number of sets",
         arity: -3, flags: [READONLY], acl: [SET], keys: [counted(1, 1) [RO ACCESS]],
         run: Engine(set_store::sintercard), place: Read,
     }
     "sinterstore" "destination:key key@1..." {
-        summary: "Stores the members common to sets.",
+        summary: "Computes the intersection of sets and stores it at a key.",
         group: "set", since: "1.0.0",
         cost: "O(N*M), N the smallest set's members, M the number of sets",
         arity: -3, flags: [WRITE DENYOOM], acl: [SET],
@@ -92,20 +92,20 @@ commands! {
         run: Engine(set_store::sinterstore), place: Primary,
     }
     "sunion" "key..." {
-        summary: "Returns the members of any of the sets.",
+        summary: "Computes the union of sets and returns its members.",
         group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
         arity: -2, flags: [READONLY], acl: [SET], keys: [rest(1) [RO ACCESS]],
         run: Engine(set_store::sunion), place: Read, tips: ["nondeterministic_output_order"],
     }
     "sunioncard" "numkeys:int key... [APPROX] [LIMIT limit:int]" {
-        summary: "Counts the members of any of the sets.",
+        summary: "Counts the members in the union of sets.",
         group: "set", since: "8.10.0",
         cost: "O(N), N the members of all sets",
         arity: -3, flags: [READONLY], acl: [SET], keys: [counted(1, 1) [RO ACCESS]],
         run: Engine(set_store::sunioncard), place: Read,
     }
     "sunionstore" "destination:key key@1..." {
-        summary: "Stores the members of any of the sets.",
+        summary: "Computes the union of sets and stores it at a key.",
         group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
         arity: -3, flags: [WRITE DENYOOM], acl: [SET],
         keys: [one(1) [OW UPDATE], rest(2) [RO ACCESS]],
@@ -113,20 +113,20 @@ commands! {
         run: Engine(set_store::sunionstore), place: Primary,
     }
     "sdiff" "key..." {
-        summary: "Returns the members of a set that others lack.",
+        summary: "Returns the members of the first set that are in none of the others.",
         group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
         arity: -2, flags: [READONLY], acl: [SET], keys: [rest(1) [RO ACCESS]],
         run: Engine(set_store::sdiff), place: Read, tips: ["nondeterministic_output_order"],
     }
     "sdiffcard" "numkeys:int key... [LIMIT limit:int]" {
-        summary: "Counts the members that only the first set has.",
+        summary: "Counts the members of the first set that are in none of the others.",
         group: "set", since: "8.10.0",
         cost: "O(N*M), N the first set's members, M the number of sets",
         arity: -3, flags: [READONLY], acl: [SET], keys: [counted(1, 1) [RO ACCESS]],
         run: Engine(set_store::sdiffcard), place: Read,
     }
     "sdiffstore" "destination:key key@1..." {
-        summary: "Stores the members of a set that others lack.",
+        summary: "Stores the members of the first set that are in none of the others.",
         group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
         arity: -3, flags: [WRITE DENYOOM], acl: [SET],
         keys: [one(1) [OW UPDATE], rest(2) [RO ACCESS]],

@@ -43,7 +43,7 @@ commands! {
         frees: Something,
     }
     "xdelex" "key [KEEPREF | DELREF | ACKED]:condition IDS (numids:int id...):ids" {
-        summary: "Deletes entries of a stream, with a rule for those that groups refer to.",
+        summary: "Deletes stream entries, with a policy for references from consumer groups.",
         group: "stream", since: "8.2.0", cost: "O(N), N the number of ids",
         arity: -5, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW DELETE]],
         run: Engine(delete::xdelex), place: Primary,
@@ -64,13 +64,13 @@ commands! {
         frees: Something,
     }
     "xsetid" "key last-id [ENTRIESADDED entries-added:int] [MAXDELETEDID max-deleted-id]" {
-        summary: "Sets the last id and the counters of a stream.",
+        summary: "Sets the last ID and the counters of a stream.",
         group: "stream", since: "5.0.0", cost: "O(1)",
         arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STREAM], keys: [one(1) [RW UPDATE]],
         run: Engine(add::xsetid), place: Primary,
     }
     "xcfgset" "key [IDMP-DURATION duration:int] [IDMP-MAXSIZE maxsize:int]" {
-        summary: "Sets the bounds of the idempotent ids of a stream.",
+        summary: "Sets how long and how many idempotent IDs a stream retains.",
         group: "stream", since: "8.6.0", cost: "O(N), N the number of idempotent ids cleared",
         arity: -2, flags: [WRITE FAST BRIEF], acl: [STREAM], keys: [one(1) [RW UPDATE]],
         run: Engine(add::xcfgset), place: Primary,
@@ -83,20 +83,20 @@ commands! {
         run: Engine(read::xlen), place: Read,
     }
     "xrange" "key start end [COUNT count:int]" {
-        summary: "Returns the entries between two ids.",
+        summary: "Returns the stream entries between two IDs.",
         group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
         arity: -4, flags: [READONLY], acl: [STREAM], keys: [one(1) [RO ACCESS]],
         run: Engine(read::xrange), place: Read,
     }
     "xrevrange" "key end start [COUNT count:int]" {
-        summary: "Returns the entries between two ids, newest first.",
+        summary: "Returns the stream entries between two IDs, newest first.",
         group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
         arity: -4, flags: [READONLY], acl: [STREAM], keys: [one(1) [RO ACCESS]],
         run: Engine(read::xrevrange), place: Read,
     }
     "xread" "[COUNT count:int] [MAXCOUNT maxcount:int] [MAXSIZE maxsize:int] \
              [BLOCK milliseconds:int] STREAMS (key... id...):streams" {
-        summary: "Returns the entries above an id of each stream, and may wait for some.",
+        summary: "Returns the entries after an ID in each stream, optionally blocking for them.",
         group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
         arity: -4, flags: [READONLY BLOCKING], acl: [STREAM],
         keys: [new(Begin::Keyword("STREAMS", 1), HALF) [RO ACCESS]],
@@ -106,7 +106,7 @@ commands! {
     "xreadgroup" "GROUP (group consumer):group-block [COUNT count:int] \
                   [MAXCOUNT maxcount:int] [MAXSIZE maxsize:int] [BLOCK milliseconds:int] \
                   [CLAIM min-idle-time:int] [NOACK] STREAMS (key... id...):streams" {
-        summary: "Delivers new or pending entries to a consumer, and may wait for some.",
+        summary: "Delivers new or pending entries to a group's consumer, optionally blocking.",
         group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
         arity: -7, flags: [WRITE BLOCKING], acl: [STREAM],
         keys: [new(Begin::Keyword("STREAMS", 4), HALF) [RO ACCESS]],
@@ -116,14 +116,14 @@ commands! {
     }
     "xnack" "key group (SILENT | FAIL | FATAL):mode IDS (numids:int id...):ids [RETRYCOUNT \
              count:int] [FORCE]" {
-        summary: "Gives pending entries back to their group.",
+        summary: "Releases pending entries to their group for redelivery.",
         group: "stream", since: "8.8.0", cost: "O(log N) for each id, N the pending entries",
         arity: -7, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW UPDATE]],
         run: Engine(release::xnack), place: Primary,
         frees: Nothing,
     }
     "xpending" "key group [[IDLE min-idle-time:int] start end count:int [consumer]]:filters" {
-        summary: "Lists or sums up the pending entries of a group.",
+        summary: "Lists or summarizes the pending entries of a consumer group.",
         group: "stream", since: "5.0.0", cost: "O(N), N the pending entries or consumers looked at",
         arity: -3, flags: [READONLY], acl: [STREAM], keys: [one(1) [RO ACCESS]],
         run: Engine(info::xpending), place: Read,
@@ -131,7 +131,7 @@ commands! {
     }
     "xclaim" "key group consumer min-idle-time id... [IDLE ms:int] [TIME \
               unix-time-milliseconds:unix-time] [RETRYCOUNT count:int] [FORCE] [JUSTID] [LASTID lastid]" {
-        summary: "Passes pending entries to a consumer.",
+        summary: "Transfers ownership of pending entries to a consumer.",
         group: "stream", since: "5.0.0", cost: "O(N), N the number of ids",
         arity: -6, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW UPDATE]],
         properties: [ProportionalWork],
@@ -140,7 +140,7 @@ commands! {
         tips: ["nondeterministic_output"],
     }
     "xautoclaim" "key group consumer min-idle-time start [COUNT count:int] [JUSTID]" {
-        summary: "Passes idle pending entries to a consumer, from a cursor on.",
+        summary: "Scans for idle pending entries and transfers them to a consumer.",
         group: "stream", since: "6.2.0", cost: "O(N), N the count",
         arity: -6, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW DELETE]],
         properties: [ProportionalWork],
@@ -156,13 +156,13 @@ commands! {
         subcommands: {
             "create" "key group (id | $=new-id):id-selector [MKSTREAM] [ENTRIESREAD \
                       entries-read:int]" {
-                summary: "Creates a group that has read up to an id.",
+                summary: "Creates a consumer group that starts reading after a given ID.",
                 group: "stream", since: "5.0.0", cost: "O(1)",
                 arity: -5, flags: [WRITE DENYOOM BRIEF], acl: [STREAM], keys: [one(2) [RW INSERT]],
                 run: Engine(group::create), place: Primary,
                 help: [
                     "CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
-                    "    Creates a group that has read up to an id.",
+                    "    Creates a consumer group that starts reading after a given ID.",
                 ],
             }
             "createconsumer" "key group consumer" {
@@ -176,14 +176,14 @@ commands! {
                 ],
             }
             "delconsumer" "key group consumer" {
-                summary: "Removes a consumer with its pending entries.",
+                summary: "Removes a consumer and its pending entries from a group.",
                 group: "stream", since: "5.0.0", cost: "O(N), N the number of its pending entries",
                 arity: 5, flags: [WRITE BRIEF], acl: [STREAM], keys: [one(2) [RW DELETE]],
                 run: Engine(group::delconsumer), place: Primary,
                 frees: Something,
                 help: [
                     "DELCONSUMER <key> <group> <consumer>",
-                    "    Removes a consumer with its pending entries.",
+                    "    Removes a consumer and its pending entries from a group.",
                 ],
             }
             "destroy" "key group" {
@@ -198,14 +198,14 @@ commands! {
                 ],
             }
             "setid" "key group (id | $=new-id):id-selector [ENTRIESREAD entries-read:int]" {
-                summary: "Sets the id up to which a group has read.",
+                summary: "Sets the ID of the last entry delivered to a group.",
                 group: "stream", since: "5.0.0", cost: "O(1)",
                 arity: -5, flags: [WRITE BRIEF], acl: [STREAM], keys: [one(2) [RW UPDATE]],
                 run: Engine(group::setid), place: Primary,
                 frees: Nothing,
                 help: [
                     "SETID <key> <group> <id|$> [ENTRIESREAD <count>]",
-                    "    Sets the id up to which a group has read.",
+                    "    Sets the ID of the last entry delivered to a group.",
                 ],
             }
             "help" "" {
@@ -244,13 +244,13 @@ commands! {
                 ],
             }
             "stream" "key [FULL=full [COUNT count:int]]:full-block" {
-                summary: "Describes a stream, with FULL also its groups and consumers.",
+                summary: "Describes a stream; FULL includes its groups and consumers.",
                 group: "stream", since: "5.0.0", cost: "O(1) without FULL",
                 arity: -3, flags: [READONLY], acl: [STREAM], keys: [one(2) [RO ACCESS]],
                 run: Engine(info::stream), place: Read,
                 help: [
                     "STREAM <key> [FULL [COUNT <count>]]",
-                    "    Describes a stream, with FULL also its groups and consumers.",
+                    "    Describes a stream; FULL includes its groups and consumers.",
                 ],
             }
             "help" "" {

@@ -6,21 +6,21 @@ use crate::command::{compare, lcs, string};
 
 commands! {
     "append" "key value" {
-        summary: "Appends text to a string, creating it where absent.",
+        summary: "Appends a value to a string, creating the key if it does not exist.",
         group: "string", since: "2.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING], keys: [one(1) [RW INSERT]],
         properties: [WorkByArgument],
         run: Engine(string::append), place: Primary,
     }
     "decr" "key" {
-        summary: "Lowers an integer by one.",
+        summary: "Decrements the integer stored at a key by one.",
         group: "string", since: "1.0.0", cost: "O(1)",
         arity: 2, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING],
         keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(string::decr), place: Primary,
     }
     "decrby" "key decrement:int" {
-        summary: "Lowers an integer by a number.",
+        summary: "Decrements the integer stored at a key by a given amount.",
         group: "string", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING],
         keys: [one(1) [RW ACCESS UPDATE]],
@@ -28,14 +28,14 @@ commands! {
     }
     "delex" "key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE \
              ifdne-digest]:condition" {
-        summary: "Deletes a key, depending on its value or digest.",
+        summary: "Deletes a key, optionally with a condition on its value or digest.",
         group: "string", since: "8.4.0", cost: "O(N), N the length of the string",
         arity: -2, flags: [WRITE FAST BRIEF], acl: [STRING],
         keys: [one(1) [RW DELETE VARIABLE_FLAGS].flags_by(compare::delex_key_flags)],
         run: Engine(compare::delex), place: Primary, frees: Something,
     }
     "delifeq" "key value" {
-        summary: "Deletes a string if it has this value.",
+        summary: "Deletes a string if it equals the given value.",
         group: "string", since: "9.0.0", cost: "O(N), N the length of the string",
         arity: 3, flags: [WRITE FAST BRIEF], acl: [STRING], keys: [one(1) [RM DELETE]],
         run: Engine(compare::delifeq), place: Primary, frees: Something,
@@ -75,34 +75,34 @@ commands! {
         run: Engine(string::getrange), place: Read,
     }
     "getset" "key value" {
-        summary: "Sets a string and returns what it was.",
+        summary: "Sets a string and returns its previous value.",
         group: "string", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM FAST], acl: [STRING], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(string::getset), place: Primary,
     }
     "incr" "key" {
-        summary: "Raises an integer by one.",
+        summary: "Increments the integer stored at a key by one.",
         group: "string", since: "1.0.0", cost: "O(1)",
         arity: 2, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING],
         keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(string::incr), place: Primary,
     }
     "incrby" "key increment:int" {
-        summary: "Raises an integer by a number.",
+        summary: "Increments the integer stored at a key by a given amount.",
         group: "string", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING],
         keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(string::incrby), place: Primary,
     }
     "mget" "key..." {
-        summary: "Returns the strings of several keys at one moment.",
+        summary: "Reads the string values of several keys atomically.",
         group: "string", since: "1.0.0", cost: "O(N), N the number of keys",
         arity: -2, flags: [READONLY FAST], acl: [STRING], keys: [rest(1) [RO ACCESS]],
         properties: [SplitsIntoArray],
         run: Engine(string::mget), place: Read, tips: ["request_policy:multi_shard"],
     }
     "mset" "(key value):data..." {
-        summary: "Sets several strings at once.",
+        summary: "Sets several strings atomically.",
         group: "string", since: "1.0.1", cost: "O(N), N the number of keys",
         arity: -3, flags: [WRITE DENYOOM], acl: [STRING], keys: [range(1, -1, 2) [OW UPDATE]],
         properties: [ConstantWork IgnoresValues SplitsIntoPairs],
@@ -112,7 +112,7 @@ commands! {
     "msetex" "numkeys:int (key value):data... [NX | XX]:condition [EX seconds:int | PX \
               milliseconds:int | EXAT unix-time-seconds:unix-time | PXAT \
               unix-time-milliseconds:unix-time | KEEPTTL]:expiration" {
-        summary: "Sets several strings with one condition and expiry.",
+        summary: "Sets several strings atomically, with an optional shared condition and expiry.",
         group: "string", since: "8.4.0", cost: "O(N), N the number of keys",
         arity: -4, flags: [WRITE DENYOOM], acl: [STRING], keys: [counted(1, 2) [OW UPDATE]],
         properties: [IgnoresValues],
@@ -120,7 +120,7 @@ commands! {
         tips: ["request_policy:multi_shard", "response_policy:all_succeeded"],
     }
     "msetnx" "(key value):data..." {
-        summary: "Sets several strings at once if none of the keys exists.",
+        summary: "Sets several strings atomically if none of the keys exists.",
         group: "string", since: "1.0.1", cost: "O(N), N the number of keys",
         arity: -3, flags: [WRITE DENYOOM], acl: [STRING], keys: [range(1, -1, 2) [OW INSERT]],
         properties: [IgnoresValues],
@@ -137,7 +137,7 @@ commands! {
            ifdne-digest]:condition [GET] [EX seconds:int | PX milliseconds:int | EXAT \
            unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time | \
            KEEPTTL]:expiration" {
-        summary: "Sets a string, with conditions and expiry.",
+        summary: "Sets a string, with an optional condition and expiry.",
         group: "string", since: "1.0.0", cost: "O(1)",
         arity: -3, flags: [WRITE DENYOOM BRIEF_WITHOUT_GET], acl: [STRING],
         keys: [
@@ -156,7 +156,7 @@ commands! {
         run: Engine(string::setex), place: Primary,
     }
     "setnx" "key value" {
-        summary: "Sets a string if the key is absent.",
+        summary: "Sets a string unless the key already exists.",
         group: "string", since: "1.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING], keys: [one(1) [OW INSERT]],
         properties: [IgnoresValues],
@@ -184,7 +184,7 @@ commands! {
         run: Engine(string::substr), place: Read,
     }
     "incrbyfloat" "key increment:double" {
-        summary: "Raises a number by a floating point number.",
+        summary: "Increments the number stored at a key by a floating-point amount.",
         group: "string", since: "2.6.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM FAST], acl: [STRING], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(string::incrbyfloat), place: Primary,

@@ -5,7 +5,7 @@ use crate::command::call::ServerCommand::{Discard, Exec, Multi, Unwatch, Watch};
 
 commands! {
     "discard" "" {
-        summary: "Gives a transaction up.",
+        summary: "Aborts a transaction and discards its queued commands.",
         group: "transactions", since: "2.0.0", cost: "O(1)",
         arity: 1, flags: [NOSCRIPT LOADING STALE FAST ALLOW_BUSY UNQUEUED], acl: [TRANSACTION],
         keys: [],
@@ -26,7 +26,7 @@ commands! {
         run: Server(Multi), place: Session,
     }
     "unwatch" "" {
-        summary: "Forgets all watched keys.",
+        summary: "Stops watching all keys.",
         group: "transactions", since: "2.2.0", cost: "O(1)",
         arity: 1, flags: [NOSCRIPT LOADING STALE FAST ALLOW_BUSY], acl: [TRANSACTION], keys: [],
         run: Server(Unwatch), place: PrimaryIfWatching,

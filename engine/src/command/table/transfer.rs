@@ -13,66 +13,78 @@ commands! {
         run: Container, place: Primary,
         subcommands: {
             "base" "" {
-                summary: "Begins a whole base.",
+                summary: "Starts a full base backup.",
                 group: "server", since: "7.2.4", cost: "O(1)",
                 arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
                 run: Server(Archive), place: Primary,
-                help: ["BASE", "    Begins a base that shares nothing with earlier ones."],
+                help: [
+                    "BASE",
+                    "    Starts a full base backup that does not depend on earlier ones.",
+                ],
             }
             "help" "" {
-                summary: "Shows the forms of ARCHIVE.",
+                summary: "Lists the subcommands of ARCHIVE.",
                 group: "server", since: "7.2.4", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "mark" "name" {
-                summary: "Names this moment for a restore.",
+                summary: "Creates a named restore point in the archive.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of shards",
                 arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
                 run: Server(Archive), place: Primary,
-                help: ["MARK <name>", "    Names this moment. It reaches the archive soon after."],
+                help: [
+                    "MARK <name>",
+                    "    Creates a named restore point, which is archived shortly afterwards.",
+                ],
             }
             "rehearse" "" {
-                summary: "Begins a rehearsal of a restore.",
+                summary: "Starts a restore rehearsal to verify the archive.",
                 group: "server", since: "7.2.4", cost: "O(1)",
                 arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
                 run: Server(Archive), place: Node,
-                help: ["REHEARSE", "    Compares a restore with this node. INFO has the result."],
+                help: [
+                    "REHEARSE",
+                    "    Compares a test restore with this node's data. INFO reports the result.",
+                ],
             }
         },
     }
     "encryption" "" {
-        summary: "Changes the keys of encryption at rest.",
+        summary: "Manages the keys for encryption at rest.",
         group: "server", since: "7.2.4", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Container, place: Node,
         subcommands: {
             "help" "" {
-                summary: "Shows the forms of ENCRYPTION.",
+                summary: "Lists the subcommands of ENCRYPTION.",
                 group: "server", since: "7.2.4", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "rewrap" "" {
-                summary: "Wraps the data keys by the present key-encrypting key.",
+                summary: "Rewraps the data keys with the current key-encrypting key.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of data keys",
                 arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
                 run: Server(Encryption), place: Node,
-                help: ["REWRAP", "    Wraps the data keys of this node and its archive anew."],
+                help: ["REWRAP", "    Rewraps the data keys of this node and its archive."],
             }
             "rotate" "" {
-                summary: "Makes a new data key.",
+                summary: "Generates a new data key.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of data keys",
                 arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
                 run: Server(Encryption), place: Node,
-                help: ["ROTATE", "    Makes a new data key for what this node writes from now on."],
+                help: ["ROTATE", "    Generates a new data key for this node's subsequent writes."],
             }
             "status" "" {
-                summary: "Names the key-encrypting key in use, and the one that its source has now.",
+                summary: "Identifies the key-encrypting key in use and the one now at its source.",
                 group: "server", since: "7.2.4", cost: "O(1)",
                 arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
                 run: Server(Encryption), place: Node,
-                help: ["STATUS", "    Names the key-encrypting key in use, and the one that REWRAP would use."],
+                help: [
+                    "STATUS",
+                    "    Identifies the key-encrypting key in use and the one REWRAP would use.",
+                ],
             }
         },
     }
@@ -83,7 +95,7 @@ commands! {
         run: Container, place: Node,
         subcommands: {
             "add" "secret" {
-                summary: "Accepts a new cluster token beside the current one.",
+                summary: "Accepts a new cluster token in addition to the current one.",
                 group: "server", since: "7.2.4", cost: "O(1)",
                 arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
                 run: Server(NodeToken), place: Node,
@@ -97,13 +109,13 @@ commands! {
                 help: ["COMMIT <secret> <last-node>", "    Revokes all other tokens, unless a later node has joined."],
             }
             "help" "" {
-                summary: "Shows the forms of NODETOKEN.",
+                summary: "Lists the subcommands of NODETOKEN.",
                 group: "server", since: "7.2.4", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "verify" "secret" {
-                summary: "Tells whether a cluster token is the current one.",
+                summary: "Checks whether a cluster token is the current one.",
                 group: "server", since: "7.2.4", cost: "O(1)",
                 arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
                 run: Server(NodeToken), place: Node,
@@ -112,14 +124,14 @@ commands! {
         },
     }
     "exportbegin" "" {
-        summary: "Fixes the instant of an export.",
+        summary: "Starts a point-in-time export of all shards.",
         group: "server", since: "7.2.4", cost: "O(N), N the number of shards",
         arity: 1, flags: [READONLY ADMIN NOSCRIPT NO_MULTI ALL_SHARDS], acl: [], keys: [],
         properties: [ExportsShards],
         run: Engine(export::begin), place: Primary,
     }
     "exportread" "shard:int id:int reads:int" {
-        summary: "Returns the next bytes of a shard's export.",
+        summary: "Returns the next chunk of a shard's export.",
         group: "server", since: "7.2.4", cost: "O(1)",
         arity: 4, flags: [READONLY ADMIN NOSCRIPT NO_MULTI SHARD_CURSOR], acl: [], keys: [],
         properties: [ExportsShards],
@@ -135,7 +147,7 @@ commands! {
         run: Server(Migrate), place: Primary, frees: Something, tips: ["nondeterministic_output"],
     }
     "loading" "" {
-        summary: "Keeps applications out of a database while a restore or a copy fills it.",
+        summary: "Controls application access to a database during a restore or copy.",
         group: "server", since: "7.2.4", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         properties: [ForOperators],
@@ -145,18 +157,18 @@ commands! {
                 summary: "Marks the database as incomplete, so that applications get LOADING.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of clients",
                 arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
-                run: Server(Standby), place: Primary,
+                run: Handler(Loading), place: Primary,
                 help: ["BEGIN <work>", "    Serves only clients named quoring-loader, until END."],
             }
             "end" "" {
-                summary: "Opens the database to applications, with the data that it has.",
+                summary: "Opens the database to applications with its current data.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of clients",
                 arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
-                run: Server(Standby), place: Primary,
+                run: Handler(Loading), place: Primary,
                 help: ["END", "    Opens the database to applications."],
             }
             "help" "" {
-                summary: "Shows the forms of LOADING.",
+                summary: "Lists the subcommands of LOADING.",
                 group: "server", since: "7.2.4", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
@@ -164,24 +176,27 @@ commands! {
         },
     }
     "standby" "" {
-        summary: "Shows and changes whether the database is a standby.",
+        summary: "Reports or changes the standby role of the database.",
         group: "server", since: "7.2.4", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         properties: [ForOperators],
         run: Container, place: Primary,
         subcommands: {
             "help" "" {
-                summary: "Shows the forms of STANDBY.",
+                summary: "Lists the subcommands of STANDBY.",
                 group: "server", since: "7.2.4", cost: "",
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
             "set" "role" {
-                summary: "Takes one step of a promotion.",
+                summary: "Performs one step of a standby promotion.",
                 group: "server", since: "7.2.4", cost: "O(1)",
                 arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
                 run: Server(Standby), place: Primary,
-                help: ["SET <role>", "    Internal to quoring-ctl promote and follow."],
+                help: [
+                    "SET <role>",
+                    "    Sets the role. Used internally by quoring-ctl promote and follow.",
+                ],
             }
             "status" "" {
                 summary: "Shows the role, and the position of each shard.",

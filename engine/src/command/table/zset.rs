@@ -6,7 +6,7 @@ use crate::command::{move_many, zset, zset_pop, zset_store};
 
 commands! {
     "bzmpop" "timeout:double numkeys:int key... (MIN | MAX):where [COUNT count:int]" {
-        summary: "Takes members off the first sorted set that has some, waiting for one.",
+        summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
         group: "sorted-set", since: "7.0.0",
         cost: "O(K+M*log(N)), K keys, N the members of the set, M those removed",
         arity: -5, flags: [WRITE BLOCKING], acl: [SORTEDSET],
@@ -15,7 +15,7 @@ commands! {
         timeout: Seconds(first_word),
     }
     "bzpopmax" "key... timeout:double" {
-        summary: "Takes the member with the highest score, waiting for one.",
+        summary: "Pops the member with the highest score, blocking until one is available.",
         group: "sorted-set", since: "5.0.0", cost: "O(log(N)), N the members of the set",
         arity: -3, flags: [WRITE FAST BLOCKING], acl: [SORTEDSET],
         keys: [range(1, -2, 1) [RW ACCESS DELETE]],
@@ -23,7 +23,7 @@ commands! {
         timeout: Seconds(last_word),
     }
     "bzpopmin" "key... timeout:double" {
-        summary: "Takes the member with the lowest score, waiting for one.",
+        summary: "Pops the member with the lowest score, blocking until one is available.",
         group: "sorted-set", since: "5.0.0", cost: "O(log(N)), N the members of the set",
         arity: -3, flags: [WRITE FAST BLOCKING], acl: [SORTEDSET],
         keys: [range(1, -2, 1) [RW ACCESS DELETE]],
@@ -45,14 +45,14 @@ commands! {
         run: Engine(zset::zcard), place: Read,
     }
     "zdiff" "numkeys:int key... [WITHSCORES]" {
-        summary: "Returns the members of a sorted set that others lack.",
+        summary: "Returns the members of the first sorted set that are in none of the others.",
         group: "sorted-set", since: "6.2.0",
         cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
         arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [counted(1, 1) [RO ACCESS]],
         run: Engine(zset_store::zdiff), place: Read,
     }
     "zdiffstore" "destination:key numkeys:int key@1..." {
-        summary: "Stores the members of a sorted set that others lack.",
+        summary: "Stores the members of the first sorted set that are in none of the others.",
         group: "sorted-set", since: "6.2.0",
         cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
         arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
@@ -61,7 +61,7 @@ commands! {
         run: Engine(zset_store::zdiffstore), place: Primary,
     }
     "zincrby" "key increment:double member" {
-        summary: "Raises the score of a member.",
+        summary: "Increments a sorted set member's score by a given amount.",
         group: "sorted-set", since: "1.2.0",
         cost: "O(log(N)), N the members of the set, for each one named",
         arity: 4, flags: [WRITE DENYOOM FAST], acl: [SORTEDSET], keys: [one(1) [RW ACCESS UPDATE]],
@@ -69,14 +69,14 @@ commands! {
     }
     "zinter" "numkeys:int key... [WEIGHTS weight:double...] [AGGREGATE (SUM | MIN | \
               MAX | COUNT):aggregate] [WITHSCORES]" {
-        summary: "Returns the members common to sorted sets.",
+        summary: "Computes the intersection of sorted sets and returns its members.",
         group: "sorted-set", since: "6.2.0",
         cost: "O(N*K+M*log(M)), N the smallest set's members, K the number of sets, M those of the result",
         arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [counted(1, 1) [RO ACCESS]],
         run: Engine(zset_store::zinter), place: Read,
     }
     "zintercard" "numkeys:int key... [LIMIT limit:int]" {
-        summary: "Counts the members common to sorted sets.",
+        summary: "Counts the members in the intersection of sorted sets.",
         group: "sorted-set", since: "7.0.0",
         cost: "O(N*K), N the smallest set's members, K the number of sets",
         arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [counted(1, 1) [RO ACCESS]],
@@ -84,7 +84,7 @@ commands! {
     }
     "zinterstore" "destination:key numkeys:int key@1... [WEIGHTS weight:double...] [AGGREGATE \
                    (SUM | MIN | MAX | COUNT):aggregate]" {
-        summary: "Stores the members common to sorted sets.",
+        summary: "Computes the intersection of sorted sets and stores it at a key.",
         group: "sorted-set", since: "2.0.0",
         cost: "O(N*K+M*log(M)), N the smallest set's members, K the number of sets, M those of the result",
         arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
@@ -104,7 +104,7 @@ commands! {
     }
     "zmovemember" "source:key destination:key@1 [NX | XX]:condition \
                    MEMBERS (num-members:int member...):members" {
-        summary: "Moves named members between sorted sets.",
+        summary: "Moves the given members between sorted sets.",
         group: "sorted-set", since: "8.12.0",
         cost: "O(M*log(N)), N the members of the larger set, M those named",
         arity: -6, flags: [WRITE DENYOOM], acl: [SORTEDSET],
@@ -112,7 +112,7 @@ commands! {
         run: Engine(move_many::zmovemember), place: Primary,
     }
     "zmpop" "numkeys:int key... (MIN | MAX):where [COUNT count:int]" {
-        summary: "Takes members off the first sorted set that has some.",
+        summary: "Pops members from the first non-empty sorted set.",
         group: "sorted-set", since: "7.0.0",
         cost: "O(K+M*log(N)), K keys, N the members of the set, M those removed",
         arity: -4, flags: [WRITE], acl: [SORTEDSET], keys: [counted(1, 1) [RW ACCESS DELETE]],
@@ -125,7 +125,7 @@ commands! {
         run: Engine(zset::zmscore), place: Read,
     }
     "zpopmax" "key [count:int]" {
-        summary: "Takes the members with the highest scores.",
+        summary: "Removes and returns the members with the highest scores.",
         group: "sorted-set", since: "5.0.0",
         cost: "O(M*log(N)), N the members of the set, M those removed",
         arity: -2, flags: [WRITE FAST], acl: [SORTEDSET], keys: [one(1) [RW ACCESS DELETE]],
@@ -133,7 +133,7 @@ commands! {
         run: Engine(zset_pop::zpopmax), place: Primary, frees: Something,
     }
     "zpopmin" "key [count:int]" {
-        summary: "Takes the members with the lowest scores.",
+        summary: "Removes and returns the members with the lowest scores.",
         group: "sorted-set", since: "5.0.0",
         cost: "O(M*log(N)), N the members of the set, M those removed",
         arity: -2, flags: [WRITE FAST], acl: [SORTEDSET], keys: [one(1) [RW ACCESS DELETE]],
@@ -141,7 +141,7 @@ commands! {
         run: Engine(zset_pop::zpopmin), place: Primary, frees: Something,
     }
     "zrandmember" "key [count:int [WITHSCORES]]:options" {
-        summary: "Returns members of a sorted set by chance.",
+        summary: "Returns randomly chosen members of a sorted set.",
         group: "sorted-set", since: "6.2.0", cost: "O(N), N the number of elements returned",
         arity: -2, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
         properties: [UnboundedWork],
@@ -154,7 +154,7 @@ commands! {
         run: Engine(zset::zrank), place: Read,
     }
     "zrem" "key member..." {
-        summary: "Removes members of a sorted set.",
+        summary: "Removes members from a sorted set.",
         group: "sorted-set", since: "1.2.0",
         cost: "O(log(N)), N the members of the set, for each one named",
         arity: -3, flags: [WRITE FAST BRIEF], acl: [SORTEDSET], keys: [one(1) [RW DELETE]],
@@ -167,7 +167,7 @@ commands! {
         run: Engine(zset::zrevrank), place: Read,
     }
     "zscan" "key cursor:int [MATCH pattern] [COUNT count:int] [NOSCORES]" {
-        summary: "Walks over the members of a sorted set in slices.",
+        summary: "Iterates over the members of a sorted set with a cursor.",
         group: "sorted-set", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
         properties: [NodeCursor],
@@ -181,7 +181,7 @@ commands! {
     }
     "zunion" "numkeys:int key... [WEIGHTS weight:double...] [AGGREGATE (SUM | MIN | \
               MAX | COUNT):aggregate] [WITHSCORES]" {
-        summary: "Returns the members of any of the sorted sets.",
+        summary: "Computes the union of sorted sets and returns its members.",
         group: "sorted-set", since: "6.2.0",
         cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
         arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [counted(1, 1) [RO ACCESS]],
@@ -189,7 +189,7 @@ commands! {
     }
     "zunionstore" "destination:key numkeys:int key@1... [WEIGHTS weight:double...] [AGGREGATE \
                    (SUM | MIN | MAX | COUNT):aggregate]" {
-        summary: "Stores the members of any of the sorted sets.",
+        summary: "Computes the union of sorted sets and stores it at a key.",
         group: "sorted-set", since: "2.0.0",
         cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
         arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],

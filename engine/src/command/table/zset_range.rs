@@ -11,21 +11,21 @@ commands! {
         run: Engine(zset_range::zcount), place: Read,
     }
     "zlexcount" "key min max" {
-        summary: "Counts the members within a range of names.",
+        summary: "Counts the members within a lexicographic range.",
         group: "sorted-set", since: "2.8.9", cost: "O(log(N)), N the members of the set",
         arity: 4, flags: [READONLY FAST], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
         run: Engine(zset_range::zlexcount), place: Read,
     }
     "zrange" "key start stop [BYSCORE | BYLEX]:sortby [REV] [LIMIT (offset:int count:int):limit] \
               [WITHSCORES]" {
-        summary: "Returns a range of a sorted set, by rank, score or name.",
+        summary: "Returns a range of a sorted set by rank, score or lexicographic order.",
         group: "sorted-set", since: "1.2.0",
         cost: "O(log(N)+M), N the members of the set, M those returned",
         arity: -4, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
         run: Engine(zset_range::zrange), place: Read,
     }
     "zrangebylex" "key min max [LIMIT (offset:int count:int):limit]" {
-        summary: "Returns a range of a sorted set by name.",
+        summary: "Returns the members within a lexicographic range.",
         group: "sorted-set", since: "2.8.9",
         cost: "O(log(N)+M), N the members of the set, M those returned",
         arity: -4, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
@@ -49,7 +49,7 @@ commands! {
         run: Engine(zset_range::zrangestore), place: Primary,
     }
     "zremrangebylex" "key min max" {
-        summary: "Removes a range of members by name.",
+        summary: "Removes the members within a lexicographic range.",
         group: "sorted-set", since: "2.8.9",
         cost: "O(log(N)+M), N the members of the set, M those moved or removed",
         arity: 4, flags: [WRITE], acl: [SORTEDSET], keys: [one(1) [RW DELETE]],
@@ -77,7 +77,7 @@ commands! {
         run: Engine(zset_range::zrevrange), place: Read,
     }
     "zrevrangebylex" "key max min [LIMIT (offset:int count:int):limit]" {
-        summary: "Returns a range of a sorted set by name, last first.",
+        summary: "Returns the members within a lexicographic range, in descending order.",
         group: "sorted-set", since: "2.8.9",
         cost: "O(log(N)+M), N the members of the set, M those returned",
         arity: -4, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],

@@ -10,9 +10,9 @@ use std::mem::ManuallyDrop;
 
 use super::layout::{HAS_SLOT, has_payload, payload_size};
 use super::{Entry, Kind, Value, ValueRef};
-use crate::command::scan::type_name;
 use crate::error::CommandError;
-use crate::tier::{COLD, Flag, Slot};
+use crate::keyspace::seam::{COLD, Flag, Slot};
+use crate::keyspace::value::type_name;
 
 impl Entry {
     pub(crate) fn cold(key: &[u8], slot: Slot, expires_at_ms: Option<i64>) -> Entry {
@@ -95,7 +95,7 @@ impl Entry {
     #[inline(always)]
     pub(crate) fn clear_slot(&mut self) {
         #[cfg(any(test, feature = "testing"))]
-        if self.has_slot() && crate::tier::KEEPS_REFERENCES.get() {
+        if self.has_slot() && crate::keyspace::seam::KEEPS_REFERENCES.get() {
             return;
         }
         if self.has_slot() && !self.is_cold() {

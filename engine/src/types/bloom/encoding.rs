@@ -2,8 +2,7 @@
 
 use super::TYPE;
 use super::filter::{Filter, Layer, Shape};
-use crate::effect::decode::Reader;
-use crate::effect::log::put_varint;
+use crate::codec::{Reader, put_varint};
 use crate::limits::{BLOOM_BYTES_MAX, BLOOM_CHUNK_BYTES, BLOOM_PAGE_BYTES};
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 use crate::rdb::{self, RdbError};

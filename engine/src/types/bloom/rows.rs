@@ -36,7 +36,7 @@ commands! {
     }
     "bf.insert" "key [CAPACITY capacity:int] [ERROR error:double] \
         [EXPANSION expansion:int] [NOCREATE] [NONSCALING] ITEMS item..." {
-        summary: "Adds items to a Bloom filter, which it creates with these options.",
+        summary: "Adds items to a Bloom filter, creating it with the given options if needed.",
         group: "bf", since: "1.0.0", cost: "O(K * N), N the number of items",
         arity: -4, flags: [WRITE DENYOOM], acl: [], keys: [one(1) [RW INSERT]],
         run: Engine(bf::insert), place: Primary,

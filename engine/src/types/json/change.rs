@@ -4,10 +4,12 @@
 use json::{Array, Budget, Builder, Document, Edits, Location, Number, Packed, Path, Step, Value};
 use smallvec::SmallVec;
 
+use super::TYPE;
+use super::commands::{
+    NO_ARRAY, NO_KEY, NOT_A_STRING, Result, from_either_end, integer, metered, nearest,
+};
 use super::replies::{Format, Output};
 use super::write::with_draft;
-use super::{NO_ARRAY, NO_KEY, NOT_A_STRING, Result, TYPE};
-use super::{from_either_end, integer, metered, nearest};
 use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Missing;

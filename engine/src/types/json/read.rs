@@ -5,9 +5,12 @@ use std::collections::BTreeSet;
 use json::{Budget, Number, Packed, Path, Printer, Style, Text, Value};
 use smallvec::SmallVec;
 
+use super::commands::{
+    NO_ARRAY, NO_KEY, NO_PATH, NOT_A_STRING, Result, from_either_end, integer, metered, nearest,
+    path_at,
+};
 use super::replies::{Format, Output};
-use super::{NO_ARRAY, NO_KEY, NO_PATH, NOT_A_STRING, Result, TYPE};
-use super::{from_either_end, integer, metered, nearest, path_at, root};
+use super::{TYPE, root};
 use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult, wrong_arity};
 use crate::keyspace::Space;

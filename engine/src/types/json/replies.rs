@@ -2,7 +2,7 @@
 
 use json::{Budget, Number, Printer, Style, Text, Value};
 
-use super::Result;
+use super::commands::Result;
 use crate::command::call::check_reply_length;
 use crate::error::{CommandError, CommandResult};
 use crate::reply::Reply;

@@ -29,7 +29,7 @@ commands! {
         run: Engine(read::arrlen), place: Read,
     }
     "json.arrpop" "key [path [index:int]]:element" {
-        summary: "Removes and returns an element of arrays.",
+        summary: "Removes and returns an element from each matching array.",
         group: "json", since: "1.0.0", cost: "O(N), N the size of the values",
         arity: -2, flags: [WRITE], acl: [], keys: [one(1) [RW ACCESS DELETE]],
         run: Engine(change::arrpop), place: Primary, frees: Something,
@@ -59,11 +59,14 @@ commands! {
                 run: Engine(read::debug_help), place: Node,
             }
             "memory" "key [path]" {
-                summary: "Returns the memory of values in bytes.",
+                summary: "Returns the memory usage of JSON values in bytes.",
                 group: "json", since: "1.0.0", cost: "O(M), M the number of matches",
                 arity: -3, flags: [READONLY], acl: [], keys: [one(2) [RO]],
                 run: Engine(read::debug_memory), place: Read,
-                help: ["MEMORY <key> [<path>]", "    Returns the memory of values in bytes."],
+                help: [
+                    "MEMORY <key> [<path>]",
+                    "    Returns the memory usage of JSON values in bytes.",
+                ],
             }
         },
     }
@@ -92,26 +95,26 @@ commands! {
         run: Engine(write::merge), place: Primary,
     }
     "json.mget" "key... path" {
-        summary: "Returns values of several documents.",
+        summary: "Returns the values at a path in several documents.",
         group: "json", since: "1.0.0", cost: "O(N), N the size of the values",
         arity: -3, flags: [READONLY], acl: [], keys: [range(1, -2, 1) [RO ACCESS]],
         run: Engine(read::mget), place: Read,
     }
     "json.mset" "(key path value):triplet..." {
-        summary: "Sets values in several documents at once.",
+        summary: "Sets values in several documents atomically.",
         group: "json", since: "2.6.0", cost: "O(N), N the size of the values",
         arity: -4, flags: [WRITE DENYOOM BRIEF], acl: [],
         keys: [range(1, -1, 3) [RW ACCESS UPDATE]],
         run: Engine(write::mset), place: Primary,
     }
     "json.numincrby" "key path value:double" {
-        summary: "Adds to numbers.",
+        summary: "Increments the numbers at a path by a given amount.",
         group: "json", since: "1.0.0", cost: "O(M), M the number of matches",
         arity: 4, flags: [WRITE], acl: [], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(change::numincrby), place: Primary, frees: Nothing,
     }
     "json.nummultby" "key path value:double" {
-        summary: "Multiplies numbers.",
+        summary: "Multiplies the numbers at a path by a given factor.",
         group: "json", since: "1.0.0", cost: "O(M), M the number of matches",
         arity: 4, flags: [WRITE], acl: [], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(change::nummultby), place: Primary, frees: Nothing,
@@ -135,7 +138,7 @@ commands! {
         run: Engine(read::objlen), place: Read,
     }
     "json.resp" "key [path]" {
-        summary: "Returns values as nested replies.",
+        summary: "Returns JSON values as nested RESP replies.",
         group: "json", since: "1.0.0", cost: "O(N), N the size of the values",
         arity: -2, flags: [READONLY], acl: [], keys: [one(1) [RO ACCESS]],
         run: Engine(read::resp), place: Read,
@@ -147,7 +150,7 @@ commands! {
         run: Engine(write::set), place: Primary,
     }
     "json.strappend" "key [path] value" {
-        summary: "Appends to strings.",
+        summary: "Appends text to the strings at a path.",
         group: "json", since: "1.0.0", cost: "O(N), N the size of the values",
         arity: -3, flags: [WRITE DENYOOM], acl: [], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(change::strappend), place: Primary,

@@ -6,7 +6,8 @@ use std::collections::btree_map::Entry;
 use json::{Array, Budget, Document, Draft, Edits, Garbage, Matches, Number, Object, Packed};
 use json::{Path, Precision, Step, Value};
 
-use super::{NO_KEY, Result, TYPE, metered, path_at, root, stored};
+use super::commands::{NO_KEY, Result, metered, path_at};
+use super::{TYPE, root, stored};
 use crate::args::Args;
 use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult, SYNTAX, wrong_arity};

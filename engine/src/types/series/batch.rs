@@ -4,6 +4,7 @@
 
 use super::compaction::{self, RULE_LOG_BYTES, series_at};
 use super::data::Series;
+use super::editing;
 use super::stats::Sample;
 use super::write::{add_admitted, parse_sample, resolve_duplicate};
 use super::{TYPE, edits, late};
@@ -96,7 +97,7 @@ fn merge_at_once(
     rules.iter().try_for_each(|rule| space.check_room(&rule.destination, bytes))?;
     compaction::prepare(space, key, (0, 0), false)?;
     let outputs = space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
-        edits::put_all(editor, &samples, true);
+        editing::put_all(editor, &samples, true);
         Ok((!changed.is_empty()).then(|| late::update_rules(editor, &changed, &[], None)))
     })?;
     compaction::deliver(space, key, outputs.flatten().unwrap_or_default());

@@ -16,6 +16,9 @@ const DECIMAL: u8 = 2;
 const HEADER_BYTES: usize = 3;
 const ARC_BYTES: usize = 16;
 
+/// The work of decoding or rewriting a chunk, in elements of a collection.
+pub const CHUNK_ELEMENTS: usize = 100;
+
 /// A size class of the allocator, of which a chunk's overhead is under 5 %. Larger chunks would
 /// save little, and more samples would be decoded at the edges of buckets.
 const ALLOCATION_BYTES: usize = if cfg!(test) { 128 } else { 2560 };

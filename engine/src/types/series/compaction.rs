@@ -5,7 +5,9 @@
 
 use std::borrow::Cow;
 
+use super::chunk::CHUNK_ELEMENTS;
 use super::data::{Details, RULE_KEY_BYTES_MAX, RULES_MAX, Series};
+use super::editing;
 use super::late::Adjustment;
 use super::options::{Words, parse_aggregation, parse_time, require};
 use super::rule::Rule;
@@ -19,8 +21,6 @@ use crate::error::{CommandError, CommandResult, WRONG_TYPE};
 use crate::keyspace::{Missing, Shards, Space};
 use crate::types::{Editor, Extension};
 
-/// The work of decoding or rewriting a chunk, in elements of a collection.
-pub const CHUNK_ELEMENTS: usize = 100;
 /// Bounds the log bytes of a rule's state and of one command's changes to its destination, except
 /// for the key, which they name up to five times.
 pub const RULE_LOG_BYTES: usize = 512;
@@ -242,12 +242,12 @@ pub fn deliver(space: &mut Space<'_>, source: &[u8], outputs: Outputs) {
             match &output {
                 Output::Put(all) => {
                     let kept = &all[all.partition_point(|it| it.time < horizon)..];
-                    edits::put_all(editor, kept, may_merge)
+                    editing::put_all(editor, kept, may_merge)
                 }
                 Output::Adjust(adjustment) if adjustment.time < horizon => {}
                 &Output::Adjust(adjustment @ Adjustment { time, .. }) => {
                     match adjustment.apply(series.value_at(time)) {
-                        Some(value) => edits::put(editor, Sample { time, value }),
+                        Some(value) => editing::put(editor, Sample { time, value }),
                         None => delete_results(editor, (time, time)),
                     }
                 }
@@ -262,8 +262,8 @@ pub fn deliver(space: &mut Space<'_>, source: &[u8], outputs: Outputs) {
 
 fn delete_results(editor: &mut Editor<'_, '_>, times: (i64, i64)) {
     if Series::of(editor).count_between(times) > 0 {
-        edits::delete_expired(editor, false);
-        edits::delete(editor, times);
+        editing::delete_expired(editor, false);
+        editing::delete(editor, times);
     }
 }
 

@@ -6,15 +6,15 @@ use super::data::{Details, Options, Policy, Series};
 use super::gorilla;
 use super::rule::Rule;
 use super::stats::{Aggregation, Buckets, Sample, Stats, is_ascending};
-use crate::types::{Editor, Edits, Extension};
+use crate::types::{Edits, Extension};
 use crate::value::stream::Element;
 
 const CONFIGURE: u8 = 1;
-const PUT: u8 = 2;
-const DELETE: u8 = 3;
+pub const PUT: u8 = 2;
+pub const DELETE: u8 = 3;
 const TAIL: u8 = 4;
 const CHUNK: u8 = 5;
-const MERGE: u8 = 6;
+pub const MERGE: u8 = 6;
 const EXPIRE: u8 = 7;
 
 /// The cluster version from which all nodes can apply `MERGE` and `EXPIRE`.
@@ -105,46 +105,7 @@ pub fn changes_labels_or_rules(edit: &[u8]) -> bool {
     edit.first() == Some(&CONFIGURE)
 }
 
-pub fn put(editor: &mut Editor<'_, '_>, sample: Sample) {
-    let mut edit = [PUT; 1 + Sample::BYTES];
-    edit[1..].copy_from_slice(&sample.to_bytes());
-    editor.edit_with(&[&edit], |value, _| value.with_object(|it: &mut Series| it.put(sample)));
-}
-
-/// Puts samples in ascending order. With `may_merge` they are one edit, which rewrites each chunk
-/// once.
-pub fn put_all(editor: &mut Editor<'_, '_>, samples: &[Sample], may_merge: bool) {
-    if samples.len() < 2 || !may_merge {
-        return samples.iter().for_each(|sample| put(editor, *sample));
-    }
-    let bytes = Vec::from_iter(samples.iter().flat_map(|sample| sample.to_bytes()));
-    editor.edit_with(&[&[MERGE], &bytes], |value, _| {
-        value.with_object(|it: &mut Series| it.merge(samples))
-    });
-}
-
-pub fn delete(editor: &mut Editor<'_, '_>, (from, to): (i64, i64)) {
-    let mut edit = vec![DELETE];
-    [from, to].into_iter().for_each(|time| (time as u64).put(&mut edit));
-    editor.edit(&edit);
-}
-
-/// Deletes what retention hides. Call before a change that would reveal it.
-/// With `may_record`, a series with rules remembers up to when its samples have expired.
-pub fn delete_expired(editor: &mut Editor<'_, '_>, may_record: bool) {
-    let series = Series::of(editor);
-    let horizon = series.horizon();
-    if may_record
-        && !series.details().rules.is_empty()
-        && let Some(last) = series.last_expired()
-    {
-        editor.edit(&expiry(last.time + 1));
-    } else if horizon > 0 {
-        delete(editor, (0, horizon - 1));
-    }
-}
-
-fn expiry(before: i64) -> Vec<u8> {
+pub fn expiry(before: i64) -> Vec<u8> {
     let mut edit = vec![EXPIRE];
     (before as u64).put(&mut edit);
     edit

@@ -5,7 +5,7 @@
 //! - `scan`, `stats`: ranges and aggregations. `rule`, `compaction`: compaction rules.
 //!   `late`: their buckets after late samples. `batch`: many late samples at once.
 //! - `index`: series by label. `links`: the shards that rules connect.
-//! - `edits`, `rdb`: the log and dumps. `replay`: the cost of an entry.
+//! - `editing`: logged changes. `edits`, `rdb`: the log and dumps. `replay`: the cost of an entry.
 
 mod batch;
 mod bits;
@@ -13,6 +13,7 @@ mod chunk;
 mod compaction;
 mod data;
 mod decimal;
+mod editing;
 mod edits;
 mod filter;
 mod gorilla;
@@ -35,9 +36,9 @@ mod write;
 pub(crate) use compaction::rename;
 pub use compaction::{destinations, dry_run_deletion};
 pub(crate) use data::Series;
+pub(crate) use editing::fit_version;
 pub use edits::{Change, describe};
 pub(crate) use edits::{changes_labels_or_rules, image_version, required_version};
-pub(crate) use rdb::fit_version;
 pub use read::without_block;
 pub use replay::rewrite_elements;
 

@@ -2,12 +2,10 @@
 
 use super::TYPE;
 use super::data::{Details, Options, Policy, Series, labels_in};
-use super::edits::MERGE_VERSION;
 use super::gorilla::{self, Encoder};
 use super::rule::Rule;
 use super::stats::Aggregation::{self, *};
 use super::stats::{Buckets, Sample, Stats};
-use crate::keyspace::{Space, Value};
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 use crate::rdb::{RdbError, Result};
 use crate::types::Extension;
@@ -96,16 +94,6 @@ pub fn read(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Extension>
         series.set_expired_before((first.time - gap + 1).max(0));
     }
     Ok(Extension::object(&TYPE, series))
-}
-
-/// Drops a restored series' record of expired samples, unless all nodes can apply it.
-pub(crate) fn fit_version(space: &mut Space<'_>, key: &[u8], value: &mut Value) {
-    if let Value::Extension(value) = value
-        && value.kind().id == TYPE.id
-        && space.require_version(key, MERGE_VERSION).is_err()
-    {
-        value.with_object(|series: &mut Series| series.set_expired_before(0));
-    }
 }
 
 /// The time from the last expired sample that rules have counted to the first sample of the dump.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::compaction::CHUNK_ELEMENTS;
+use super::chunk::CHUNK_ELEMENTS;
 use super::data::Series;
 use super::{TYPE, edits};
 use crate::effect::decode::{Change, Decoder};

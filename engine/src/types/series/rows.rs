@@ -41,14 +41,14 @@ commands! {
     "ts.decrby" "key value:double [TIMESTAMP timestamp] [RETENTION milliseconds:int] \
         [ENCODING encoding] [CHUNK_SIZE bytes:int] [DUPLICATE_POLICY policy] [IGNORE (time:int \
         difference:double):ignore] [LABELS (name text):label...]" {
-        summary: "Adds a sample that is lower than the last by a value.",
+        summary: "Records the latest value of a time series, decremented by a given amount.",
         group: "timeseries", since: "1.0.0", cost: "O(R), R the number of rules",
         arity: -3, flags: [WRITE DENYOOM FAST BRIEF LINKED_KEYS], acl: [],
         keys: [one(1) [RW UPDATE]],
         run: Engine(|call| write::increment(call, -1.0)), place: Primary,
     }
     "ts.del" "key from to" {
-        summary: "Deletes the samples in a range of times.",
+        summary: "Deletes the samples in a time range.",
         group: "timeseries", since: "1.6.0", cost: "O(N), N the number of chunks",
         arity: 4, flags: [WRITE BRIEF LINKED_KEYS], acl: [],
         keys: [one(1) [RW DELETE]],
@@ -74,7 +74,7 @@ commands! {
     "ts.incrby" "key value:double [TIMESTAMP timestamp] [RETENTION milliseconds:int] \
         [ENCODING encoding] [CHUNK_SIZE bytes:int] [DUPLICATE_POLICY policy] [IGNORE (time:int \
         difference:double):ignore] [LABELS (name text):label...]" {
-        summary: "Adds a sample that is higher than the last by a value.",
+        summary: "Records the latest value of a time series, incremented by a given amount.",
         group: "timeseries", since: "1.0.0", cost: "O(R), R the number of rules",
         arity: -3, flags: [WRITE DENYOOM FAST BRIEF LINKED_KEYS], acl: [],
         keys: [one(1) [RW UPDATE]],
@@ -107,7 +107,7 @@ commands! {
         (functions duration:int):aggregation] [BUCKETTIMESTAMP position] [EMPTY] [WITHLABELS] \
         [SELECTED_LABELS name...] [EXCLUDEEMPTY] FILTER expression... [GROUPBY (label REDUCE \
         reducer):group]" {
-        summary: "Returns a range of each series that matches a filter.",
+        summary: "Returns a time range from each series that matches a filter.",
         group: "timeseries", since: "1.0.0", cost: "O(N), N the number of samples",
         arity: -5, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
@@ -119,7 +119,7 @@ commands! {
         (functions duration:int):aggregation] [BUCKETTIMESTAMP position] [EMPTY] [WITHLABELS] \
         [SELECTED_LABELS name...] [EXCLUDEEMPTY] FILTER expression... [GROUPBY (label REDUCE \
         reducer):group]" {
-        summary: "As TS.MRANGE, from the latest time.",
+        summary: "Returns a time range from each series that matches a filter, newest first.",
         group: "timeseries", since: "1.4.0", cost: "O(N), N the number of samples",
         arity: -5, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
@@ -129,7 +129,7 @@ commands! {
     "ts.nrange" "numkeys:int key... from to [LATEST] [FILTER_BY_TS timestamp:int...] \
         [FILTER_BY_VALUE (min:double max:double):values] [COUNT count:int] [ALIGN alignment] \
         [AGGREGATION (functions duration:int):aggregation] [BUCKETTIMESTAMP position] [EMPTY]" {
-        summary: "Returns a range of several series, joined by time.",
+        summary: "Returns a time range from several series, joined by timestamp.",
         group: "timeseries", since: "8.10.0", cost: "O(N), N the number of samples",
         arity: -5, flags: [READONLY LINKED_KEYS], acl: [],
         keys: [counted(1, 1) [RO ACCESS]],
@@ -138,7 +138,7 @@ commands! {
     "ts.nrevrange" "numkeys:int key... from to [LATEST] [FILTER_BY_TS timestamp:int...] \
         [FILTER_BY_VALUE (min:double max:double):values] [COUNT count:int] [ALIGN alignment] \
         [AGGREGATION (functions duration:int):aggregation] [BUCKETTIMESTAMP position] [EMPTY]" {
-        summary: "As TS.NRANGE, from the latest time.",
+        summary: "Returns a time range from several series, joined by timestamp, newest first.",
         group: "timeseries", since: "8.10.0", cost: "O(N), N the number of samples",
         arity: -5, flags: [READONLY LINKED_KEYS], acl: [],
         keys: [counted(1, 1) [RO ACCESS]],
@@ -153,7 +153,7 @@ commands! {
         run: Engine(query::run), place: Read,
     }
     "ts.querylabels" "(LABELS | VALUES label):subject [FILTER expression...]" {
-        summary: "Returns the names of labels, or the values of one.",
+        summary: "Lists label names, or the values of one label.",
         group: "timeseries", since: "8.10.0", cost: "O(N), N the number of matching series",
         arity: -2, flags: [READONLY ALL_SHARDS INDEX], acl: [],
         keys: [],
@@ -163,7 +163,7 @@ commands! {
     "ts.range" "key from to [LATEST] [FILTER_BY_TS timestamp:int...] [FILTER_BY_VALUE \
         (min:double max:double):values] [COUNT count:int] [ALIGN alignment] [AGGREGATION \
         (functions duration:int):aggregation] [BUCKETTIMESTAMP position] [EMPTY]" {
-        summary: "Returns the samples or aggregated buckets in a range of times.",
+        summary: "Returns the samples or aggregated buckets in a time range.",
         group: "timeseries", since: "1.0.0", cost: "O(N), N the number of samples",
         arity: -4, flags: [READONLY LINKED_KEYS], acl: [],
         keys: [one(1) [RO ACCESS]],
@@ -171,7 +171,7 @@ commands! {
     }
     "ts.read" "key from [BLOCK (milliseconds:int min-count:int):block] [MAX_COUNT \
         count:int]" {
-        summary: "Returns the samples from a time on, and can wait for them.",
+        summary: "Returns the samples starting at a timestamp, optionally blocking for them.",
         group: "timeseries", since: "8.10.0", cost: "O(N), N the number of samples",
         arity: -3, flags: [READONLY BLOCKING], acl: [],
         keys: [one(1) [RO ACCESS]],
@@ -181,7 +181,7 @@ commands! {
     "ts.revrange" "key from to [LATEST] [FILTER_BY_TS timestamp:int...] [FILTER_BY_VALUE \
         (min:double max:double):values] [COUNT count:int] [ALIGN alignment] [AGGREGATION \
         (functions duration:int):aggregation] [BUCKETTIMESTAMP position] [EMPTY]" {
-        summary: "As TS.RANGE, from the latest time.",
+        summary: "Returns the samples or aggregated buckets in a time range, newest first.",
         group: "timeseries", since: "1.4.0", cost: "O(N), N the number of samples",
         arity: -4, flags: [READONLY LINKED_KEYS], acl: [],
         keys: [one(1) [RO ACCESS]],

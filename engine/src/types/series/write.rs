@@ -2,6 +2,7 @@
 
 use super::compaction::{self, Outputs, existing};
 use super::data::{Options, Policy, Series};
+use super::editing;
 use super::options::{Words, parse_range, parse_settings, parse_time, require};
 use super::rule::Rule;
 use super::stats::{Aggregation, Sample};
@@ -35,9 +36,9 @@ pub fn alter(call: &mut Call<'_, '_>) -> CommandResult {
     call.space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
         let edit = edits::configuration(options, &details);
         editor.check_room(edit.len())?;
-        edits::delete_expired(editor, may_record);
+        editing::delete_expired(editor, may_record);
         editor.edit(&edit);
-        edits::delete_expired(editor, may_record);
+        editing::delete_expired(editor, may_record);
         Ok(())
     })?;
     call.reply.ok();
@@ -66,7 +67,7 @@ pub fn madd(call: &mut Call<'_, '_>) -> CommandResult {
     for at in positions.clone() {
         let (key, time) = (args.at(at), parse_time(args.at(at + 1)).unwrap_or(space.now_ms()));
         let sample_work = compaction::prepare(space, key, (time, time), time < latest)?;
-        late_count += usize::from(sample_work >= compaction::CHUNK_ELEMENTS);
+        late_count += usize::from(sample_work >= super::chunk::CHUNK_ELEMENTS);
         work += 1 + sample_work;
         latest = latest.max(time);
         bound.admit(work)?;
@@ -150,8 +151,8 @@ pub fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let count = space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
         let count = Series::of(editor).count_between(times);
         if count > 0 {
-            edits::delete_expired(editor, may_record);
-            edits::delete(editor, times);
+            editing::delete_expired(editor, may_record);
+            editing::delete(editor, times);
             outputs = late::update_rules(editor, &[times], &[], Some(complete_from));
         }
         Ok(count)
@@ -231,7 +232,7 @@ fn store(
     let series = Series::of(editor);
     let (details, policy) = (series.details(), policy.unwrap_or(series.options.duplicates));
     let Some(last) = series.last() else {
-        edits::put(editor, sample);
+        editing::put(editor, sample);
         return Ok(Some(sample.time));
     };
     if policy == Policy::Last
@@ -249,13 +250,13 @@ fn store(
     let is_same = old.is_some_and(|old| old.to_bits() == sample.value.to_bits());
     match outputs {
         _ if is_same || !compaction::is_affected(&details.rules, last, sample) => {
-            edits::put(editor, sample)
+            editing::put(editor, sample)
         }
         None => return Ok(None),
         Some(outputs) if sample.time > last.time => *outputs = append(editor, last, sample),
         Some(outputs) => {
             let folds = late::plan_folds(series, old, sample)?;
-            edits::put(editor, sample);
+            editing::put(editor, sample);
             *outputs = late::update_rules(editor, &[(sample.time, sample.time)], &folds, None);
         }
     }
@@ -265,7 +266,7 @@ fn store(
 /// Appends a sample, and returns the results of the buckets that it completes.
 fn append(editor: &mut Editor<'_, '_>, last: Sample, sample: Sample) -> Outputs {
     let mut outputs = compaction::closed_buckets(&Series::of(editor).details().rules, last, sample);
-    edits::put(editor, sample);
+    editing::put(editor, sample);
     if last.value.is_nan() && !sample.value.is_nan() {
         // The line of `twa` from an earlier bucket's last number has only now found its end.
         let (series, time) = (Series::of(editor), sample.time);

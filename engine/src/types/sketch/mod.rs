@@ -19,8 +19,7 @@ use std::ops::RangeBounds;
 
 use super::bitmap::Bitmap;
 use super::{Edits, Extension, Object, ValueType};
-use crate::effect::decode::Reader;
-use crate::effect::log::{put_bytes, put_varint};
+use crate::codec::{Reader, put_bytes, put_varint};
 use crate::error::{CommandError, CommandResult, wrong_arity};
 use crate::hash::murmur2;
 use crate::limits::{BLOOM_PAGE_BYTES as PAGE_BYTES, SKETCH_BYTES_MAX};

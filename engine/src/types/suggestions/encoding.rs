@@ -2,8 +2,7 @@
 
 use super::TYPE;
 use super::tree::{Suggestion, Tree};
-use crate::effect::decode::Reader;
-use crate::effect::log::put_bytes;
+use crate::codec::{Reader, put_bytes};
 use crate::limits::SUGGESTION_PAYLOAD_BYTES_MAX;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 use crate::rdb::{self, RdbError};

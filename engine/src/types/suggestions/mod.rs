@@ -13,14 +13,16 @@ mod tree;
 
 use super::ValueType;
 use crate::classes::Classes;
-use crate::modules::SEARCH;
+
+/// The name and version of the module that has suggestions and all other search commands.
+pub(crate) const MODULE: (&str, u32) = ("search", 21005);
 
 pub static TYPE: ValueType = ValueType {
     id: 3,
     name: "trietype0",
-    module: (SEARCH.name, SEARCH.version),
+    module: MODULE,
     cluster_version: 9,
-    category: SEARCH.category,
+    category: "search",
     commands: rows::COMMANDS,
     event_class: Classes::MODULE,
     // As in Redis.

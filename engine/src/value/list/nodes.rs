@@ -17,8 +17,8 @@ use super::super::packed::{Packed, PackedRef, packed_bytes};
 use super::super::walk::{NodeWalk, Piece};
 use super::End;
 use super::body::Body;
+use crate::codec::put_bytes;
 use crate::defrag::relocate_fields;
-use crate::effect::log::put_bytes;
 
 /// The per-node allocation overhead.
 const NODE_FRAME_BYTES: usize = 12;

@@ -4,7 +4,7 @@
 use std::marker::PhantomData;
 
 use super::id::Id;
-use crate::effect::log::put_varint;
+use crate::codec::put_varint;
 use crate::number::parse_i64;
 
 /// A value with a packed form.
@@ -182,7 +182,7 @@ impl Element<'_> for i64 {
 
 impl<'a> Element<'a> for &'a [u8] {
     fn put(self, out: &mut Vec<u8>) {
-        crate::effect::log::put_bytes(out, self);
+        crate::codec::put_bytes(out, self);
     }
 
     #[inline]

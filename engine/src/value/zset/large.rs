@@ -5,8 +5,8 @@ use super::super::walk::{Piece, TableWalk};
 use super::item::Item;
 use super::member::Member;
 use super::tree::Tree;
+use crate::codec::put_bytes;
 use crate::defrag::{Defrag, Relocate};
-use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
 use crate::table::{Probe, Table};
 

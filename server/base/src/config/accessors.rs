@@ -1,5 +1,5 @@
-//! Accessors for the later fields of [`Config`]. That type is released and cannot grow, so they are
-//! in `Config::multicore`, whether or not they concern cores.
+//! Accessors for the released fields of `Config::multicore`, most of which do not concern cores.
+//! New settings go into `options`.
 
 use std::sync::Arc;
 
@@ -7,9 +7,19 @@ use engine::keyspace::event_stream::EventStreams;
 use engine::types::series::links::LinkTable;
 
 use super::Config;
+use super::options::Options;
 use super::totals::NodeTotals;
 
 impl Config {
+    #[inline]
+    pub fn options(&self) -> &Options {
+        &self.multicore.options
+    }
+
+    pub fn options_mut(&mut self) -> &mut Options {
+        &mut self.multicore.options
+    }
+
     pub fn cpus(&self) -> &[usize] {
         &self.multicore.cpus
     }
@@ -40,20 +50,5 @@ impl Config {
 
     pub fn join_checks_capacity(&self) -> bool {
         self.multicore.join_checks_capacity
-    }
-
-    /// Whether a new database begins incomplete, so that it serves no application.
-    pub fn awaits_restore(&self) -> bool {
-        self.multicore.awaits_restore
-    }
-
-    pub fn await_restore(&mut self) {
-        self.multicore.awaits_restore = true;
-    }
-
-    /// The setting `polling`: whether a core polls for an event that it expects soon.
-    #[inline]
-    pub fn polls(&self) -> bool {
-        self.multicore.polls
     }
 }

@@ -29,6 +29,7 @@ pub mod log_filter;
 pub mod memory_text;
 pub mod multicore;
 pub mod nearest;
+pub mod options;
 pub mod output_limits;
 pub mod redis_conf;
 pub(crate) mod redis_files;
@@ -378,14 +379,14 @@ impl Default for Config {
 impl Config {
     /// The socket's path and mode. As in Redis, a relative path starts in `dir`, if that was given.
     pub fn unix_socket(&self) -> Option<(PathBuf, u32)> {
-        let unix_socket::UnixSocket { path, mode } = &self.multicore.unix_socket;
+        let unix_socket::UnixSocket { path, mode } = &self.options().unix_socket;
         let has_dir = self.dir.as_os_str() != DIR_DEFAULT;
         (!path.is_empty()).then(|| (if has_dir { self.dir.join(path) } else { path.into() }, *mode))
     }
 
     /// `port 0` closes the plain port if clients have another way in.
     pub fn has_plain_port(&self) -> bool {
-        self.port != 0 || self.tls.port == 0 && self.multicore.unix_socket.path.is_empty()
+        self.port != 0 || self.tls.port == 0 && self.options().unix_socket.path.is_empty()
     }
 
     /// Whether the node is part of a cluster, or was.

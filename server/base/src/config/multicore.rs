@@ -5,8 +5,8 @@ use std::sync::Arc;
 use engine::keyspace::event_stream::EventStreams;
 use engine::types::series::links::LinkTable;
 
+use super::options::Options;
 use super::totals::NodeTotals;
-use super::unix_socket::UnixSocket;
 
 /// Linux supports no more.
 const CPUS_MAX: usize = 8192;
@@ -16,9 +16,8 @@ const CPUS_MAX: usize = 8192;
 pub struct Multicore {
     /// The CPUs for the cores, ascending. Empty: the server chooses.
     pub cpus: Vec<usize>,
-    pub(super) unix_socket: UnixSocket,
-    pub(super) polls: bool,
-    pub(super) awaits_restore: bool,
+    /// See `Config::options`.
+    pub(super) options: Options,
     /// Whether a connection's writes to different shards survive as a prefix (ADR 90).
     pub orders_writes: bool,
     /// Commands for one other core after which a connection moves there (ADR 93). 0: never.
@@ -37,9 +36,7 @@ impl Default for Multicore {
     fn default() -> Multicore {
         Multicore {
             cpus: Vec::new(),
-            unix_socket: UnixSocket::default(),
-            polls: true,
-            awaits_restore: false,
+            options: Options::default(),
             orders_writes: true,
             client_move_threshold: 1000,
             event_streams: EventStreams::default(),

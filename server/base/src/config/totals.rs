@@ -35,23 +35,12 @@ struct Excess {
 struct CoreTotals {
     data_bytes: u64,
     events: EventCounts,
-    largest_buffers: [usize; 2],
 }
 
 impl NodeTotals {
     /// Records the memory of a core's shards, and its counts since the last call.
     pub fn record(&self, core: u16, data_bytes: u64, events: EventCounts) {
         self.update(core, |it| (it.data_bytes, it.events) = (data_bytes, it.events + events));
-    }
-
-    /// Records the sizes of the largest input buffer and output buffer of a core's clients.
-    pub fn record_largest_buffers(&self, core: u16, sizes: [usize; 2]) {
-        self.update(core, |it| it.largest_buffers = sizes);
-    }
-
-    pub fn largest_buffers(&self) -> [usize; 2] {
-        let largest = |kind: usize| self.lock().iter().map(|it| it.largest_buffers[kind]).max();
-        [0, 1].map(|kind| largest(kind).unwrap_or(0))
     }
 
     /// Call when memory begins or ceases to exceed the limit.

@@ -32,7 +32,7 @@ pub(crate) fn config_command(
         "reset" => match config_reset(args, is_cluster_wide) {
             Ok(change) => {
                 audit_admin_command(context, connection, args.iter_from(0));
-                fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::Members);
+                fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::OUTCOME);
             }
             Err(why) => connection.reply(|reply| reply.error(why)),
         },
@@ -124,7 +124,7 @@ fn config_set(
         }
     }
     if !change.cluster.is_empty() {
-        return fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::Members);
+        return fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::OUTCOME);
     }
     change.local.iter().for_each(|(name, value)| context.host.note_setting(name, value));
     fan_outs.ask(CoreRequest::Settings(change.local), ReplyKind::Ok);

@@ -149,6 +149,7 @@ pub(crate) fn info_text(
                     + &totals.scripts.info_stats()
                     + &totals.defrag.info_stats()
                     + &info_features(context)
+                    + &totals.counters().info("stats")
                     + &info_excess(context)
                     + PLACEHOLDER_STATS
             }
@@ -236,19 +237,17 @@ fn info_tls(context: &Context) -> String {
 }
 
 fn info_clients(context: &Context, totals: &Snapshot) -> String {
-    let [input, output] = context.config.totals().largest_buffers();
     format!(
         "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
          total_blocking_keys:{}\r\ntotal_blocking_keys_on_nokey:{}\r\n\
-         pubsub_clients:{}\r\ncluster_connections:0\r\n\
-         client_recent_max_input_buffer:{input}\r\nclient_recent_max_output_buffer:{output}\r\n\
-         clients_in_timeout_table:{}\r\n",
+         pubsub_clients:{}\r\ncluster_connections:0\r\n{}clients_in_timeout_table:{}\r\n",
         totals.clients,
         context.clients_max(),
         totals.blocked,
         totals.blocking_keys[0],
         totals.blocking_keys[1],
         totals.pubsub_clients,
+        totals.counters().info("clients"),
         totals.blocked_with_timeout
     )
 }
@@ -264,7 +263,7 @@ fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> Stri
          rdb_last_load_keys_expired:0\r\naof_rewrites:0\r\naof_rewrites_consecutive_failures:0\r\n\
          current_cow_peak:0\r\ncurrent_cow_size:0\r\ncurrent_cow_size_age:0\r\n\
          current_fork_perc:0.00\r\nmodule_fork_in_progress:0\r\nmodule_fork_last_cow_size:0\r\n",
-        u8::from(context.auth.bars_logins),
+        u8::from(context.bars_logins),
         u8::from(store.log.is_some()),
         context.config.durability.name(),
         totals.shards.changes.saturating_sub(totals.shards.changes_saved),
@@ -356,13 +355,9 @@ fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> St
 
 fn info_features(context: &Context) -> String {
     let config = &context.config;
-    let events = config.totals().events();
     format!(
-        "event_streams_enabled:{}\r\nevent_stream_trimmed_events:{}\r\n\
-         event_stream_lost_events:{}\r\ntimeseries_cross_slot_rules_seen:{}\r\n",
+        "event_streams_enabled:{}\r\ntimeseries_cross_slot_rules_seen:{}\r\n",
         u8::from(config.event_streams().are_on()),
-        events.trimmed,
-        events.lost,
         u8::from(!config.series_links().is_empty()),
     )
 }

@@ -73,7 +73,7 @@ pub(crate) fn log_in(
             }
             record_failed_login(context, connection, Reason::Password, (command, name), &rejection);
             // The restore may not have reached this user yet, and clients give up after WRONGPASS.
-            let may_be_restored = context.auth.bars_logins && name != DEFAULT;
+            let may_be_restored = context.bars_logins && name != DEFAULT;
             Err(if may_be_restored { super::loading::LOADING_ERROR } else { WRONG_PASSWORD })
         }
     }

@@ -19,7 +19,6 @@ use super::loading::{LOADING_ERROR, is_barred};
 use crate::connection::Connection;
 use crate::connection::session::SessionChange;
 use crate::connection::subscriptions::Kind;
-use crate::context::auth::Auth;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::message::Message;
 use crate::mesh::routing::fan_out::CoreRequest;
@@ -227,9 +226,9 @@ pub(super) fn check_indirect_keys(
 
 /// Refreshes a connection's permissions. False if its user is gone or a subscription is now
 /// forbidden.
-pub(crate) fn refresh_login(auth: &Auth, connection: &mut Connection) -> bool {
-    connection.login.set_barred(auth.bars_logins);
-    let (users, old_user) = (&auth.users, connection.login.user());
+pub(crate) fn refresh_login(context: &Context, connection: &mut Connection) -> bool {
+    connection.login.set_barred(context.bars_logins);
+    let (users, old_user) = (&context.auth.users, connection.login.user());
     let Some(user) = users.get_again(&old_user.name, old_user.generation) else { return false };
     if Arc::ptr_eq(old_user, user) {
         return true;

@@ -59,7 +59,7 @@ pub(crate) fn apply_user_records(
     stale_users: Option<Users>,
 ) -> Vec<ConnId> {
     context.auth.users.set_records(&context.system.released);
-    context.auth.bars_logins = super::loading::unfinished(context).is_some();
+    context.bars_logins = super::loading::unfinished(context).is_some();
     let mut to_disconnect = Vec::new();
     for connection in clients.connections.iter_mut() {
         let User { name, generation, .. } = &*Arc::clone(connection.login.user());
@@ -67,7 +67,7 @@ pub(crate) fn apply_user_records(
             && stale_users
                 .as_ref()
                 .is_some_and(|stale_users| stale_users.get(name) != context.auth.users.get(name));
-        if !may_be_revoked && refresh_login(&context.auth, connection) {
+        if !may_be_revoked && refresh_login(context, connection) {
             continue;
         }
         // The client that has made the change still gets its reply, here or from the leader.

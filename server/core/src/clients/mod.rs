@@ -117,7 +117,7 @@ impl Clients {
     ) {
         context.stats.connections_received += 1;
         let client_id = self.next_client_id(context);
-        let login = context.auth.initial_login();
+        let login = context.initial_login();
         let mut connection = Connection::new(conn, client_id, peer, local, login, context.now);
         connection.is_sentinel = context.config.discovery.is_sentinel_port(local.port());
         if context

@@ -13,8 +13,6 @@ pub struct Auth {
     pub failed_logins: Failures,
     pub acl_log: Log,
     pub tokens: Tokens,
-    /// The database is incomplete.
-    pub(crate) bars_logins: bool,
 }
 
 impl Auth {
@@ -24,7 +22,6 @@ impl Auth {
             failed_logins: Failures::default(),
             acl_log: Log::default(),
             tokens: Tokens::default(),
-            bars_logins: false,
         }
     }
 
@@ -33,10 +30,12 @@ impl Auth {
     pub(crate) fn is_unauthenticated(&self, connection: &Connection) -> bool {
         !connection.login.is_proven && !self.users.is_open()
     }
+}
 
+impl super::Context {
     /// The login of a new connection.
     pub(crate) fn initial_login(&self) -> Login {
-        let mut login = Login::new(self.users.default_user(), self.users.is_open());
+        let mut login = Login::new(self.auth.users.default_user(), self.auth.users.is_open());
         login.set_barred(self.bars_logins);
         login
     }

@@ -73,6 +73,8 @@ pub struct Context {
     pub own_news: Vec<SpreadMessage>,
 
     pub auth: Auth,
+    /// The database is incomplete.
+    pub(crate) bars_logins: bool,
     pub stats: CoreStats,
     pub measures: CommandMetrics,
     pub turn_meter: TurnMeter,
@@ -175,6 +177,7 @@ impl Context {
             pause: Pause::default(),
             system: SystemCopy { settings: NodeSettings::new(&config), ..SystemCopy::default() },
             auth: Auth::new(config.users()),
+            bars_logins: false,
             backpressure: Backpressure::default(),
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),

@@ -111,7 +111,7 @@ pub(crate) fn on_request(
     match request {
         _ if !core.context.is_coordinator() => {}
         _ if !core.context.config.archive.is_on() => {
-            return CoreResponse::Members(Err(RELOCATED.into()));
+            return CoreResponse::outcome(Err(RELOCATED.into()));
         }
         ArchiveCommand::Rehearse => start_restore_rehearsal(core),
         ArchiveCommand::Base => archiving.wants_base = true,
@@ -311,7 +311,7 @@ pub(super) fn skip_cut(core: &mut Core, reason: &'static str) {
 
 fn fail_pending_marks(core: &mut Core, reason: &str) {
     for (_, requester) in std::mem::take(&mut core.checkpoints.archiving.marks) {
-        core.send_response(requester, CoreResponse::Members(Err(reason.into())));
+        core.send_response(requester, CoreResponse::outcome(Err(reason.into())));
     }
 }
 

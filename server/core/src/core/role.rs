@@ -7,6 +7,7 @@ use archive::standby::progress::Progress;
 use archive::standby::role::{Mode, Role};
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
+use engine::command::handler::Handler;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::error::{CommandError, CommandResult};
@@ -166,9 +167,11 @@ pub(crate) fn status_response(core: &Core) -> CoreResponse {
 /// The error for a write to a read-only database.
 #[cold]
 pub(crate) fn read_only_error(core: &Core, spec: &CommandSpec) -> Option<CommandError> {
-    match spec.run {
-        Run::Server(ServerCommand::Standby) => core.store.log_full_error().map(CommandError::new),
-        _ => Some(CommandError::new(READ_ONLY)),
+    let changes_role = matches!(spec.run, Run::Server(ServerCommand::Standby))
+        || spec.handler() == Some(Handler::Loading);
+    match changes_role {
+        true => core.store.log_full_error().map(CommandError::new),
+        false => Some(CommandError::new(READ_ONLY)),
     }
 }
 

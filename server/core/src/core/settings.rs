@@ -94,7 +94,7 @@ pub(super) fn drive(core: &mut Core) {
         values.iter().for_each(|(name, value)| core.context.host.note_setting(name, value));
         apply_values(core, &values);
         core.context.broadcast_to_cores(&CoreRequest::Settings(values));
-        core.send_response(request.requester, CoreResponse::Members(result.map_err(Into::into)));
+        core.send_response(request.requester, CoreResponse::outcome(result.map_err(Into::into)));
     }
     update_copy_record(core);
     let Core { context, store, checkpoints, replication, .. } = core;

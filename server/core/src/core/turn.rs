@@ -203,12 +203,12 @@ impl Machine for Core {
 
     #[inline]
     fn awaits_prompt_event(&self) -> bool {
-        self.context.config.polls() && self.awaits_log_or_core()
+        self.context.config.options().polls && self.awaits_log_or_core()
     }
 
     #[inline]
     fn next_request_due_ns(&self) -> Option<u64> {
-        self.context.polling.next_request_due_ns().filter(|_| self.context.config.polls())
+        self.context.polling.next_request_due_ns().filter(|_| self.context.config.options().polls)
     }
 
     fn is_light(&self, message: &Message) -> bool {
@@ -246,11 +246,11 @@ impl Core {
                     let action = "renewed its encryption keys";
                     self.replication.events.record(&mut self.context, EventKind::Setting, action);
                 }
-                self.send_response(Requester { core, ticket }, CoreResponse::Members(result));
+                self.send_response(Requester { core, ticket }, CoreResponse::outcome(result));
             }
             LogDone::KeysInspected { asker: (core, ticket), result } => {
                 let response = result
-                    .map_or_else(|error| CoreResponse::Members(Err(error)), CoreResponse::Text);
+                    .map_or_else(|error| CoreResponse::outcome(Err(error)), CoreResponse::Text);
                 self.send_response(Requester { core, ticket }, response);
             }
             done => self.on_storage_done(done),
@@ -508,6 +508,8 @@ impl Core {
             InternalMessage::JournalDue => self.store.scheduler.request_journal_write(),
             InternalMessage::ForLink(request) => self.scatters.enqueue_link(request),
             InternalMessage::Linked(request, index) => self.on_linked(request, index),
+            InternalMessage::Question(requester, it) => self.on_survey_question(requester, it),
+            InternalMessage::Answer(ticket, answer) => self.on_survey_answer(ticket, answer),
             InternalMessage::Loaded(read) => cold::reads::install(self, read),
             InternalMessage::Peer { from, body } => cold::peers::on_message(self, from, &body),
         }

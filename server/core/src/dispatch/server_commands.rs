@@ -7,7 +7,7 @@ use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SYSTEM;
 use engine::command::table::write_help;
 
-use super::users;
+use super::{handlers, users};
 use crate::admin::acl_command::acl_command;
 use crate::admin::archive::archive_command;
 use crate::admin::client::client_command;
@@ -51,6 +51,9 @@ impl Core {
         args: Args<'_>,
         in_exec: bool,
     ) {
+        if let Some(handler) = spec.handler() {
+            return handlers::run(self, connection, handler, args);
+        }
         let Core { context, store, replication, waiting, pubsub, fan_outs, .. } = self;
         let (name, epoch) = (spec.name, replication.leadership.epoch().0);
         match command {
@@ -93,6 +96,9 @@ impl Core {
             Command::Debug => debug_command(context, fan_outs, connection, name, args),
             Command::Lolwut => lolwut(context, connection, args),
             Command::Lastsave => lastsave(fan_outs),
+            Command::Bgsave if args.len() == 2 && args.is(1, "cancel") => {
+                handlers::cancel_save(self, connection)
+            }
             Command::Bgsave => bgsave(store, fan_outs, connection, spec, args),
             Command::Cluster => cluster_command(context, replication, connection, name, args),
             Command::Migrate => super::migration::migrate(self, connection, spec, args, None),
@@ -105,9 +111,6 @@ impl Core {
             Command::Wait | Command::Waitaof => self.wait_command(connection, args, in_exec),
             Command::Shutdown => shutdown(context, fan_outs, connection, args),
             Command::Nodes => nodes_command(context, fan_outs, connection, args),
-            Command::Standby if args.is(0, "loading") => {
-                crate::core::loading::loading_command(self, connection, args)
-            }
             Command::Standby => crate::core::role::standby_command(self, connection, args),
             Command::Archive => archive_command(context, fan_outs, connection, args),
             Command::Encryption => encryption_command(context, fan_outs, connection, args),
@@ -168,7 +171,7 @@ impl Core {
         if connection.reply_mode != ReplyMode::Skipping {
             connection.reply_mode = ReplyMode::On;
         }
-        connection.change_session(SessionChange::Reset(self.context.auth.initial_login()));
+        connection.change_session(SessionChange::Reset(self.context.initial_login()));
         connection.reply(|reply| reply.simple("RESET"));
     }
 

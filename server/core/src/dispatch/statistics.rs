@@ -11,6 +11,7 @@ use crate::admin::replication::collect_raft_status;
 use crate::connection::Connection;
 use crate::core::Core;
 use crate::mesh::routing::fan_out::CoreResponse;
+use crate::metrics::counters::Counter;
 use crate::metrics::snapshot::{Snapshot, TtlSums};
 use crate::metrics::stats::CheckpointStats;
 
@@ -40,7 +41,8 @@ impl Core {
             input = input.max(client.query.capacity());
             output = output.max(client.replies.unsent_bytes());
         }
-        context.config.totals().record_largest_buffers(context.id, [input, output]);
+        context.measures.counters.set(Counter::LargestInput, input as u64);
+        context.measures.counters.set(Counter::LargestOutput, output as u64);
         Snapshot {
             stats: context.stats.clone(),
             per_second: context.measures.rates.per_second(context.now.mono_ns, &context.stats),
@@ -91,6 +93,7 @@ impl Core {
             scripts: self.scripts.figures(context, &self.jobs),
             groups: collect_raft_status(context, replication),
         }
+        .with_counters(&context.measures.counters)
     }
 
     /// Adds this core's part to the totals of the node.
@@ -98,6 +101,8 @@ impl Core {
         let totals = self.context.config.totals();
         let mut events = EventCounts::default();
         self.store.shards.held_mut().for_each(|shard| events = events + shard.take_event_counts());
+        self.context.measures.counters.add(Counter::TrimmedEvents, events.trimmed);
+        self.context.measures.counters.add(Counter::LostEvents, events.lost);
         if events.lost > 0 && totals.events().lost == 0 {
             tracing::warn!(
                 "event streams have lost events. INFO counts them in event_stream_lost_events"

@@ -7,13 +7,21 @@ use replication::ids::{Index, ShardId};
 
 use crate::mesh::lead::{LeaderEpoch, SilentLeader, SubscriberStep};
 use crate::mesh::routing::delegation::LinkRequest;
+use crate::mesh::routing::fan_out::Requester;
+
+/// A value whose type only the sending and the receiving code know.
+pub(crate) type Opaque = Box<dyn std::any::Any + Send + Sync>;
 
 pub struct ColdMessage(pub(crate) InternalMessage);
 
 impl ColdMessage {
-    /// Commands must not resume before the subscriptions that other cores have sent are known.
+    /// Commands must not resume before the subscriptions that other cores have sent are known. A
+    /// survey must see what its client's earlier commands have done.
     pub(crate) fn stays_behind_commands(&self) -> bool {
-        matches!(self.0, InternalMessage::Subscribers(_, SubscriberStep::Resume))
+        matches!(
+            self.0,
+            InternalMessage::Subscribers(_, SubscriberStep::Resume) | InternalMessage::Question(..)
+        )
     }
 }
 
@@ -38,6 +46,9 @@ pub(crate) enum InternalMessage {
     ForLink(LinkRequest),
     /// To the owner, right after the round that has linked its shard's entry with this index.
     Linked(LinkRequest, Index),
+    /// The question of a survey, and a core's answer with its ticket.
+    Question(Requester, Opaque),
+    Answer(u64, Opaque),
     /// Another core has read a value for its client.
     Loaded(Read),
     /// A message about cold values from another node.

@@ -11,6 +11,7 @@
 
 pub mod archive;
 pub mod calls;
+pub(crate) mod counters;
 pub mod defrag;
 pub mod durations;
 pub mod errors;

@@ -7,6 +7,7 @@ use engine::limits::DATABASE_COUNT;
 
 use super::archive::ArchiveStats;
 use super::calls::CallCounts;
+use super::counters::Counters;
 use super::durations::Durations;
 use super::groups::RaftGroupStats;
 use super::histogram::Histogram;
@@ -70,8 +71,9 @@ pub struct Snapshot {
 }
 
 /// By database: a number of keys, and the estimated sum of their TTLs in milliseconds.
+/// It also carries the snapshot's counters, since that type is released and cannot grow.
 #[derive(Clone, Debug, Default)]
-pub struct TtlSums([(f64, f64); DATABASE_COUNT]);
+pub struct TtlSums([(f64, f64); DATABASE_COUNT], Counters);
 
 impl TtlSums {
     pub fn of(shards: &engine::keyspace::Shards, now_ms: i64) -> TtlSums {
@@ -97,7 +99,17 @@ impl TtlSums {
 }
 
 impl Snapshot {
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.ttls.1
+    }
+
+    pub(crate) fn with_counters(mut self, counters: &Counters) -> Snapshot {
+        self.ttls.1.merge(counters);
+        self
+    }
+
     pub fn add(&mut self, other: &Snapshot) {
+        self.ttls.1.merge(other.counters());
         self.stats.add(&other.stats);
         for (sum, addend) in self.per_second.0.iter_mut().zip(other.per_second.0) {
             *sum += addend;

@@ -122,7 +122,7 @@ mod tests {
     fn large_shard_loses_no_key_when_its_leader_changes() {
         let scene = |seed| {
             let cores = 1 + seed as u16 % 2;
-            let plan = Plan { shards: SHARDS.into(), cores, redirects: true, ..quiet_plan(seed) };
+            let plan = Plan { shards: SHARDS, cores, redirects: true, ..quiet_plan(seed) };
             let mut world = World::with_leader(plan)?;
             world.order(MembershipChange::Spread(3));
             world.run_until(20_000 * MS, "spread leaders", World::is_placed)?;

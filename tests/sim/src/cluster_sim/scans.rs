@@ -24,12 +24,8 @@ fn keys_of(shard: u16) -> impl Iterator<Item = String> {
 }
 
 fn filled_cluster(seed: u64) -> Result<World, String> {
-    let plan = Plan {
-        shards: SHARDS.into(),
-        cores: 1 + seed as u16 % 3,
-        redirects: true,
-        ..quiet_plan(seed)
-    };
+    let plan =
+        Plan { shards: SHARDS, cores: 1 + seed as u16 % 3, redirects: true, ..quiet_plan(seed) };
     let mut world = World::with_leader(plan)?;
     // Real nodes derive their hash from the cluster's id, so a scan can continue at another.
     for node in world.machines.iter_mut().filter_map(|machine| machine.node_mut()) {

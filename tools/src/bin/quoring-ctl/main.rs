@@ -21,7 +21,7 @@ use tools::ctl::{
 };
 
 #[global_allocator]
-static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
 
 /// Administer Quoring servers, clusters, backups and data directories
 #[derive(Parser)]
@@ -303,23 +303,30 @@ enum Action {
 const SHOWN_BYTES_MAX: usize = 64;
 
 /// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
-const GROUPS: [(&str, &[&str]); 11] = [
-    ("Setup", &["plan", "install", "init", "apply"]),
-    ("Status", &["status", "ready", "nodes", "shards", "doctor"]),
-    ("Cluster", &["add-node", "can-stop", "remove-node", "drain", "undrain", "raise-version"]),
-    ("Scaling", &["grow", "leaders", "move-shard", "balance", "split"]),
-    ("Backup", &["archive", "restore", "restore-shard", "undo-flush"]),
-    ("Key", &["delete-keys"]),
-    ("Console", &["events", "console", "dev"]),
-    ("Migration", &["import", "export", "migrate", "mirror", "changes"]),
+const GROUPS: [(&str, &[&str]); 9] = [
+    ("Daily", &["status", "events", "console", "can-stop", "apply"]),
+    ("Backup", &["archive", "restore", "undo-flush", "restore-shard"]),
+    ("Setup", &["plan", "install", "init", "doctor", "ready", "dev"]),
+    ("Membership", &["nodes", "add-node", "remove-node", "drain", "undrain", "raise-version"]),
+    ("Scaling", &["grow", "split", "shards", "leaders", "move-shard", "balance"]),
+    ("Data", &["import", "export", "migrate", "mirror", "changes", "delete-keys"]),
     ("Standby", &["promote", "follow"]),
     ("Security", &["rotate-token", "rotate-key", "encryption", "token", "rescue"]),
-    ("Recovery", &["verify", "log", "repair", "force-quorum", "detach", "moved"]),
+    ("Repair", &["verify", "log", "repair", "force-quorum", "detach", "moved"]),
 ];
+
+/// Each command takes its consent as `--yes`. A longer flag that names the harm remains valid.
+fn with_short_consent(command: clap::Command) -> clap::Command {
+    let is_consent = |arg: &Arg| arg.get_long().is_some_and(|it| it.starts_with("yes-"));
+    let has_short = command.get_arguments().any(|arg| arg.get_long() == Some("yes"));
+    command
+        .mut_args(|arg| if is_consent(&arg) && !has_short { arg.visible_alias("yes") } else { arg })
+        .mut_subcommands(with_short_consent)
+}
 
 /// The parser, with grouped help: clap has only one heading for all subcommands.
 fn command() -> clap::Command {
-    let command = Flags::command();
+    let command = with_short_consent(Flags::command());
     let mut template = String::from("{about}\n\n{usage-heading} {usage}\n");
     for (title, names) in GROUPS {
         template += &format!("\n{title} commands:\n");
@@ -503,5 +510,18 @@ mod tests {
         for name in names.filter(|name| *name != "help") {
             assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}: {help}");
         }
+    }
+
+    #[test]
+    fn yes_gives_the_consent_of_each_longer_flag() {
+        for flag in ["--yes", "--yes-the-original-is-stopped-for-good"] {
+            let matches = command().get_matches_from(["quoring-ctl", "moved", "data", flag]);
+            let action = Flags::from_arg_matches(&matches).unwrap().action;
+            assert!(matches!(
+                action,
+                Action::Moved { yes_the_original_is_stopped_for_good: true, .. }
+            ));
+        }
+        command().debug_assert();
     }
 }

@@ -66,7 +66,7 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         return Ok(writeln!(out, "{name} is sound: {amount}").map(|()| true)?);
     }
     let target = &mut Failover::open(server)?;
-    let loading = Loading::begin(target, WORK, Closes::EmptyDatabase)?;
+    let loading = Loading::begin(target, WORK, Closes::IfEmpty)?;
     let remedy = if loading.is_closed() { "" } else { "; FLUSHALL before the next import" };
     let mut replay_all = || {
         let mut replay = Replay::open(server, HOLD_MS_DEFAULT, options.rate)?;

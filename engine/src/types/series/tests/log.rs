@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::effect::relay::required_version;
-use crate::types::series::compaction::CHUNK_ELEMENTS;
+use crate::types::series::chunk::CHUNK_ELEMENTS;
 use crate::types::series::rewrite_elements;
 
 #[test]

@@ -5,7 +5,7 @@ use crate::command::table::row::commands;
 
 commands! {
     "cms.incrby" "key (item increment:int):items..." {
-        summary: "Increases the counts of items in a count-min sketch.",
+        summary: "Increments the counts of items in a count-min sketch.",
         group: "cms", since: "2.0.0", cost: "O(N), N the number of items",
         arity: -4, flags: [WRITE DENYOOM], acl: [], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(cms::incrby), place: Primary,
@@ -17,13 +17,13 @@ commands! {
         run: Engine(cms::info), place: Read,
     }
     "cms.initbydim" "key width:int depth:int [CELL_SIZE bytes:int]" {
-        summary: "Creates a count-min sketch with these dimensions.",
+        summary: "Creates a count-min sketch with the given width and depth.",
         group: "cms", since: "2.0.0", cost: "O(1)",
         arity: -4, flags: [WRITE DENYOOM FAST BRIEF], acl: [], keys: [one(1) [RW INSERT]],
         run: Engine(cms::initbydim), place: Primary,
     }
     "cms.initbyprob" "key error:double probability:double [CELL_SIZE bytes:int]" {
-        summary: "Creates a count-min sketch with this error bound.",
+        summary: "Creates a count-min sketch with the given error bound.",
         group: "cms", since: "2.0.0", cost: "O(1)",
         arity: -4, flags: [WRITE DENYOOM FAST BRIEF], acl: [], keys: [one(1) [RW INSERT]],
         run: Engine(cms::initbyprob), place: Primary,

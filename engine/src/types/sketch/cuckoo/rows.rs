@@ -17,13 +17,13 @@ commands! {
         run: Engine(cf::add::<true>), place: Primary,
     }
     "cf.compact" "key" {
-        summary: "Moves the items of a cuckoo filter to its earlier layers.",
+        summary: "Compacts a cuckoo filter by moving items into its earlier layers.",
         group: "cf", since: "1.0.0", cost: "O(N), N the capacity",
         arity: 2, flags: [WRITE BRIEF], acl: [], keys: [one(1) [RW UPDATE]],
         run: Engine(cf::compact), place: Primary, frees: Nothing,
     }
     "cf.count" "key item" {
-        summary: "Estimates how often a cuckoo filter contains an item.",
+        summary: "Estimates the number of occurrences of an item in a cuckoo filter.",
         group: "cf", since: "1.0.0", cost: "O(L), L the number of layers",
         arity: 3, flags: [READONLY BRIEF], acl: [], keys: [one(1) [RO ACCESS]],
         run: Engine(cf::count), place: Read,

@@ -2,13 +2,14 @@
 
 use super::estimate::Distribution;
 use super::{
-    COMPRESSION, Centroid, KIND, MAX, MERGED_NODES, MIN, NODE_BYTES, NODES, WEIGHT, capacity,
-    empty, extremes, flush, flushed, push, widen,
+    COMPRESSION, Centroid, KIND, MAX, MERGED_NODES, MIN, NODE_BYTES, NODES, WEIGHT, WEIGHT_MAX,
+    capacity, compress, empty, encode, extremes, flushed, widen,
 };
 use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult};
 use crate::limits::T_DIGEST_COMPRESSION_MAX;
 use crate::reply::Reply;
+use crate::types::sketch::draft::Draft;
 use crate::types::sketch::{double, integer, reply_pairs, require, require_arity, within};
 
 const BAD_KEYWORD: &str = "ERR T-Digest: wrong keyword";
@@ -191,4 +192,28 @@ fn distribution(call: &mut Call<'_, '_>) -> Result<Distribution, CommandError> {
     // Each query sorts the unmerged nodes.
     call.bound.admit(merged / NODES_PER_ELEMENT + (nodes - merged) + call.args.len())?;
     Ok(Distribution::of(digest))
+}
+
+/// Appends to the buffer, which is merged first if it is full.
+fn push(draft: &mut Draft<'_>, new: Centroid) -> CommandResult {
+    draft.spend(1)?;
+    if draft.fields[NODES] + 1 >= capacity(&draft.fields) {
+        flush(draft)?;
+    }
+    let fields = &mut draft.fields;
+    let (index, weight) = (fields[NODES], fields[WEIGHT].saturating_add(new.weight as u64));
+    require(index < capacity(fields) && weight <= WEIGHT_MAX, "ERR T-Digest: overflow detected")?;
+    (fields[NODES], fields[WEIGHT]) = (index + 1, weight);
+    widen(fields, [new.mean; 2]);
+    draft.set(index as usize * NODE_BYTES, new.encode().as_flattened());
+    Ok(())
+}
+
+/// Merges the buffer into the sorted centroids.
+fn flush(draft: &mut Draft<'_>) -> CommandResult {
+    draft.spend(draft.fields[NODES] as usize)?;
+    let (fields, centroids) = compress(draft.fields, |len| draft.bytes(0, len));
+    draft.fields = fields;
+    draft.set(0, &encode(&centroids));
+    Ok(())
 }

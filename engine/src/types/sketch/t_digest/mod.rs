@@ -6,10 +6,8 @@ pub(crate) mod rows;
 
 use std::f64::consts::TAU;
 
-use super::draft::Draft;
-use super::{Fields, GROWTH_BYTES, Kind, MALFORMED, Sketch, require};
+use super::{Fields, GROWTH_BYTES, Kind, MALFORMED, Sketch};
 use crate::classes::Classes;
-use crate::error::CommandResult;
 use crate::limits::T_DIGEST_COMPRESSION_MAX;
 use crate::rdb;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
@@ -97,31 +95,7 @@ fn cell_bytes(fields: &Fields) -> Option<u64> {
     is_valid.then(|| (fields[NODES].max(1) * NODE_BYTES as u64).next_multiple_of(GROWTH_BYTES))
 }
 
-/// Appends to the buffer, which is merged first if it is full.
-fn push(draft: &mut Draft<'_>, new: Centroid) -> CommandResult {
-    draft.spend(1)?;
-    if draft.fields[NODES] + 1 >= capacity(&draft.fields) {
-        flush(draft)?;
-    }
-    let fields = &mut draft.fields;
-    let (index, weight) = (fields[NODES], fields[WEIGHT].saturating_add(new.weight as u64));
-    require(index < capacity(fields) && weight <= WEIGHT_MAX, "ERR T-Digest: overflow detected")?;
-    (fields[NODES], fields[WEIGHT]) = (index + 1, weight);
-    widen(fields, [new.mean; 2]);
-    draft.set(index as usize * NODE_BYTES, new.encode().as_flattened());
-    Ok(())
-}
-
-/// Merges the buffer into the sorted centroids.
-fn flush(draft: &mut Draft<'_>) -> CommandResult {
-    draft.spend(draft.fields[NODES] as usize)?;
-    let (fields, centroids) = compress(draft.fields, |len| draft.bytes(0, len));
-    draft.fields = fields;
-    draft.set(0, &encode(&centroids));
-    Ok(())
-}
-
-/// The result that [`flush`] would have.
+/// The result that a merge of the buffer would have.
 fn flushed(digest: &Sketch) -> (Fields, Vec<Centroid>) {
     compress(digest.fields, |len| digest.bytes(0, len))
 }

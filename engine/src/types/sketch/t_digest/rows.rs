@@ -23,7 +23,7 @@ commands! {
         run: Engine(tdigest::byrank::<true>), place: Read,
     }
     "tdigest.cdf" "key value:double..." {
-        summary: "Estimates the fraction of a t-digest below each value.",
+        summary: "Estimates the fraction of observations below each given value.",
         group: "tdigest", since: "2.4.0", cost: "O(C * log(C)), C the compression",
         arity: -3, flags: [READONLY FAST], acl: [], keys: [one(1) [RO ACCESS]],
         run: Engine(tdigest::cdf), place: Read,

@@ -5,7 +5,7 @@ use crate::command::table::row::commands;
 
 commands! {
     "topk.add" "key item..." {
-        summary: "Counts items, and returns those that leave the top k.",
+        summary: "Adds items to a top-k sketch and returns those evicted from the top k.",
         group: "topk", since: "2.0.0", cost: "O(K * N), N the number of items",
         arity: -3, flags: [WRITE DENYOOM], acl: [], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(topk::add), place: Primary,
@@ -17,7 +17,7 @@ commands! {
         run: Engine(topk::count), place: Read,
     }
     "topk.incrby" "key (item increment:int):items..." {
-        summary: "Increases counts, and returns the items that leave the top k.",
+        summary: "Increments item counts and returns the items evicted from the top k.",
         group: "topk", since: "2.0.0", cost: "O(K * N), N the number of items",
         arity: -4, flags: [WRITE DENYOOM], acl: [], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(topk::incrby), place: Primary,

@@ -86,8 +86,8 @@ pub static CLUSTERS: &[Setting] = &[
         "awaits-restore",
         "yes|no",
         "A new database answers applications with `LOADING` until a restore or copy has filled it",
-        |c| yes_no(c.awaits_restore()),
-        Text(|c, v| put(&mut c.multicore.awaits_restore, switch(v))),
+        |c| yes_no(c.options().awaits_restore),
+        Text(|c, v| put(&mut c.options_mut().awaits_restore, switch(v))),
     ),
     Setting::new(
         "auto-rejoin",

@@ -53,8 +53,8 @@ pub static CORES: &[Setting] = &[
         "polling",
         "yes|no",
         "Poll briefly for an event that is expected soon; lowers latency and costs CPU",
-        |c| yes_no(c.multicore.polls),
-        Text(|c, v| put(&mut c.multicore.polls, switch(v))),
+        |c| yes_no(c.options().polls),
+        Text(|c, v| put(&mut c.options_mut().polls, switch(v))),
     )
     .changes(Always),
     Setting::new(

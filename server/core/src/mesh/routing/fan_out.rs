@@ -160,6 +160,13 @@ pub enum CoreResponse {
     Later,
 }
 
+impl CoreResponse {
+    /// The success or the error of any request. The variant's name is released.
+    pub(crate) fn outcome(result: Result<(), String>) -> CoreResponse {
+        CoreResponse::Members(result)
+    }
+}
+
 /// A step of a token rotation.
 #[derive(Clone, Copy, Debug)]
 pub enum TokenRotationStep {

@@ -92,7 +92,7 @@ impl Replication {
         if context.system.role.standby().is_some() && context.system.role.is_loading {
             return Some("this standby is loading its data; see INFO standby");
         }
-        let incomplete = context.auth.bars_logins.then_some(RefusalKind::Incomplete.text());
+        let incomplete = context.bars_logins.then_some(RefusalKind::Incomplete.text());
         match self.leadership.serving() {
             // With per-shard leaders, other shards are served even while shard 0 has no leader.
             _ if self.has_any_shard_leader() => incomplete,

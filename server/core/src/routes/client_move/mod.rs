@@ -87,7 +87,8 @@ pub(crate) fn on_socket(core: &mut Core, conn: ConnId, client_id: u64) {
     let mut connection = arrived.expect("the state precedes the socket");
     let auth = &mut core.context.auth;
     auth.tokens.next_expiry_ns = auth.tokens.next_expiry_ns.min(connection.login.expires_ns);
-    let may_stay = is_injected(Fault::MovedClientUnchecked) || refresh_login(auth, &mut connection);
+    let may_stay =
+        is_injected(Fault::MovedClientUnchecked) || refresh_login(&core.context, &mut connection);
     (connection.id, connection.waiting) = (conn, Waiting::Nothing);
     (connection.dirty, connection.runnable, connection.receive_paused) = (false, false, false);
     core.clients.connections.on_moved_in(*connection);

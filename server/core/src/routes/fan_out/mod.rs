@@ -2,6 +2,8 @@
 //!
 //! Gain: cores share no clients, settings or statistics, so requests need no lock.
 
+mod survey;
+
 use base::limits::IDLE_BUFFER_BYTES_MAX;
 use base::resp::write_reply;
 use engine::command::call::reply_too_long;

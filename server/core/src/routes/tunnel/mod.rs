@@ -463,7 +463,7 @@ impl Core {
         context.outputs.push(Output::AllowBackpressure { conn });
         context.stats.connections_received += 1;
         let (id, address) = (clients.next_client_id(context), arrival.address);
-        let mut login = context.auth.initial_login();
+        let mut login = context.initial_login();
         login.is_proven = true;
         let mut connection = Connection::new(conn, id, address, address, login, context.now);
         connection.speaker = Some(arrival.node);

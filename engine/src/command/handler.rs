@@ -1,0 +1,15 @@
+//! The server commands that [`ServerCommand`] lacks. That type is released and cannot grow.
+
+use super::call::{Run, ServerCommand};
+
+/// A row names one with `run: Handler(Name)`. The server's `dispatch/handlers.rs` runs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Handler {
+    Loading,
+}
+
+impl Handler {
+    /// What the released field `run` of its row says. The server decides nothing by this variant.
+    pub(crate) const RUN: Run = Run::Server(ServerCommand::Lolwut);
+}
