@@ -3,6 +3,7 @@
 
 mod claims;
 mod effects;
+mod forwarding;
 mod lease;
 mod prefixes;
 mod read_points;
