@@ -11,6 +11,7 @@ use replication::ids::{Index, ShardId};
 use runtime::jobs::spawn_scoped;
 
 use super::error::StartError;
+use super::readers::placeholders_after;
 use super::replay::{Applier, Decided, Failed, Replayed};
 
 /// Limits for the average batch of a thread, and the queue length in batches. All threads get their
@@ -25,14 +26,17 @@ struct ApplierQueue<P> {
     batch: Vec<Decided<P>>,
 }
 
-impl<P> ApplierQueue<P> {
+impl<P: Deref<Target = [u8]>> ApplierQueue<P> {
     fn send(&mut self) -> Result<(), StartError> {
         if self.batch.is_empty() {
             return Ok(());
         }
         let next = Vec::with_capacity(self.batch.len());
         let batch = std::mem::replace(&mut self.batch, next);
-        self.sender.send(batch).map_err(|_| "a thread applying entries panicked".into())
+        let bytes = batch.iter().map(|entry| entry.payload.len()).sum();
+        let placeholders = placeholders_after(bytes, BATCHES_MAX).map(|_| Vec::new());
+        let sent = [batch].into_iter().chain(placeholders).try_for_each(|it| self.sender.send(it));
+        sent.map_err(|_| "a thread applying entries panicked".into())
     }
 }
 

@@ -17,14 +17,21 @@ use super::progress::Progress;
 use super::replay::{Bases, EntryStream, Replayed, place};
 use super::segments::SegmentFiles;
 
-/// Batch size limits, and the queue length in batches. They bound read-ahead, except for one
-/// oversized entry.
+/// Batch size limits, and the queue length in batches. They bound read-ahead.
 const BATCH_BYTES: usize = 128 << 10;
 const BATCH_ENTRIES: usize = 2 << 10;
 const BATCHES_MAX: usize = 2;
 
+/// The empty batches to send after a batch of this size. They keep the sender waiting until the
+/// receiver is done with an oversized batch, so that a queue never has several of those.
+pub(crate) fn placeholders_after(batch_bytes: usize, queue_length: usize) -> Range<usize> {
+    const OVERSIZED_BYTES: usize = 4 << 20;
+    0..if batch_bytes >= OVERSIZED_BYTES { queue_length + 1 } else { 0 }
+}
+
 /// Entries whose payloads share one buffer, to avoid passing an allocation per entry between the
 /// reader and applier threads.
+#[derive(Default)]
 struct Batch {
     bytes: Arc<Vec<u8>>,
     entries: std::vec::IntoIter<PositionedRecord<Range<usize>>>,
@@ -105,6 +112,9 @@ fn read_log(
     sender: SyncSender<Batch>,
 ) -> Result<Option<Tail>, StartError> {
     let mut batch = BatchBuilder::default();
+    // The allocator is slow to reuse a large buffer that another thread frees, so this thread
+    // keeps each buffer until the appliers have dropped it.
+    let mut sent_buffers: Vec<Arc<Vec<u8>>> = Vec::new();
     let mut has_receiver = true;
     let read = match mode {
         Reading::ToRecover => recover,
@@ -119,7 +129,12 @@ fn read_log(
         }
         batch.entries.push(place(entry, |payload| batch.bytes.append(payload)));
         if batch.is_full() {
-            has_receiver = sender.send(std::mem::take(&mut batch).build()).is_ok();
+            let full = std::mem::take(&mut batch).build();
+            let mut placeholders = placeholders_after(full.bytes.len(), BATCHES_MAX);
+            sent_buffers.push(Arc::clone(&full.bytes));
+            has_receiver = sender.send(full).is_ok()
+                && placeholders.all(|_| sender.send(Batch::default()).is_ok());
+            sent_buffers.retain(|buffer| Arc::strong_count(buffer) > 1);
         }
         if has_receiver { Ok(()) } else { Err("the log replay has stopped".into()) }
     });

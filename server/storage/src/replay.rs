@@ -162,6 +162,9 @@ pub struct Decided<P> {
     pub payload: P,
 }
 
+/// When a batch removes this much data, as a flush does, the memory is returned to the system.
+const PURGED_BYTES_MIN: usize = 8 << 20;
+
 /// Some shards to which entries are applied, each shard's in order.
 pub struct Applier<'s> {
     shards: Shards,
@@ -187,12 +190,20 @@ impl<'s> Applier<'s> {
             return;
         }
         let payloads = entries.iter().map(|entry| (usize::from(entry.shard.0), &*entry.payload));
-        let payloads: Vec<_> = payloads.collect();
+        let (payloads, bytes_before) = (Vec::from_iter(payloads), self.data_bytes());
         if let Err((at, error)) = replay_batch(&mut self.shards, self.settings, &payloads) {
             let Decided { order, shard, index, .. } = &entries[at];
             let message = format!("entry {} of shard {}: {error}", index.0, shard.0);
             self.failed = Some(Failed { order: *order, message });
         }
+        // The allocator would keep these pages for a while, and put new data beside them.
+        if self.data_bytes() + PURGED_BYTES_MIN <= bytes_before {
+            runtime::process::give_back();
+        }
+    }
+
+    fn data_bytes(&self) -> usize {
+        self.shards.held().map(|shard| shard.data_bytes()).sum()
     }
 
     pub fn finish(self) -> (Shards, Option<Failed>) {

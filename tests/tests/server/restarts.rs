@@ -27,6 +27,12 @@ fn assert_restart_fits(write: impl Fn(&mut Client), between: &str) {
 
 #[track_caller]
 fn assert_restart_fits_with(flags: &str, write: impl Fn(&mut Client), between: &str) {
+    let (running, restarted) = peaks(flags, write, between);
+    assert!(restarted * 100 <= running * 115, "{restarted} bytes after {running}");
+}
+
+/// The peak memory of a server, and that of its restart after a crash.
+fn peaks(flags: &str, write: impl Fn(&mut Client), between: &str) -> (u64, u64) {
     let site = Site::new().unwrap();
     let flags = &format!("{flags} --checkpoint-log-bytes 1gb");
     let server = site.start("data", flags).unwrap();
@@ -38,8 +44,7 @@ fn assert_restart_fits_with(flags: &str, write: impl Fn(&mut Client), between: &
     server.kill().unwrap();
     let server = site.start("data", flags).unwrap();
     assert_eq!(server.client().unwrap().run("DBSIZE").unwrap(), size);
-    let restarted = peak_bytes(&server);
-    assert!(restarted * 100 <= running * 115, "{restarted} bytes after {running}");
+    (running, peak_bytes(&server))
 }
 
 #[test]
@@ -72,6 +77,16 @@ fn replay_frees_replaced_collections() {
         (0..60).for_each(|_| converse(client, "COPY a b REPLACE => 1"));
     };
     assert_restart_fits(copy, "CONFIG SET maxmemory 20mb => OK");
+}
+
+/// A client's large value is shared by its request, its log entry and its key. A replay copies it.
+#[test]
+fn replay_holds_one_large_entry_at_a_time() {
+    const VALUE_BYTES: u64 = 8 << 20;
+    let command = format!("SET k {}", "v".repeat(VALUE_BYTES as usize));
+    let write = |client: &mut Client| (0..8).for_each(|_| _ = client.run(&command).unwrap());
+    let (running, restarted) = peaks("--cores 1", write, "PING");
+    assert!(restarted <= running + 5 * VALUE_BYTES, "{restarted} bytes after {running}");
 }
 
 #[test]
