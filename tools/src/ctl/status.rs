@@ -26,7 +26,16 @@ pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
 
 /// Prints the status of one node, its unfinished work, and the verdict on the whole cluster.
 /// Returns false if any of them has a failure.
-pub fn print_all(server: &Server, out: &mut impl Write) -> Result<bool> {
+pub fn print_cluster(
+    server: &Server,
+    as_json: bool,
+    out: &mut impl Write,
+) -> std::result::Result<bool, super::CommandError> {
+    let printed = if as_json { print_json(server, out) } else { print_text(server, out) };
+    printed.map_err(super::CommandError)
+}
+
+fn print_text(server: &Server, out: &mut impl Write) -> Result<bool> {
     let mut info = fetch_info(server)?;
     let is_serving = Info::parse(&info).text("master_replid").is_ok();
     let verdict = is_serving.then(|| Verdict::of(server));
@@ -48,7 +57,7 @@ pub fn print_all(server: &Server, out: &mut impl Write) -> Result<bool> {
 }
 
 /// Prints the verdict, the findings, the nodes and the shards as one JSON document.
-pub fn print_json(server: &Server, out: &mut impl Write) -> Result<bool> {
+fn print_json(server: &Server, out: &mut impl Write) -> Result<bool> {
     let verdict = Verdict::of(server).inspect_err(|error| {
         let _ =
             writeln!(out, "{:#}", serde_json::json!({"ok": false, "error": format!("{error:#}")}));

@@ -437,7 +437,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Doctor { directory } => doctor::run(&directory, out),
         Action::Plan(options) => plan::run(&options, out),
         Action::Install(options) => plan::install::run(&options, out),
-        Action::Apply(options) => plan::apply::run(&options, out),
+        Action::Apply(options) => Ok(plan::apply::run(&options, out)?),
         Action::Dev(options) => dev::run(&options, out),
         Action::RotateToken { options, at } => rotate::token(&options, &at.server()?, out),
         Action::RotateKey { options, at } => rotate::key(&options, &at.server()?, out),
@@ -449,7 +449,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Status { json, at, host, port } => at.server().and_then(|mut server| {
             server.host = host.unwrap_or(server.host);
             server.port = port.unwrap_or(server.port);
-            if json { status::print_json(&server, out) } else { status::print_all(&server, out) }
+            Ok(status::print_cluster(&server, json, out)?)
         }),
         Action::Import { options, at } => import::import(&options, &at.server()?, out),
         Action::Migrate { options, at } => migrate::migrate(&options, &at.server()?, out),
