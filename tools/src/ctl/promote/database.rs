@@ -63,7 +63,11 @@ impl Database {
             true => Masters::ask(&self.server)?,
             false => Masters::alone(&self.server),
         };
-        nodes.servers.iter().map(|it| Ok(Info::parse(&command(it, &["INFO"])?))).collect()
+        nodes
+            .servers
+            .iter()
+            .map(|it| Ok(Info::parse(&command(it, &["INFO", "default", "search"])?)))
+            .collect()
     }
 
     pub fn set_role(&mut self, role: &Role) -> Result<()> {
