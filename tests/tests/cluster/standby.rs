@@ -110,8 +110,8 @@ fn spread_standby_with_a_temporary_index_is_not_promoted() {
     let primary = archived(&site, "east", "--archive @a --shards 4");
     ask(&primary, "SET x 2");
     let flags = "--standby-of @a --archive @b --archive-every 200ms --election-timeout-ms 3000";
-    let cluster = Cluster::start_with(3, &site.expand(flags).split(' ').collect::<Vec<_>>());
-    let cluster = cluster.unwrap();
+    let flags = site.expand(&format!("{flags} --cluster-enabled yes"));
+    let cluster = Cluster::start_with(3, &flags.split(' ').collect::<Vec<_>>()).unwrap();
     let standby = cluster.servers[leader_of(&cluster)].as_ref().unwrap();
     site.run(standby, "leaders spread", true);
     ask(&primary, "FT.CREATE i PREFIX 1 doc: TEMPORARY 1000 SCHEMA t TAG");
@@ -238,7 +238,8 @@ fn further_standby_moves_to_the_new_primary_without_a_copy() {
     site.run(&other, "follow @b", true);
     wait(&other, "GET k", "new");
     assert!(ask(&other, "INFO standby").contains("standby_shard_loads:3"));
-    site.ctl("restore @a --latest --dir @restored", true);
+    assert!(site.ctl("restore @a --latest --dir @refused", false).contains("was a standby"));
+    site.ctl("restore @a --latest --dir @restored --yes", true);
     assert_eq!(ask(&site.start("restored", "").unwrap(), "SET k 1"), "OK");
 }
 

@@ -328,18 +328,22 @@ fn copy_that_has_grown_into_a_cluster_stays_out_of_the_archive() {
     let before = site.files("archive");
     let (port, token) = (Port::reserve().unwrap(), "a-token-for-tests");
     std::fs::write(site.path("token"), token).unwrap();
-    let copy = site.start("copy", "").unwrap();
-    let flags = format!("--join 127.0.0.1:{} --peer-port 0 --cluster-token {token}", port.number);
-    let flags = Vec::from_iter(flags.split(' '));
-    let nodes =
-        ["second", "third"].map(|it| Server::start_waiting(&site.path(it), &flags).unwrap());
+    let copy = site.start("copy", "--archive @archive").unwrap();
+    let ports = [(); 2].map(|()| Port::reserve().unwrap());
+    let nodes = ports.each_ref().map(|Port { number, .. }| {
+        let flags = format!(
+            "--join 127.0.0.1:{} --peer-port {number} --cluster-token {token}",
+            port.number
+        );
+        let flags = site.expand(&format!("{flags} --archive @archive --archive-every 200ms"));
+        let flags = Vec::from_iter(flags.split(' '));
+        Server::start_waiting(&site.path(&number.to_string()), &flags).unwrap()
+    });
     let grow =
         format!("grow --token-file @token --advertise 127.0.0.1 --peer-port {}", port.number);
     site.run(&copy, &grow, true);
     site.run(&copy, "drain 1", true);
-    let mut client = nodes[0].client().unwrap();
-    client.await_reply(&site.expand("CONFIG SET archive @archive"), "OK").unwrap();
-    client.await_reply("SET k copy", "OK").unwrap();
+    nodes[0].client().unwrap().await_reply("SET k copy", "OK").unwrap();
     for node in &nodes {
         node.client().unwrap().await_reply("INFO archive", "is a copy").unwrap();
     }

@@ -27,7 +27,7 @@ fn pattern_with_a_tag_counts_as_a_key() {
         ("SORT @l BY w*", "different slots"),
         ("SORT @l BY %w*", "different slots"),
         ("EVAL return(redis.call('keys','*')) 1 @", "not allowed from script"),
-        ("EVAL return(redis.call('keys','%*')) 1 @", "same slot"),
+        ("EVAL redis.call('get',KEYS[1])return(redis.call('keys','%*')) 1 @", "same slot"),
         ("MULTI; KEYS *", "not allowed inside a transaction"),
         ("MULTI; GET @wa; KEYS %*; EXEC", "CROSSSLOT"),
     ] {
