@@ -33,7 +33,7 @@ impl<P: Deref<Target = [u8]>> ApplierQueue<P> {
         }
         let next = Vec::with_capacity(self.batch.len());
         let batch = std::mem::replace(&mut self.batch, next);
-        let bytes = batch.iter().map(|entry| entry.payload.len()).sum();
+        let bytes = batch.iter().map(|entry| entry.payload.len()).max().unwrap_or(0);
         let placeholders = placeholders_after(bytes, BATCHES_MAX).map(|_| Vec::new());
         let sent = [batch].into_iter().chain(placeholders).try_for_each(|it| self.sender.send(it));
         sent.map_err(|_| "a thread applying entries panicked".into())

@@ -22,11 +22,11 @@ const BATCH_BYTES: usize = 128 << 10;
 const BATCH_ENTRIES: usize = 2 << 10;
 const BATCHES_MAX: usize = 2;
 
-/// The empty batches to send after a batch of this size. They keep the sender waiting until the
-/// receiver is done with an oversized batch, so that a queue never has several of those.
-pub(crate) fn placeholders_after(batch_bytes: usize, queue_length: usize) -> Range<usize> {
-    const OVERSIZED_BYTES: usize = 4 << 20;
-    0..if batch_bytes >= OVERSIZED_BYTES { queue_length + 1 } else { 0 }
+/// The empty batches to send after an entry of this size. They keep the sender waiting until the
+/// receiver is done with an oversized entry, so that a queue never has several of those.
+pub(crate) fn placeholders_after(entry_bytes: usize, queue_length: usize) -> Range<usize> {
+    const OVERSIZED_BYTES: usize = 1 << 20;
+    0..if entry_bytes >= OVERSIZED_BYTES { queue_length + 1 } else { 0 }
 }
 
 /// Entries whose payloads share one buffer, to avoid passing an allocation per entry between the
