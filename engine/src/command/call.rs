@@ -353,6 +353,16 @@ mod tests {
     }
 
     #[test]
+    fn a_small_copy_needs_no_spare_memory() {
+        let mut fixture = Fixture::new(2);
+        (0..20_000).for_each(|n| _ = fixture.run(&format!("ZADD z {n} member-{n}")));
+        (fixture.settings.can_spare, fixture.settings.is_in_job) = (|_| false, true);
+        fixture.settings.entry.copied_bytes_max = 1 << 30;
+        assert_eq!(fixture.run("COPY z copy"), ":1\r\n");
+        assert_eq!(fixture.run("ZUNIONSTORE union 1 z"), ":20000\r\n");
+    }
+
+    #[test]
     fn a_long_reply_leaves_the_traces_of_one_read() {
         let policy = Policy::AllkeysLfu;
         let counts_each = Eviction { policy, lfu_log_factor: 0, ..Eviction::default() };

@@ -133,8 +133,11 @@ fn spop_count(call: &mut Call<'_, '_>) -> CommandResult {
             let Some(member) = set.random(rng.next_u64()).map(|member| member.to_vec()) else {
                 unreachable!("the set holds more members than are popped")
             };
-            if !set.has_room(member.len()) {
-                break;
+            match set.check_room(member.len()) {
+                Ok(()) => {}
+                // An empty reply would claim that the set is empty.
+                Err(error) if popped.is_empty() => return Err(error),
+                Err(_) => break,
             }
             set.remove(&member);
             popped.push(member);
@@ -142,9 +145,9 @@ fn spop_count(call: &mut Call<'_, '_>) -> CommandResult {
         if repacks && count > 0 {
             set.repack();
         }
-        popped
+        Ok(popped)
     })?;
-    let popped = popped.unwrap_or_default();
+    let popped = popped.transpose()?.unwrap_or_default();
     call.reply.set(popped.len());
     popped.iter().for_each(|member| call.reply.bulk(member));
     Ok(())

@@ -84,12 +84,25 @@ impl Space<'_> {
     pub fn check_room_for(&mut self, key: &[u8], value: ValueRef<'_>) -> CommandResult {
         self.require_version(key, value.cluster_version())?;
         let small_bytes = self.settings.entry.copied_bytes_max / 2;
+        // The quick estimate is many times too high, so a refusal needs the measured size.
         self.check_room(key, image::bytes_max(value, small_bytes))
+            .or_else(|_| self.check_room(key, image::bytes_max(value, 0)))
     }
 
     /// As [`Space::check_room`], for copying the value of `from` to `key`.
     pub fn check_room_for_that_of(&mut self, from: &[u8], key: &[u8]) -> CommandResult {
-        let (db, small_bytes) = (self.db(), self.settings.entry.copied_bytes_max / 2);
+        self.check_room_for_copy(from, key, self.settings.entry.copied_bytes_max / 2)
+            .or_else(|_| self.check_room_for_copy(from, key, 0))
+    }
+
+    /// `small_bytes` is the size up to which an estimate suffices.
+    fn check_room_for_copy(
+        &mut self,
+        from: &[u8],
+        key: &[u8],
+        small_bytes: usize,
+    ) -> CommandResult {
+        let db = self.db();
         let (shard, hash) = self.shard_of(from);
         let value = shard.table(db).get(hash, from).map(Entry::try_value).transpose()?;
         let bytes = value.map_or(0, |value| image::bytes_max(value, small_bytes));

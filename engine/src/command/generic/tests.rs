@@ -266,6 +266,8 @@ fn what_an_entry_has_no_room_for_is_refused_whole() {
     let count = popped[1..].split('\r').next().and_then(|n| n.parse::<usize>().ok());
     assert!(count.is_some_and(|count| count > 100 && count < 200), "{count:?} were popped");
     assert_eq!(fixture.run("SCARD {s}a"), format!(":{}\r\n", 300 - count.unwrap_or(0)));
+    fixture.settings.entry.copied_bytes_max = 1;
+    assert!(fixture.run("SPOP {s}a 5").starts_with(refused));
     // A short argument that produces a long value.
     fixture.settings.entry.copied_bytes_max = 300;
     for command in ["INCRBYFLOAT {s}float 1e300", "HINCRBYFLOAT {s}h f 1e300"] {
