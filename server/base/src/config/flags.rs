@@ -415,8 +415,10 @@ impl Config {
 
     fn set_cluster(&mut self, cluster: Option<Cluster>) {
         let Some(cluster) = cluster else { return };
-        // An explicit `peer-port` overrides the port in the member list.
-        if self.cluster.is_none() && !self.peer_port_told {
+        // An explicit `peer-port` overrides the port in the member list. A node that has joined
+        // with port 0 must keep the port that it has announced.
+        let has_announced_port = self.join.is_some() && self.peer_port == 0;
+        if self.cluster.is_none() && (!self.peer_port_told || has_announced_port) {
             self.peer_port = cluster.own_port().unwrap_or(self.peer_port);
         }
         self.entry = MEMBER_ENTRY;

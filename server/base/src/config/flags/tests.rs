@@ -197,3 +197,13 @@ fn a_list_of_cpus_gives_the_default_number_of_cores() {
     assert_eq!(from_flags(&["--cpus", "2-6,9", "--cores", "3"]).unwrap().cores, 3);
     assert_eq!(parse_toml("cpus = [1, '4-5']").unwrap(), [("cpus".into(), b"1 4-5".to_vec())]);
 }
+
+#[test]
+fn a_node_that_joins_with_port_0_keeps_the_announced_port() {
+    let token = ["--cluster-token", "a secret"];
+    let with = |more: &[&str]| from_flags(&[&token[..], more].concat()).unwrap();
+    let member = with(&["--nodes", "1=127.0.0.1:7,2=127.0.0.1:8", "--node", "2"]);
+    let mut joiner = with(&["--join", "127.0.0.1:7", "--peer-port", "0"]);
+    joiner.take_part(member.cluster).unwrap();
+    assert_eq!(joiner.peer_port, 8);
+}
