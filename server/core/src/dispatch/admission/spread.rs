@@ -45,8 +45,8 @@ const NO_SYSTEM_LEASE: &str = "CLUSTERDOWN This node cannot reach the leader of 
                         users and functions may be outdated";
 const SORT_PATTERN: &str = "ERR BY and GET options of SORT denied in Cluster mode when keys \
                             formed by the pattern may be in different slots.";
-const SCAN_LOST: &str = "ERR This node no longer has a shard that the scan must cover. Scan all \
-                         masters again from cursor 0";
+const SCAN_LOST: &str = "ERR This node no longer has a shard that the scan must cover, or the \
+                         cursor is from another node. Scan all masters again from cursor 0";
 
 /// Why a command does not run now.
 enum NotAdmitted {

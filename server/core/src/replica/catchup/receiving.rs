@@ -228,21 +228,15 @@ impl CatchUp {
         if let Some(receiving) = &mut self.receiving
             && receiving.step == Step::AwaitChunk
         {
-            // A former leader stops sending, and the group may be waiting for this node.
+            // No further chunk comes from a former leader, or once the replica has caught up from
+            // the log instead. The group may be waiting for this node.
             let is_abandoned = receiving.shard == shard
                 && receiving.from.0 != context.node.node
-                && leader.is_some_and(|leader| leader != receiving.from)
+                && (leader.is_some_and(|leader| leader != receiving.from)
+                    || replica.applied >= receiving.index)
                 && !is_injected(Fault::AbandonedAwaited);
             let has_timed_out = now_ns > receiving.last_received_ns + TRANSFER_SILENCE_NS;
-            // The replica has caught up from the log instead, so no further chunk will come.
-            let is_needless = receiving.shard == shard
-                && receiving.from.0 != context.node.node
-                && replica.applied >= receiving.index;
-            if is_abandoned
-                || is_needless
-                || has_timed_out
-                || takes_rare_path(Point::ReceivingGivenUp)
-            {
+            if is_abandoned || has_timed_out || takes_rare_path(Point::ReceivingGivenUp) {
                 receiving.step = Step::Remove;
                 self.submit_receive_step(context);
             }
