@@ -20,9 +20,10 @@ END
 }
 
 # With a thread for each processor, an emulated guest on a small host mostly spins on its locks.
+# KVM is used only with QUORING_KVM=1: under nested virtualization it can open, and then hang.
 boot() { # kernel parameter …: replaces its subshell, and prints the console
   exec qemu-system-x86_64 -nodefaults -display none -nic none -no-reboot -serial file:/dev/stdout \
-    -accel kvm -accel tcg,thread=single -cpu Westmere -smp 8,sockets=2 -m 4G \
+    ${QUORING_KVM:+-accel kvm} -accel tcg,thread=single -cpu Westmere -smp 8,sockets=2 -m 4G \
     -object memory-backend-ram,id=first,size=2G -numa node,cpus=0-3,memdev=first \
     -object memory-backend-ram,id=second,size=2G -numa node,cpus=4-7,memdev=second \
     -drive file=disk,format=raw,if=virtio -kernel root/boot/vmlinuz-* -initrd root/boot/initrd.img-* \

@@ -55,6 +55,8 @@ pub(super) struct Session {
     may_listen: bool,
     has_listened: bool,
     has_sent_readonly: bool,
+    /// It has sent a pipeline to a node that had a single leader.
+    has_used_single_leader: bool,
     /// [`World::has_stale_users`] was true since the current pipeline was sent.
     saw_stale_users: bool,
     /// Whether the reference has watched keys, after all commands that were sent.
@@ -156,12 +158,21 @@ impl World {
         if session.has_listened || self.plan.spreads && session.is_watching {
             return true;
         }
+        // The switch to spread leaders disconnects a READONLY client that read from the leader.
+        let may_have_read_ahead = session.has_sent_readonly && session.has_used_single_leader;
+        if may_have_read_ahead && self.sees_spread_leaders(machine) {
+            return true;
+        }
         // A deposed leader cannot tell whether a read has shown a write that will be lost.
         let has_changed = self.leader_changes(machine) != session.leader_changes;
         let is_in_doubt = |it: &Expected| {
             script::may_write(&it.line) || has_changed || self.plan.spreads || it.was_watching
         };
         !self.has_only_hand_overs() && session.expected.iter().any(is_in_doubt)
+    }
+
+    fn sees_spread_leaders(&self, machine: usize) -> bool {
+        self.machines[machine].node().is_some_and(|it| it.core(0).see().roster().layout.is_spread())
     }
 
     /// Whether each change of leader is planned, and none is made to fail.
@@ -213,7 +224,11 @@ impl World {
         };
         self.history.note(self.now_ns, || format!("client {client} sends {pipeline}"));
         let has_stale_users = self.has_stale_users(self.clients[client].machine);
-        self.session_of(client).into_iter().for_each(|it| it.saw_stale_users = has_stale_users);
+        let is_spread = self.sees_spread_leaders(self.clients[client].machine);
+        if let Some(session) = self.session_of(client) {
+            session.saw_stale_users = has_stale_users;
+            session.has_used_single_leader |= !is_spread;
+        }
         let Client { wire: Some(wire), role: Some(Role::Session { current, .. }), .. } =
             &mut self.clients[client]
         else {
@@ -255,6 +270,7 @@ impl World {
             may_listen: self.rng.below(3) == 0,
             has_listened: false,
             has_sent_readonly: false,
+            has_used_single_leader: false,
             saw_stale_users: false,
             is_watching: false,
             expected: VecDeque::new(),
