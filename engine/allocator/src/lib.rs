@@ -138,6 +138,19 @@ mod tests {
     }
 
     #[test]
+    fn large_block_that_another_thread_frees_is_reused_at_once() {
+        let pass_on = |_| {
+            // SAFETY: allocating has no condition.
+            let block = unsafe { ffi::mi_malloc(1 << 20) } as usize;
+            // SAFETY: the block is live, and is freed once.
+            std::thread::spawn(move || unsafe { ffi::mi_free(block as _) }).join().unwrap();
+            block
+        };
+        let blocks = std::collections::BTreeSet::from_iter((0..50).map(pass_on));
+        assert!(blocks.len() <= 2, "{} blocks", blocks.len());
+    }
+
+    #[test]
     fn only_threads_of_the_same_numa_node_adopt_a_segment() {
         let first = segments_used_on(0);
         assert!(!segments_used_on(1).iter().any(|segment| first.contains(segment)));

@@ -14,7 +14,19 @@
 #include "libc.c"
 #include "options.c"
 #include "os.c"
+
+// mimalloc takes back blocks that other threads have freed only at every 100th slow allocation. A
+// thread that passes large values on would therefore hold 100 of them.
+static mi_page_t* reuse_before_page_alloc(mi_heap_t* heap, size_t block_size, size_t alignment,
+                                          mi_segments_tld_t* segments) {
+  if (block_size > MI_MEDIUM_OBJ_SIZE_MAX) _mi_heap_delayed_free_partial(heap);
+  return _mi_segment_page_alloc(heap, block_size, alignment, segments);
+}
+
+#define _mi_segment_page_alloc reuse_before_page_alloc
 #include "page.c"
+#undef _mi_segment_page_alloc
+
 #include "random.c"
 
 static _Thread_local bool may_adopt;

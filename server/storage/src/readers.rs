@@ -112,9 +112,6 @@ fn read_log(
     sender: SyncSender<Batch>,
 ) -> Result<Option<Tail>, StartError> {
     let mut batch = BatchBuilder::default();
-    // The allocator is slow to reuse a large buffer that another thread frees, so this thread
-    // keeps each buffer until the appliers have dropped it.
-    let mut sent_buffers: Vec<Arc<Vec<u8>>> = Vec::new();
     let mut has_receiver = true;
     let read = match mode {
         Reading::ToRecover => recover,
@@ -131,10 +128,8 @@ fn read_log(
         if batch.is_full() {
             let full = std::mem::take(&mut batch).build();
             let mut placeholders = placeholders_after(full.bytes.len(), BATCHES_MAX);
-            sent_buffers.push(Arc::clone(&full.bytes));
             has_receiver = sender.send(full).is_ok()
                 && placeholders.all(|_| sender.send(Batch::default()).is_ok());
-            sent_buffers.retain(|buffer| Arc::strong_count(buffer) > 1);
         }
         if has_receiver { Ok(()) } else { Err("the log replay has stopped".into()) }
     });
