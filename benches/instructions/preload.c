@@ -4,9 +4,11 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <link.h>
+#include <linux/io_uring.h>
 #include <poll.h>
 #include <stdarg.h>
 #include <string.h>
+#include <sys/eventfd.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -31,15 +33,20 @@ __attribute__((constructor)) static void map_clock(void) {
 }
 
 /* A core sleeps in poll, since valgrind would stop all threads during io_uring_enter. While the
- * script counts, no timeout ends that sleep. */
+ * script counts, no timeout ends that sleep. On some kernels, deferred completions do not wake a
+ * poll of the ring itself, so it also watches an eventfd. */
 long syscall(long number, long fd, long submitted, long awaited, long flags, long more, long size) {
-    static __thread __attribute__((tls_model("initial-exec"))) int ring;
+    static __thread __attribute__((tls_model("initial-exec"))) int ring, events;
     int sleeps = number == SYS_io_uring_enter && (int)awaited > 0;
     long result = real_syscall(number, fd, submitted, sleeps ? 0 : awaited, flags, more, size);
     if (number == SYS_io_uring_setup) {
         ring = result;
+        events = eventfd(0, EFD_NONBLOCK);
+        real_syscall(SYS_io_uring_register, ring, IORING_REGISTER_EVENTFD, &events, 1);
     } else if (sleeps && result >= 0) {
-        poll(&(struct pollfd){.fd = ring, .events = POLLIN}, 1, stepped->has_timeouts ? 20 : -1);
+        struct pollfd watched[] = {{.fd = ring, .events = POLLIN}, {.fd = events, .events = POLLIN}};
+        eventfd_read(events, &(eventfd_t){0});
+        poll(watched, 2, stepped->has_timeouts ? 20 : -1);
         real_syscall(number, fd, 0, 0, flags, more, size);
     }
     return result;
