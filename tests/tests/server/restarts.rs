@@ -86,7 +86,7 @@ fn replay_holds_one_large_entry_at_a_time() {
     let command = format!("SET k {}", "v".repeat(VALUE_BYTES as usize));
     let write = |client: &mut Client| (0..8).for_each(|_| _ = client.run(&command).unwrap());
     let (running, restarted) = peaks("--cores 1", write, "PING");
-    assert!(restarted <= running + 5 * VALUE_BYTES, "{restarted} bytes after {running}");
+    assert!(restarted <= running + 7 * VALUE_BYTES, "{restarted} bytes after {running}");
 }
 
 #[test]

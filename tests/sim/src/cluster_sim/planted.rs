@@ -21,26 +21,26 @@ planted! {
     GroupAnswersBeforeSync 25 LOST_CONFIRMATION
     LargeUnfenced 2 WRONG_DATA
     LargeEntryRepeated 0 NO_PROGRESS
-    LeaseForEver 13 WRONG_DATA
+    LeaseForEver 16 WRONG_DATA
     AnswersUncommitted 0 WRONG_DATA
     RepliesUnleased 100 WRONG_DATA
-    EffectsKept 25 WRONG_DATA
+    EffectsKept 28 WRONG_DATA
     AppliesUncommitted 3 WRONG_DATA
     DecidedAhead 4 "which had been decided"
     ServesAtOnce 0 WRONG_DATA
     FollowerAnswers 1 WRONG_DATA
     EndForgotten 1 WRONG_DATA
     OpenTaken 4 WRONG_DATA
-    DirectoriesUnchecked 19 NO_PROGRESS
-    TunnelRepeats 25 WRONG_DATA
-    WatchForgotten 31 WRONG_DATA
-    LeasesToldKept 236 WRONG_DATA
-    RemovesAnyway 39 NO_PROGRESS
-    ReceivedUnchecked 24 "no valid checkpoint reaches it"
+    DirectoriesUnchecked 35 NO_PROGRESS
+    TunnelRepeats 29 WRONG_DATA
+    WatchForgotten 62 WRONG_DATA
+    LeasesToldKept 276 WRONG_DATA
+    RemovesAnyway 48 NO_PROGRESS
+    ReceivedUnchecked 94 "no valid checkpoint reaches it"
     EmitsUnraised 8 "requires version"
-    VersionsUnchecked 45 "requires version"
+    VersionsUnchecked 58 "requires version"
     CheckpointUnsynced 0 "damaged: "
-    HandoverUndrained 7 "its client was cut off"
+    HandoverUndrained 21 "its client was cut off"
     ExpiryUnlogged 0 WRONG_DATA
     JsonEditUnlogged 0 WRONG_DATA
     BloomEditUnlogged 0 WRONG_DATA
@@ -53,62 +53,62 @@ planted! {
     SearchUnfenced 7 "search: "
     SearchPartial 0 "search: "
     FollowerExpires 0 WRONG_DATA
-    SendsOnlyServing 7 NO_PROGRESS
-    PiecesMixed 394 "no valid checkpoint reaches it"
-    FirstEntryIgnored 7 WRONG_DATA
+    SendsOnlyServing 8 NO_PROGRESS
+    PiecesMixed 461 "no valid checkpoint reaches it"
+    FirstEntryIgnored 9 WRONG_DATA
     OwnEntryUncounted 1 "not within|an entry that was never closed"
-    FullAwaitsMarker 3 NO_PROGRESS
-    MarkerUnsaid 4 NO_PROGRESS
-    ReplayOvertaken 101 "was answered|not a value"
-    OutIgnored 5 "has too many holders"
-    LeavesAlone 44 NO_PROGRESS
-    WaitingQueued 51 "was answered"
+    FullAwaitsMarker 5 NO_PROGRESS
+    MarkerUnsaid 9 NO_PROGRESS
+    ReplayOvertaken 119 "was answered|not a value"
+    OutIgnored 9 "has too many holders"
+    LeavesAlone 325 NO_PROGRESS
+    WaitingQueued 65 "was answered"
     AskersUnseen 3 NO_PROGRESS
-    ShorterAtOnce 869 WRONG_DATA
-    StartsUnchecked 4 NO_PROGRESS
+    ShorterAtOnce 1705 WRONG_DATA
+    StartsUnchecked 20 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
     HeardUnreleased 8 "was heard at"
     NotifiedUnreleased 1 "marks, of which"
-    CacheOutlivesLeader 76 "a cache keeps old values"
-    WitnessForgotten 112 "several keys: "
+    CacheOutlivesLeader 124 "a cache keeps old values"
+    WitnessForgotten 188 "several keys: "
     MovedToOwnCore 0 "not core "
     MovedUnnoted 0 "without its redirected commands"
-    DoubtDenied 41 WRONG_DATA
-    GrowsUndrained 7 "Raft groups start only after"
-    GrowsUndecided 13 WRONG_DATA
-    AsideUnchecked 53 WRONG_DATA
-    RevokedUnconfirmed 0 "was taken away|was granted"
+    DoubtDenied 107 WRONG_DATA
+    GrowsUndrained 10 "Raft groups start only after"
+    GrowsUndecided 42 WRONG_DATA
+    AsideUnchecked 69 WRONG_DATA
+    RevokedUnconfirmed 7 "was taken away|was granted"
     RevokedOnOneCore 4 "was taken away|was granted"
-    ReadsUnaligned 4 "a read sees half a transaction"
-    CheckpointUnaligned 5 "a read sees half a transaction"
+    ReadsUnaligned 9 "a read sees half a transaction"
+    CheckpointUnaligned 8 "a read sees half a transaction"
     ScriptsUnshared 3 "has lost its script"
     SettingsIgnored 0 "a write ran with"
-    EventRepeated 13 "was recorded twice"
-    WritesUnleased 83 "a write ran with"
+    EventRepeated 17 "was recorded twice"
+    WritesUnleased 154 "a write ran with"
     TokenOutlivesExpiry 4 "has expired, and it is served"
-    VotesUnarchived 46 "has a gap"
+    VotesUnarchived 58 "has a gap"
     GapUnrecorded 15 "and the leader had"
     BaseTooEarly 4 "is missing"
     TimeGoesBack 10 "the time of Cut"
-    ArchivesUndecided 6 "restored with other data"
+    ArchivesUndecided 7 "restored with other data"
     MembershipResetsSettings 4 "the founder's setting"
     NamesForgotten 0 NO_PROGRESS
     VotesUnmet 6 "leads without its directory"
-    MembershipUnmarked 1 "without a replica"
-    LivingNodeReplaced 14 "it was always heard"
+    MembershipUnmarked 9 "without a replica"
+    LivingNodeReplaced 17 "it was always heard"
     ReplacedTooEarly 1 "copies of shard"
-    DeadReplicasKept 7 "healing: not within"
+    DeadReplicasKept 12 "healing: not within"
     PinsUnchecked 0 "another key than its pin"
     ReadsWithoutCopy 6 WRONG_DATA
     VacantTakesEntries 0 WRONG_DATA
-    ShardUnleased 132 WRONG_DATA
+    ShardUnleased 142 WRONG_DATA
     ShardAnswersKept 28 WRONG_DATA
-    SpreadUnsettled 94 WRONG_DATA
-    SplitUnawaited 103 WRONG_DATA
-    CutUnheld 31 "is there without"
+    SpreadUnsettled 101 WRONG_DATA
+    SplitUnawaited 112 WRONG_DATA
+    CutUnheld 69 "is there without"
     SplitTailUnarchived 0 "and the leader had|restored with other data|is there without"
     SplitLogUnchecked 26 "was split at entry|another had|Register(|Pair(|Counter(|List("
-    SplitSettledEarly 93 "has no valid checkpoint"
+    SplitSettledEarly 95 "has no valid checkpoint"
     StandbyRepeats 29 "differs from"
     PromotesEarly 1 "differs from cut"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"

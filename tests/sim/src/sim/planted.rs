@@ -22,47 +22,47 @@ pub(super) const OF_JOURNAL: [Fault; 3] =
 planted! {
     20_000;
     ReplyBeforeSync 0 WRONG_DATA
-    LongEntryDurableEarly 456 WRONG_DATA
-    ReadUnreleased 58 WRONG_DATA
-    DurableOutOfOrder 49 LOST_ENTRIES
+    LongEntryDurableEarly 3096 WRONG_DATA
+    ReadUnreleased 217 WRONG_DATA
+    DurableOutOfOrder 63 LOST_ENTRIES
     FailedWriteTaken 0 LOST_ENTRIES
-    CorruptionCut 14 WRONG_DATA
-    ChainUnchecked 18 LOST_ENTRIES
-    LinkForgotten 103 "money came or went|transfers lost or doubled|tokens of"
-    WitnessForgotten 44 WRONG_DATA
-    DecidedEarly 1 LOST_ENTRIES
-    PredecessorIgnored 171 LOST_ENTRIES
-    MarkedEarly 0 LOST_ENTRIES
-    HalvesTaken 1 WRONG_DATA
-    CutOnce 13 LOST_ENTRIES
-    VoidForgotten 1 LOST_ENTRIES
+    CorruptionCut 53 WRONG_DATA
+    ChainUnchecked 22 LOST_ENTRIES
+    LinkForgotten 113 "money came or went|transfers lost or doubled|tokens of"
+    WitnessForgotten 772 WRONG_DATA
+    DecidedEarly 23 LOST_ENTRIES
+    PredecessorIgnored 675 LOST_ENTRIES
+    MarkedEarly 9 LOST_ENTRIES
+    HalvesTaken 8 WRONG_DATA
+    CutOnce 38 LOST_ENTRIES
+    VoidForgotten 9 LOST_ENTRIES
     CheckpointUnsynced 4 "damaged by a power cut"
-    CheckpointUnreleased 43 "are of different times"
+    CheckpointUnreleased 895 "are of different times"
     SegmentsReleasedEarly 0 LOST_ENTRIES
     NoFallback 3 ".ckpt: corrupt"
-    LineJumped 217 "a changed key should have stopped|a value that is no more|possible were"
-    NotifiedUnreleased 3 "marks, of which"
-    UntrackedSilently 3 "a cache keeps old values"
+    LineJumped 259 "a changed key should have stopped|a value that is no more|possible were"
+    NotifiedUnreleased 6 "marks, of which"
+    UntrackedSilently 11 "a cache keeps old values"
     NoticesLeftAbroad 0 "a cache keeps old values"
-    HomeForgets 7 "open.waiters.is_empty()"
+    HomeForgets 8 "open.waiters.is_empty()"
     IncarnationKept 0 "an incarnation is never used twice"
-    WaitsAfterEnd 77 "said no more, and waited"
+    WaitsAfterEnd 203 "said no more, and waited"
     DropsAtEnd 11 "was not answered"
     SegmentsUnmissed 0 "does not miss the newest segment"
     LastIdUnresolved 0 "woke nobody"
-    SaltsRepeated 0 "two starts share a salt"
-    ScriptHalfSeen 25 "is in no entry"
-    ScriptHalfLogged 44 WRONG_DATA
+    SaltsRepeated 1 "two starts share a salt"
+    ScriptHalfSeen 45 "is in no entry"
+    ScriptHalfLogged 772 WRONG_DATA
     ScriptWaitsHolding 9 "has no holder"
-    RoundUnlinked 6 WRONG_DATA
-    PartsUnfenced 7 WRONG_DATA
+    RoundUnlinked 42 WRONG_DATA
+    PartsUnfenced 8 WRONG_DATA
     ReservedEntryClosed 20 "entry is not in its transaction"
     StrayKept 25 WRONG_DATA
-    PooledUnfenced 209 WRONG_DATA
+    PooledUnfenced 244 WRONG_DATA
     ReferenceKept 0 WRONG_DATA
     JournalIgnored 1 LOST_PIECES
     JournalUnchecked 29 LOST_PIECES
-    JournaledOutOfOrder 1 LOST_PIECES
+    JournaledOutOfOrder 9 LOST_PIECES
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.
