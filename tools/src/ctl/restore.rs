@@ -126,7 +126,6 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         return Ok(false);
     };
     if options.latest || options.cluster {
-        // A cluster with keys is refused below, whatever the operator consents to.
         let is_recovery =
             is_online && options.cluster && !options.drill && resumed.is_none() && !has_keys;
         fence::check_successor(&*fetcher.store, is_recovery.then_some(server), options.yes, out)?;
