@@ -9,6 +9,7 @@ use crate::Result;
 use crate::catalogue::{Base, Catalogue, Image, LOG_PREFIX, log_name};
 use crate::failure::Loss;
 use crate::limits::{LISTING_NAMES_MAX, LISTINGS_PER_ROUND, PROBES_PER_ROUND};
+use crate::object::check_end;
 use crate::store::ObjectStore;
 
 /// The writer's periodic check. Each round works on the newest base, and on an older one in turn.
@@ -106,13 +107,13 @@ impl Inspector {
                 return Ok(Progress::Damaged(fault));
             }
         }
-        // A listing also shows objects that cannot be read, such as those in a cold storage class.
-        for _ in 0..PROBES_PER_ROUND.min(pass.parts.len() - pass.probed_count) {
+        // A listing also shows objects that are truncated, or in a cold storage class.
+        let is_newest = base_index + 1 == catalogue.bases.len();
+        let probe_count = if is_newest { PROBES_PER_ROUND } else { 1 };
+        for _ in 0..probe_count.min(pass.parts.len() - pass.probed_count) {
             let part = &pass.parts[self.next_probe % pass.parts.len()];
-            match lasting(store.get(part, Some(1)))? {
-                Ok(Some(_)) => {}
-                Ok(None) => return Ok(Progress::Damaged(Loss::Missing.of_object(part))),
-                Err(fault) => return Ok(Progress::Damaged(fault)),
+            if let Err(fault) = lasting(check_end(store, part))? {
+                return Ok(Progress::Damaged(fault));
             }
             self.next_probe += 1;
             pass.probed_count += 1;

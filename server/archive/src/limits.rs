@@ -38,8 +38,11 @@ pub(crate) const LOG_BYTES_PER_IMAGE_BYTE: u64 = 4;
 /// Requests of an incremental base between two log objects: about half a second at S3.
 pub(crate) const REQUESTS_PER_STEP_MAX: usize = 12;
 
-/// The requests of an inspection's round for each of its two bases, beside that for the manifest.
+/// The listings of an inspection's round for each of its two bases.
 pub(crate) const LISTINGS_PER_ROUND: usize = 2;
+
+/// The parts of the newest base whose end a round reads. It reads one part of the older base. Each
+/// takes two requests in an encrypted archive.
 pub(crate) const PROBES_PER_ROUND: usize = 2;
 
 /// The names of one listing: a page at S3.

@@ -12,6 +12,9 @@ use crate::store::ObjectStore;
 pub const MAGIC: &[u8] = b"QUORARC1";
 pub const MAGIC_ENCRYPTED: &[u8] = b"QUORARCE";
 
+/// A frame begins with its plain length, its stored length and a checksum.
+const FRAME_HEAD_BYTES: usize = 12;
+
 /// Substring of every error for a corrupt object.
 pub const DAMAGED: &str = "is corrupt";
 
@@ -85,6 +88,17 @@ pub fn fetch_head<H: DeserializeOwned>(store: &dyn ObjectStore, name: &str) -> R
     let head = |bytes: Vec<u8>| Reader::begin(name, &bytes).map(|(head, _)| head);
     head(store.get(name, Some(HEAD_BYTES))?.unwrap_or_default())
         .or_else(|_| head(store.require(name)?))
+}
+
+/// Fails unless the object can be read and ends with an empty frame, which a truncated one lacks.
+pub(crate) fn check_end(store: &dyn ObjectStore, name: &str) -> Result<()> {
+    let end = store.get_end(name, FRAME_HEAD_BYTES as u64)?;
+    let (offset, bytes) = end.ok_or_else(|| Loss::Missing.of_object(name))?;
+    if bytes.last_chunk::<FRAME_HEAD_BYTES>().is_some_and(|frame| frame.starts_with(&[0; 8])) {
+        return Ok(());
+    }
+    let len = offset + bytes.len() as u64;
+    Err(format!("{}: it is truncated to {len} bytes", Loss::Corrupt.of_object(name)))
 }
 
 /// Stores an object. True also if an earlier attempt, whose reply was lost, has stored it.

@@ -29,6 +29,11 @@ pub trait ObjectStore: Send + Sync {
         Ok(first.map(|bytes| bytes.into_iter().skip(offset as usize).take(len as usize).collect()))
     }
 
+    /// Reads at least the last `len` bytes of an object. Returns their offset too.
+    fn get_end(&self, name: &str, _len: u64) -> Result<Option<(u64, Vec<u8>)>> {
+        Ok(self.get(name, None)?.map(|bytes| (0, bytes)))
+    }
+
     /// Lets a wrapping store add its own objects. Call only after verifying ownership of the
     /// archive. With `is_thorough`, missing ones are also rewritten.
     fn maintain(&self, _is_thorough: bool) -> Result<()> {

@@ -63,7 +63,9 @@ fn aged_archive() -> (AgedStore, Catalogue) {
             Point { object: first_object, ..Point::default() },
         );
         let parts = Vec::from_iter((0..PARTS).map(|part| format!("{name}/{part}")));
-        parts.iter().for_each(|part| _ = store.create(part, b"data").unwrap());
+        parts.iter().for_each(|part| {
+            _ = store.create(part, &crate::object::seal(part, &(), b"data")).unwrap()
+        });
         let base = Base { name, first_object, bytes: 0, from };
         let manifest =
             crate::object::seal(&base.manifest_name(), &[Image { parts, ..Image::default() }], b"");
@@ -113,6 +115,22 @@ fn listed_part_that_cannot_be_read_damages_its_base_until_it_can() {
     *store.unreadable.lock().unwrap() = None;
     inspect(&mut successor, &store, &mut catalogue);
     assert!(catalogue.damaged.is_empty());
+}
+
+#[test]
+fn truncated_part_damages_its_base() {
+    let (store, mut catalogue) = aged_archive();
+    catalogue.bases.drain(..DAYS as usize - 1);
+    catalogue.object = catalogue.bases[0].first_object;
+    let part = format!("{}/3", catalogue.bases[0].name);
+    let whole = store.require(&part).unwrap();
+    for len in [0, 1, whole.len() / 2, whole.len() - 1] {
+        store.bases.objects().insert(part.clone(), whole[..len].into());
+        catalogue.damaged.clear();
+        let mut inspection = Inspection::default();
+        inspect(&mut inspection, &store, &mut catalogue);
+        assert!(inspection.last_fault.unwrap().ends_with(&format!("truncated to {len} bytes")));
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use std::collections::BinaryHeap;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{
     DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown,
 };
@@ -169,6 +169,17 @@ impl ObjectStore for Directory {
             let len = file.metadata()?.len().min(first_bytes.unwrap_or(u64::MAX));
             let mut bytes = Vec::with_capacity(len as usize);
             file.take(len).read_to_end(&mut bytes).map(|_| bytes)
+        };
+        ignore_error(ErrorKind::NotFound, File::open(&path).and_then(read))
+            .map_err(failure("read", &path))
+    }
+
+    fn get_end(&self, name: &str, len: u64) -> Result<Option<(u64, Vec<u8>)>> {
+        let path = self.path(name)?;
+        let read = |mut file: File| {
+            let offset = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(len)))?;
+            let mut bytes = Vec::new();
+            file.read_to_end(&mut bytes).map(|_| (offset, bytes))
         };
         ignore_error(ErrorKind::NotFound, File::open(&path).and_then(read))
             .map_err(failure("read", &path))

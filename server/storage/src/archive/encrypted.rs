@@ -236,6 +236,25 @@ struct EncryptedStore {
     keys: Arc<ArchiveKeys>,
 }
 
+impl EncryptedStore {
+    /// The cipher of an object that begins with `stored`, and the bytes after its head.
+    fn open<'a>(&self, name: &str, stored: &'a [u8]) -> Result<(Cipher, &'a [u8])> {
+        if stored.starts_with(archive::object::MAGIC) {
+            return Err(format!(
+                "the object {name} is not encrypted. With --encryption-key, --archive needs a \
+                 prefix without plain objects. A cluster changes to a new prefix once all its \
+                 voters name it"
+            ));
+        }
+        let head = stored.strip_prefix(archive::object::MAGIC_ENCRYPTED).and_then(Label::split);
+        let (label, rest) = head.ok_or_else(|| damage(name, 0, CipherError::Changed))?;
+        let cipher = self.keys.cipher_for_read(label, name);
+        let cipher = cipher.map_err(|error| undecryptable(format!("the object {name}"), error))?;
+        self.keys.used().insert(label.key);
+        Ok((cipher, rest))
+    }
+}
+
 impl ObjectStore for EncryptedStore {
     /// Empty objects stay empty: only their names matter.
     fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
@@ -260,27 +279,31 @@ impl ObjectStore for EncryptedStore {
             Some(stored) if !stored.is_empty() && name != archive::seal::SEAL => stored,
             other => return Ok(other),
         };
-        if stored.starts_with(archive::object::MAGIC) {
-            return Err(format!(
-                "the object {name} is not encrypted. With --encryption-key, --archive needs a \
-                 prefix without plain objects. A cluster changes to a new prefix once all its \
-                 voters name it"
-            ));
-        }
-        let damage = |offset: u64, error: CipherError| {
-            format!("{} at offset {offset}: {error}", Loss::Corrupt.of_object(name))
-        };
-        let head = stored.strip_prefix(archive::object::MAGIC_ENCRYPTED).and_then(Label::split);
-        let (label, rest) = head.ok_or_else(|| damage(0, CipherError::Changed))?;
-        let cipher = self.keys.cipher_for_read(label, name);
-        let cipher = cipher.map_err(|error| undecryptable(format!("the object {name}"), error))?;
-        self.keys.used().insert(label.key);
+        let (cipher, rest) = self.open(name, &stored)?;
         let part = part_bytes.and_then(|bytes| rest.get(..usize::try_from(bytes).ok()?));
         let (part, mut plain) = (part.unwrap_or(rest), Vec::new());
-        chunks::decrypt(&cipher, 0, part, part.len() == rest.len(), &mut plain).map_err(
-            |(chunk, error)| damage(HEAD_BYTES as u64 + chunk * STORED_BYTES as u64, error),
-        )?;
+        chunks::decrypt(&cipher, 0, part, part.len() == rest.len(), &mut plain)
+            .map_err(|(chunk, error)| damage(name, chunk_offset(chunk), error))?;
         Ok(Some(plain))
+    }
+
+    /// The last chunk is encrypted as such, so a truncated object fails here.
+    fn get_end(&self, name: &str, len: u64) -> Result<Option<(u64, Vec<u8>)>> {
+        let wanted = chunk_offset(len.div_ceil(PLAIN_BYTES as u64) + 2);
+        let Some((offset, end)) = self.store.get_end(name, wanted)? else { return Ok(None) };
+        let cipher = match offset {
+            0 => self.open(name, &end)?.0,
+            _ => {
+                let head = self.store.get(name, Some(HEAD_BYTES as u64))?;
+                self.open(name, &head.ok_or_else(|| Loss::Missing.of_object(name))?)?.0
+            }
+        };
+        let first = offset.saturating_sub(HEAD_BYTES as u64).div_ceil(STORED_BYTES as u64);
+        let stored = end.get((chunk_offset(first) - offset) as usize..).unwrap_or_default();
+        let mut plain = Vec::new();
+        chunks::decrypt(&cipher, first, stored, true, &mut plain)
+            .map_err(|(chunk, error)| damage(name, chunk_offset(chunk), error))?;
+        Ok(Some((first * PLAIN_BYTES as u64, plain)))
     }
 
     /// A restarting writer lists first. Recheck the key: the store may be emptied or replaced.
@@ -305,6 +328,14 @@ impl ObjectStore for EncryptedStore {
     fn delete(&self, name: &str) -> Result<()> {
         self.store.delete(name)
     }
+}
+
+fn chunk_offset(chunk: u64) -> u64 {
+    HEAD_BYTES as u64 + chunk * STORED_BYTES as u64
+}
+
+fn damage(name: &str, offset: u64, error: CipherError) -> String {
+    format!("{} at offset {offset}: {error}", Loss::Corrupt.of_object(name))
 }
 
 fn fetch_wrapped(store: &dyn ObjectStore, name: &str) -> Result<Wrapped> {

@@ -78,6 +78,23 @@ impl S3 {
         self.send(("write", name), &request, |reply, _| is_stored(reply))
     }
 
+    /// Sends a GET. Returns the offset of the bytes, if the reply states it, and the bytes.
+    fn read(&self, name: &str, request: &Request<'_>) -> Result<Option<(Option<u64>, Vec<u8>)>> {
+        self.send(("read", name), request, |reply, headers| match reply.status {
+            200 => Some(Ok(Some((Some(0), std::mem::take(&mut reply.body))))),
+            206 => Some(Ok(Some((range_start(headers), std::mem::take(&mut reply.body))))),
+            // The object ends before the range.
+            416 => Some(Ok(Some((Some(0), Vec::new())))),
+            // A restore would have to wait for hours, so the archive must not rely on this object.
+            403 if reply.code() == "InvalidObjectState" => Some(Err(format!(
+                "{}: it has moved to an archival storage class. Exclude the archive from lifecycle \
+                 transitions, and restore its objects in S3",
+                archive::failure::Loss::Missing.of_object(name)
+            ))),
+            _ => (reply.code() == "NoSuchKey").then_some(Ok(None)),
+        })?
+    }
+
     /// A request with the headers of server-side encryption.
     fn new_object(&self, method: &'static str, name: &str) -> Request<'static> {
         let mut request = self
@@ -182,21 +199,18 @@ impl ObjectStore for S3 {
             let last = last.map(|last| last.to_string()).unwrap_or_default();
             request = request.with("range", &format!("bytes={offset}-{last}"));
         }
-        self.send(("read", name), &request, |reply, _| match (reply.status, offset) {
-            (200, 0) | (206, _) => {
-                reply.body.truncate(len as usize);
-                Some(Ok(Some(std::mem::take(&mut reply.body))))
-            }
-            // The object ends before the range.
-            (416, _) => Some(Ok(Some(Vec::new()))),
-            // A restore would have to wait for hours, so the archive must not rely on this object.
-            (403, _) if reply.code() == "InvalidObjectState" => Some(Err(format!(
-                "{}: it has moved to an archival storage class. Exclude the archive from lifecycle \
-                 transitions, and restore its objects in S3",
-                archive::failure::Loss::Missing.of_object(name)
-            ))),
-            _ => (reply.code() == "NoSuchKey").then_some(Ok(None)),
-        })?
+        let Some((start, mut bytes)) = self.read(name, &request)? else { return Ok(None) };
+        // A store that ignores the range sends the whole object.
+        bytes.drain(..(offset.saturating_sub(start.unwrap_or(offset)) as usize).min(bytes.len()));
+        bytes.truncate(len as usize);
+        Ok(Some(bytes))
+    }
+
+    fn get_end(&self, name: &str, len: u64) -> Result<Option<(u64, Vec<u8>)>> {
+        let request = self.bucket.object("GET", name).with("range", &format!("bytes=-{len}"));
+        let Some((start, bytes)) = self.read(name, &request)? else { return Ok(None) };
+        let start = start.ok_or_else(|| format!("the reply for {name} has no Content-Range"))?;
+        Ok(Some((start, bytes)))
     }
 
     fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
@@ -232,6 +246,11 @@ impl ObjectStore for S3 {
                 .then_some(())
         })
     }
+}
+
+fn range_start(headers: &HeaderMap) -> Option<u64> {
+    let range = headers.get("content-range")?.to_str().ok()?.strip_prefix("bytes ")?;
+    range.split_once('-')?.0.parse().ok()
 }
 
 /// False if the name is taken. `None` for an error, which may come with status 200.
