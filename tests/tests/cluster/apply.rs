@@ -104,6 +104,35 @@ fn settings_change_one_node_at_a_time_and_an_interrupted_run_resumes() {
     log_in(&site, &successor).await_reply("INFO server", "shards:4").unwrap();
 }
 
+/// Tries the password at a node that is joining, until the node refuses it. Before that, the node
+/// knows only its own file, and must neither serve nor forward a command.
+fn use_revoked_password(site: &Site, node: &Server, password: &str) {
+    let (began, connector) = (std::time::Instant::now(), connector(site));
+    loop {
+        assert!(began.elapsed().as_secs() < 60);
+        let Ok(mut client) = Client::connect_with(node.address(), Some(&connector)) else {
+            continue;
+        };
+        if client
+            .run(&format!("AUTH {password}"))
+            .is_ok_and(|it| it.flat().starts_with("WRONGPASS"))
+        {
+            return;
+        }
+        let commands =
+            ["READONLY", "GET k", "ACL SETUSER x on nopass", "CONFIG GET dir", "SET k w"];
+        // The session lasts until the node ends it, so it spans the moment of joining.
+        for command in commands.iter().cycle().take_while(|_| began.elapsed().as_secs() < 60) {
+            let Ok(reply) = client.run(command).map(|it| it.flat()) else { break };
+            if reply.starts_with("NOAUTH") {
+                break;
+            }
+            let is_refused = ["LOADING", "CLUSTERDOWN"].iter().any(|it| reply.starts_with(it));
+            assert!(is_refused || *command == "READONLY", "{command}: {reply}");
+        }
+    }
+}
+
 #[test]
 fn secrets_change_with_one_command_and_outdated_files_revive_none() {
     let _own_key = encryption::exempt("the plan has its own key");
@@ -145,10 +174,9 @@ fn secrets_change_with_one_command_and_outdated_files_revive_none() {
     fs::remove_dir_all(site.path("3")).unwrap();
     site.copy("before-password/127.0.0.3.bundle", "plan/127.0.0.3.bundle");
     let mut successor = start(&site, 3);
+    use_revoked_password(&site, &successor, &first[0]);
     successor.await_ready().unwrap();
     await_output(&site, "status", "tolerates the loss of 1 node");
-    let mut client = Client::connect_with(successor.address(), Some(&connector(&site))).unwrap();
-    assert!(client.run(&format!("AUTH {}", first[0])).unwrap().flat().starts_with("WRONGPASS"));
     converse(&mut log_in(&site, &successor), "GET k => v");
     assert!(apply(&site, "", 0).contains("127.0.0.3: wrote requirepass"));
 
