@@ -77,7 +77,13 @@ impl SharedBytes {
 
 impl From<Vec<u8>> for SharedBytes {
     fn from(block: Vec<u8>) -> SharedBytes {
-        SharedBytes { range: 0..block.len(), block: Arc::new(block) }
+        Arc::new(block).into()
+    }
+}
+
+impl From<Arc<Vec<u8>>> for SharedBytes {
+    fn from(block: Arc<Vec<u8>>) -> SharedBytes {
+        SharedBytes { range: 0..block.len(), block }
     }
 }
 

@@ -277,8 +277,11 @@ impl Loader {
         total: u64,
         offset: usize,
     ) -> Result<(), LoadError> {
-        let capacity = usize::try_from(total).unwrap_or(usize::MAX).min(self.prealloc_budget);
-        self.prealloc_budget -= capacity;
+        // A string counts bytes. It is allocated once, since growing would copy it.
+        let unit = if kind == STRING { RECORD_BYTES_MIN as usize } else { 1 };
+        let capacity = usize::try_from(total).unwrap_or(usize::MAX);
+        let capacity = capacity.min(self.prealloc_budget.saturating_mul(unit));
+        self.prealloc_budget -= capacity.div_ceil(unit);
         let parts = Parts::begin(kind, total, capacity, &self.limits, &self.hasher);
         let parts = parts.map_err(|error| self.invalid_parts(offset, error))?;
         let Head { db, key, expires_at_ms } = head;

@@ -73,9 +73,11 @@ impl Parts {
             return Err(PartsError::Wrong("a value in pieces is not empty"));
         }
         let value = match kind {
-            STRING => {
-                Partial::Text { bytes: Text::with_capacity(0), pieces: BTreeMap::new(), total }
-            }
+            STRING => Partial::Text {
+                bytes: Text::with_capacity(capacity),
+                pieces: BTreeMap::new(),
+                total,
+            },
             LIST => Partial::List { list: List::new(), next: 1, out_of_order: BTreeMap::new() },
             SET => Partial::Set(Set::with_room(capacity, limits, hasher)),
             HASH => Partial::Hash(Hash::with_room(capacity, limits, hasher)),

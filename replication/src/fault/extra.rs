@@ -83,6 +83,8 @@ open_list! {
         ElectedNodeEvicts,
         /// A database serves applications while a restore fills it.
         IncompleteDatabaseServes,
+        /// A start trusts the summary of a log although it has fallen back to an older checkpoint.
+        UncoveredLogSkipped,
     }
 }
 

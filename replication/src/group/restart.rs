@@ -260,6 +260,11 @@ impl<P: Deref<Target = [u8]>> ShardRecovery<P> {
 
     /// Caches an applied entry, and no more of them than its share of [`KEPT_BYTES`].
     fn cache_entry(&mut self, record: &PositionedRecord<P>) {
+        if record.content.payload().is_some_and(|it| it.len() > self.cached_bytes_max) {
+            self.cached.clear();
+            (self.before_cached, self.cached_bytes) = ((record.index, record.term), 0);
+            return;
+        }
         let Some(entry) = from_record(record) else { return };
         self.cached_bytes += entry.payload.len() + size_of::<Entry>();
         self.cached.push_back(entry);

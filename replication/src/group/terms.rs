@@ -17,6 +17,14 @@ pub struct TermRuns {
 }
 
 impl TermRuns {
+    pub(crate) fn from_runs(runs: VecDeque<(Index, Term)>, last: Index) -> TermRuns {
+        TermRuns { runs, last }
+    }
+
+    pub(crate) fn runs(&self) -> &VecDeque<(Index, Term)> {
+        &self.runs
+    }
+
     /// Records an entry, replacing any at or after its index. A gap clears all earlier runs.
     pub fn note(&mut self, index: Index, term: Term) {
         let is_contiguous =

@@ -1,5 +1,8 @@
 //! Read-only accessors for a Raft group's state.
 
+use std::collections::VecDeque;
+
+use super::terms::TermRuns;
 use raft::StateRole;
 
 use super::{Entry, Group, Members, NodeId, Role};
@@ -47,6 +50,26 @@ impl Group {
     /// The term of an entry from `first() - 1` on.
     pub fn term_of(&self, index: Index) -> Option<Term> {
         self.raft.raft.raft_log.term(index.0).ok().map(Term)
+    }
+
+    /// The terms of the entries from `first() - 1` through `last`.
+    pub fn terms_through(&self, last: Index) -> TermRuns {
+        let mut runs = VecDeque::new();
+        let mut first = self.first().0.saturating_sub(1).max(1);
+        while first <= last.0 {
+            let Some(term) = self.term_of(Index(first)) else { return TermRuns::default() };
+            runs.push_back((Index(first), term));
+            // Terms never decrease, so a binary search finds the next run.
+            let mut end = last.0 + 1;
+            while first < end {
+                let middle = first.midpoint(end);
+                match self.term_of(Index(middle)) == Some(term) {
+                    true => first = middle + 1,
+                    false => end = middle,
+                }
+            }
+        }
+        TermRuns::from_runs(runs, last)
     }
 
     /// Bytes of this leader's uncommitted proposals. 0 on other nodes, where the crate's count is

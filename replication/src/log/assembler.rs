@@ -1,10 +1,11 @@
 //! Reassembles payloads from their fragments.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use super::limits::PAYLOAD_BYTES_MAX;
 use super::record::RecordHeader;
-use super::recovery::Entry;
+use super::recovery::{Entry, Visitor};
 use crate::ids::Incarnation;
 use crate::release::resolve::Content;
 
@@ -47,6 +48,17 @@ impl Assembler {
         payload: &[u8],
         visit: &mut dyn FnMut(Entry<'_>) -> Result<(), String>,
     ) -> Result<(), String> {
+        self.take_sharing(header, payload, 0, &mut |entry, _| visit(entry))
+    }
+
+    /// A first fragment begins a block of `total_bytes`, so that a long payload is never moved.
+    pub(super) fn take_sharing(
+        &mut self,
+        header: &RecordHeader,
+        payload: &[u8],
+        total_bytes: usize,
+        visit: Visitor<'_>,
+    ) -> Result<(), String> {
         if !header.kind.has_index() {
             return Ok(());
         }
@@ -57,9 +69,11 @@ impl Assembler {
             }
             self.partial.remove(&shard.0);
             if header.fragment.last {
-                return visit(decode_entry(header, payload)?);
+                return visit(decode_entry(header, payload)?, None);
             }
-            self.partial.insert(shard.0, (incarnation, payload.to_vec()));
+            let mut parts = Vec::with_capacity(total_bytes.min(self.payload_bytes_max));
+            parts.extend_from_slice(payload);
+            self.partial.insert(shard.0, (incarnation, parts));
             return Ok(());
         }
         let Some((first_incarnation, parts)) = self.partial.get_mut(&shard.0) else {
@@ -76,7 +90,8 @@ impl Assembler {
         if header.fragment.last
             && let Some((_, assembled)) = self.partial.remove(&shard.0)
         {
-            return visit(decode_entry(header, &assembled)?);
+            let assembled = Arc::new(assembled);
+            return visit(decode_entry(header, &assembled)?, Some(&assembled));
         }
         Ok(())
     }

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 
 use super::record::{RecordHeader, RecordKind};
+use super::runs::SparseIndex;
+use super::summary::{Words, put_list};
 use crate::group::terms::TermRuns;
 use crate::ids::{Incarnation, Index, ShardId, Term};
 
@@ -57,6 +59,40 @@ impl RetainedTerms {
             && terms.last() == Some(index)
             && terms.get(index) == Some(term);
         if is_complete { terms } else { TermRuns::default() }
+    }
+
+    /// From the terms that the groups of a running core know.
+    pub(super) fn of(
+        terms: impl Iterator<Item = (ShardId, TermRuns)>,
+        incarnation: Incarnation,
+    ) -> RetainedTerms {
+        let states = terms.map(|(shard, terms)| (shard, ShardTerms { terms, incarnation }));
+        RetainedTerms { by_shard: states.collect() }
+    }
+
+    /// Drops the terms of entries that are not in this log, or not any more.
+    pub(super) fn retain_logged(&mut self, runs: &SparseIndex) {
+        for (shard, state) in &mut self.by_shard {
+            state.terms.cut_before(runs.reach(*shard, u64::MAX).unwrap_or(Index(u64::MAX)));
+        }
+    }
+
+    pub(super) fn encode(&self, words: &mut Vec<u64>) {
+        put_list(words, &self.by_shard, |words, (shard, ShardTerms { terms, incarnation })| {
+            words.extend([shard.0.into(), incarnation.0, terms.last().unwrap_or_default().0]);
+            put_list(words, terms.runs(), |words, (first, term)| words.extend([first.0, term.0]));
+        });
+    }
+
+    pub(super) fn decode(words: &mut Words<'_>) -> Option<RetainedTerms> {
+        let by_shard = words.list(|words| {
+            let (shard, [incarnation, last]) = (words.shard()?, words.take()?);
+            let runs =
+                words.list(|words| words.take().map(|[at, term]| (Index(at), Term(term))))?;
+            let terms = TermRuns::from_runs(runs, Index(last));
+            Some((shard, ShardTerms { terms, incarnation: Incarnation(incarnation) }))
+        })?;
+        Some(RetainedTerms { by_shard })
     }
 }
 

@@ -9,6 +9,7 @@
 //!   fragments. [`walk`]: all records of a segment, even stale ones.
 //! - [`uses`]: which entries a segment holds, and whether it is needed. [`runs`]: an index of
 //!   entries.
+//! - [`summary`]: what a start needs from the records that checkpoints cover.
 //! - [`reader`]: entries of one shard, for a follower. [`kept`]: their terms at startup.
 //! - [`device`]: when cores share a write; `meter`: its judgement of the disk. [`journal`]: the
 //!   shared file. `gathering`: how long a write waits for more records, rationed by [`backoff`].
@@ -32,6 +33,7 @@ pub mod record;
 pub mod recovery;
 pub mod runs;
 pub mod segment;
+pub mod summary;
 pub mod uses;
 pub mod walk;
 mod window;

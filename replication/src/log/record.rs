@@ -164,6 +164,16 @@ impl RecordHeader {
         (header[..4] == MAGIC[..]).then(|| Lsn(u64::from_le_bytes(field(header, 8))))
     }
 
+    /// The checksum in the header at the start of `bytes`, which must have one.
+    pub(super) fn claimed_crc(bytes: &[u8]) -> u32 {
+        u32::from_le_bytes(field(bytes, 68))
+    }
+
+    /// The payload's length in a header, and whether it is a last fragment. Neither is verified.
+    pub(super) fn claimed_fragment(header: &[u8; HEADER_BYTES]) -> (u64, bool) {
+        (u32::from_le_bytes(field(header, 52)).into(), header[6] & 2 != 0)
+    }
+
     /// Reads the record at the start of `bytes`: header, payload, checksum.
     pub fn read(bytes: &[u8], crc_seed: u32) -> Result<(RecordHeader, &[u8], u32), NoRecord> {
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {

@@ -3,22 +3,33 @@
 //! chain as clean, torn or corrupt; `FORMAT.md` has the rules.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::assembler::Assembler;
 use super::envelope::Decryptor;
 use super::kept::RetainedTerms;
 use super::limits::{BLOCK_BYTES, READ_BYTES};
-use super::record::{HEADER_BYTES, RecordHeader, RecordKind};
+use super::record::{Fragment, HEADER_BYTES, RecordHeader, RecordKind};
 use super::runs::{LogPosition, SparseIndex};
 use super::segment::{HeaderError, LogIdentity, SegmentHeader, file_name};
+use super::summary::{IsCovered, LogSummary};
 use super::uses::{self, SegmentUse};
 use super::walk::walk_segment;
 use super::window::Window;
-use crate::cipher::{CipherError, Keyring};
+use crate::cipher::Keyring;
 use crate::fault::{Fault, is_injected};
 use crate::group::{NodeId, Vote};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 use crate::release::resolve::Content;
+
+pub use error::RecoveryError;
+
+mod error;
+mod shortcuts;
+
+/// Gets each entry in order, and may refuse it. An entry of several fragments comes with the block
+/// that holds its payload, which the visitor may keep.
+pub type Visitor<'a> = &'a mut dyn FnMut(Entry<'_>, Option<&Arc<Vec<u8>>>) -> Result<(), String>;
 
 /// Where the segments of a log are read from.
 pub trait SegmentSource {
@@ -96,109 +107,6 @@ pub struct Entry<'a> {
     pub content: Content<&'a [u8]>,
 }
 
-#[derive(Debug)]
-pub enum RecoveryError {
-    Read {
-        file: String,
-        message: String,
-    },
-    /// Acknowledged records are damaged.
-    Corrupt {
-        file: String,
-        offset: u64,
-        lsn: u64,
-        durable: u64,
-    },
-    DamagedHeader {
-        file: String,
-    },
-    /// The size differs from the header's: the file is truncated, or has the wrong header.
-    WrongSize {
-        file: String,
-        size: u64,
-        whole: u64,
-    },
-    Missing {
-        file: String,
-    },
-    Foreign {
-        file: String,
-        found: LogIdentity,
-    },
-    UnknownVersion {
-        file: String,
-        version: u32,
-    },
-    /// A record has a valid checksum, but cannot be decrypted.
-    Cipher {
-        file: String,
-        offset: u64,
-        error: CipherError,
-    },
-    /// The visitor rejected an entry.
-    Refused {
-        file: String,
-        offset: u64,
-        message: String,
-    },
-}
-
-impl std::fmt::Display for RecoveryError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            RecoveryError::Read { file, message } => write!(f, "cannot read {file}: {message}"),
-            RecoveryError::Corrupt { file, offset, lsn, durable } => write!(
-                f,
-                "{file} is corrupt at offset {offset}: record {lsn} is corrupt, but records up \
-                 to {durable} had been acknowledged. Nothing was changed. Restore the file from \
-                 a backup, or remove the node of its cluster (remove-node) and join an empty \
-                 one; on a standalone server, `quoring-ctl repair DIR` reports what a repair \
-                 would lose"
-            ),
-            RecoveryError::DamagedHeader { file } => write!(
-                f,
-                "{file} is corrupt at offset 0: its header is corrupt. Nothing was changed. \
-                 Restore the file from a backup; on a standalone server, `quoring-ctl repair \
-                 DIR` reports what a repair would lose"
-            ),
-            RecoveryError::WrongSize { file, size, whole: expected } => write!(
-                f,
-                "{file} is corrupt at offset {}: it has {size} bytes, but its header says \
-                 {expected}. Nothing was changed. `quoring-ctl repair DIR` restores its length, or \
-                 reports what would be lost",
-                size.min(expected)
-            ),
-            RecoveryError::Missing { file } => {
-                write!(
-                    f,
-                    "{file} is missing, but later segments are there. Restore the file; on a \
-                     standalone server, `quoring-ctl repair DIR` reports what a repair would \
-                     lose"
-                )
-            }
-            RecoveryError::Foreign { file, found } => write!(
-                f,
-                "{file} was made as a segment of core {} of node {} of cluster {:032x}, not of \
-                 this directory; move it away and restore the right one",
-                found.core, found.node, found.cluster
-            ),
-            RecoveryError::UnknownVersion { file, version } => write!(
-                f,
-                "{file} has format version {version}, which this binary does not know; start one \
-                 that does"
-            ),
-            RecoveryError::Cipher { file, offset, error } => {
-                write!(f, "{file}, record at offset {offset}: {error}. Nothing was changed")
-            }
-            RecoveryError::Refused { file, offset, message } => {
-                write!(f, "{file} at offset {offset}: {message}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for RecoveryError {}
-
 /// Summarizes the records found after the end of the checksum chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordsPastEnd {
@@ -237,9 +145,26 @@ pub fn recover<S: SegmentSource>(
     keyring: &Keyring,
     visit: &mut dyn FnMut(Entry<'_>) -> Result<(), String>,
 ) -> Result<Tail, RecoveryError> {
+    recover_uncovered(source, identity, keyring, (&|_, _| false, None), &mut |it, _| visit(it))
+}
+
+/// Like [`recover`], but may leave out entries that checkpoints cover. If they cover the records
+/// that the summary stands for, those are not read.
+pub fn recover_uncovered<S: SegmentSource>(
+    source: &mut S,
+    identity: LogIdentity,
+    keyring: &Keyring,
+    (is_covered, summary): (IsCovered<'_>, Option<LogSummary>),
+    visit: Visitor<'_>,
+) -> Result<Tail, RecoveryError> {
     let Some(mut scan) = Scan::new(source, identity)? else { return Ok(Tail::default()) };
     let first = scan.segments[0].0;
-    scan.run(keyring, visit)?;
+    let summary = summary.filter(|summary| summary.is_covered(is_covered));
+    let start = summary.map(|summary| scan.resume(summary)).transpose()?.flatten();
+    scan.run(start.unwrap_or(BLOCK_BYTES as u64), keyring, is_covered, visit)?;
+    if start.is_some() {
+        scan.tail.kept.retain_logged(&scan.tail.runs);
+    }
     let next = Lsn(scan.tail.last_lsn.0 + 1);
     let past_end = scan.scan_past_end()?;
     let damaged_at = past_end.first.map(|first| scan.damaged_at(first)).transpose()?;
@@ -276,7 +201,7 @@ pub fn read_chain<S: SegmentSource>(
     visit: &mut dyn FnMut(Entry<'_>) -> Result<(), String>,
 ) -> Result<Tail, RecoveryError> {
     let Some(mut scan) = Scan::new(source, identity)? else { return Ok(Tail::default()) };
-    scan.run(keyring, visit)?;
+    scan.run(BLOCK_BYTES as u64, keyring, &|_, _| false, &mut |entry, _| visit(entry))?;
     Ok(scan.tail)
 }
 
@@ -395,18 +320,20 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
         }))
     }
 
-    /// Follows the chain to its end.
+    /// Follows the chain to its end, from `offset` in the first segment that is not done.
     fn run(
         &mut self,
+        mut offset: u64,
         keyring: &Keyring,
-        visit: &mut dyn FnMut(Entry<'_>) -> Result<(), String>,
+        is_covered: IsCovered<'_>,
+        visit: Visitor<'_>,
     ) -> Result<(), RecoveryError> {
         let mut decryptor = Decryptor::new(self.identity, keyring);
-        for index in 0..self.segments.len() {
+        for index in self.chain_ends.len()..self.segments.len() {
             let (number, size) = self.segments[index];
             let mut window = Window::new(number, size, &self.identity);
-            let mut offset = BLOCK_BYTES as u64;
-            let mut usage = SegmentUse::new(number, size);
+            let resumed = self.tail.uses.pop_if(|last| last.number == number);
+            let mut usage = resumed.unwrap_or_else(|| SegmentUse::new(number, size));
             while let Some((header, end, crc)) = self.advance(&mut window, &mut offset)? {
                 let start = offset;
                 let payload_at = start + HEADER_BYTES as u64;
@@ -414,9 +341,17 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                 let payload = decryptor.payload(&header, stored).map_err(|error| {
                     RecoveryError::Cipher { file: file_name(number), offset: start, error }
                 })?;
-                self.assembler.take(&header, payload, visit).map_err(|message| {
-                    RecoveryError::Refused { file: file_name(number), offset: start, message }
-                })?;
+                let is_fragment =
+                    header.kind == RecordKind::Entry && header.fragment != Fragment::WHOLE;
+                if !(is_fragment && is_covered(header.shard, header.index)) {
+                    let total_bytes = self.assembled_bytes(&header, index, end);
+                    let taken = self.assembler.take_sharing(&header, payload, total_bytes, visit);
+                    taken.map_err(|message| RecoveryError::Refused {
+                        file: file_name(number),
+                        offset: start,
+                        message,
+                    })?;
+                }
                 if header.kind == RecordKind::Release
                     && let Some((first, released)) = uses::decode_release(payload)
                 {
@@ -429,10 +364,7 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                     })?;
                     self.tail.votes.insert(header.shard, vote);
                 }
-                if header.kind.has_index() {
-                    uses::note(&mut usage.lasts, header.shard, header.index);
-                }
-                self.index_record(number, &header, (start, end));
+                self.index_record(&mut usage, (&header, crc), (start, end));
                 self.last_record_at = (number, start);
                 (offset, self.tail.last_end) = (end, end);
                 self.tail.last_lsn = header.lsn;
@@ -447,6 +379,7 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
             let has_records = self.tail.segment == number;
             self.chain_ends.push(if has_records { self.tail.last_end } else { BLOCK_BYTES as u64 });
             self.tail.uses.push(usage);
+            offset = BLOCK_BYTES as u64;
         }
         // Segments after the last record were preallocated, and will be prepared again.
         let end = self.tail.segment;
@@ -455,13 +388,26 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
     }
 
     /// Indexes a record for readers of the live log.
-    fn index_record(&mut self, segment: u64, header: &RecordHeader, (start, end): (u64, u64)) {
+    fn index_record(
+        &mut self,
+        usage: &mut SegmentUse,
+        (header, crc): (&RecordHeader, u32),
+        (start, end): (u64, u64),
+    ) {
+        let RecordHeader { kind, shard, index, lsn, fragment, .. } = *header;
         self.tail.kept.note(header);
-        let starts_entry = header.fragment.first && header.kind.is_entry();
-        let min_indexes = [(header.shard, header.index)];
-        let position = LogPosition { segment, offset: start, lsn: header.lsn };
-        let end = end.next_multiple_of(BLOCK_BYTES as u64);
-        self.tail.runs.note(position, end, if starts_entry { &min_indexes[..] } else { &[] });
+        let min_indexes = [(shard, index)];
+        let min_indexes = if fragment.first && kind.is_entry() { &min_indexes[..] } else { &[] };
+        let position = LogPosition { segment: usage.number, offset: start, lsn };
+        let runs = &mut self.tail.runs;
+        runs.note(position, end.next_multiple_of(BLOCK_BYTES as u64), min_indexes);
+        runs.offer_resume_point(position, || (crc, usage.lasts.clone()));
+        if fragment.first && matches!(kind, RecordKind::Members | RecordKind::Base) {
+            runs.resume.memberships.push((shard, index, lsn));
+        }
+        if kind.has_index() {
+            uses::note(&mut usage.lasts, shard, index);
+        }
     }
 
     /// Finds the chain's next record at `offset` (same write) or at the next block boundary (next

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use super::limits::BLOCK_BYTES;
+use super::summary::{ResumePoint, ResumePoints, Words, put_indexes, put_list, put_position};
 use crate::ids::{Index, Lsn, ShardId};
 
 /// Length of an extent, which bounds the wasted reading per lookup.
@@ -33,6 +34,7 @@ struct Extent {
 pub struct SparseIndex {
     extents: VecDeque<Extent>,
     bytes: u64,
+    pub(super) resume: ResumePoints,
 }
 
 /// Lowers a shard's minimum to `index`, or adds the shard.
@@ -75,6 +77,65 @@ impl SparseIndex {
         while self.extents.front().is_some_and(|first| first.start.segment < segment) {
             self.extents.pop_front();
         }
+        let first = self.extents.front().map_or(Lsn(0), |first| first.start.lsn);
+        self.resume.points.retain(|point| point.position.lsn > first);
+        self.resume.memberships.retain(|(.., lsn)| *lsn >= first);
+    }
+
+    /// Makes the record that was indexed last a resume point, if it begins any extent but the
+    /// first. `describe` returns its checksum, and the last indexes before it in its segment.
+    #[inline]
+    pub(super) fn offer_resume_point(
+        &mut self,
+        position: LogPosition,
+        describe: impl FnOnce() -> (u32, Vec<(ShardId, Index)>),
+    ) {
+        if self.extents.back().is_some_and(|last| last.start.lsn == position.lsn)
+            && self.extents.len() > 1
+        {
+            let (crc, lasts) = describe();
+            self.resume.points.push_back(ResumePoint { position, crc, lasts });
+        }
+    }
+
+    /// The index of the records before a resume point.
+    pub(super) fn before(&self, lsn: Lsn) -> SparseIndex {
+        let count = self.extents.partition_point(|extent| extent.start.lsn < lsn);
+        let memberships = self.resume.memberships.iter().filter(|(.., at)| *at < lsn);
+        SparseIndex {
+            extents: self.extents.range(..count).cloned().collect(),
+            bytes: self.extents.get(count).map_or(self.bytes, |next| next.before_bytes),
+            resume: ResumePoints {
+                points: VecDeque::new(),
+                memberships: memberships.copied().collect(),
+            },
+        }
+    }
+
+    pub(super) fn encode(&self, words: &mut Vec<u64>) {
+        put_list(words, &self.extents, |words, extent| {
+            put_position(words, extent.start);
+            words.extend([extent.end, extent.before_bytes]);
+            put_indexes(words, &extent.min_indexes);
+        });
+        words.push(self.bytes);
+        put_list(words, &self.resume.memberships, |words, (shard, index, lsn)| {
+            words.extend([shard.0.into(), index.0, lsn.0]);
+        });
+    }
+
+    pub(super) fn decode(words: &mut Words<'_>) -> Option<SparseIndex> {
+        let extents = words.list(|words| {
+            let (start, [end, before_bytes]) = (words.position()?, words.take()?);
+            Some(Extent { start, end, before_bytes, min_indexes: words.indexes()? })
+        })?;
+        let [bytes] = words.take()?;
+        let memberships = words.list(|words| {
+            let (shard, [index, lsn]) = (words.shard()?, words.take()?);
+            Some((shard, Index(index), Lsn(lsn)))
+        })?;
+        let resume = ResumePoints { points: VecDeque::new(), memberships };
+        Some(SparseIndex { extents, bytes, resume })
     }
 
     /// Where to start reading for the latest version of an entry: the last extent with this index

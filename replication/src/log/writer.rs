@@ -28,7 +28,7 @@ use super::record::RecordKind;
 use super::recovery::Tail;
 use super::runs::{LogPosition, SparseIndex};
 use super::segment::{LogIdentity, SegmentHeader};
-use super::uses::{self, SegmentUse};
+use super::uses::SegmentUse;
 use crate::buggify::{Point, takes_rare_path};
 use crate::cipher::Keyring;
 use crate::fault::{Fault, is_injected};
@@ -318,6 +318,8 @@ impl LogWriter {
         let meta = RecordMeta { shard, term, index, ..RecordMeta::without_shard(kind) };
         let mut payload = Vec::new();
         members.encode(&mut payload);
+        let first = Lsn(self.appended.0 + 1);
+        self.sparse_index.resume.memberships.push((shard, index, first));
         self.append_record(meta, [&[], &payload])
     }
 
@@ -391,7 +393,7 @@ impl LogWriter {
         let (segment, offset) = (self.segment, self.offset);
         let position = LogPosition { segment, offset, lsn: first_lsn };
         self.sparse_index.note(position, offset + len, &min_indexes);
-        self.record_segment_use(&max_indexes);
+        self.record_segment_use(position, buffer.bytes(), &max_indexes);
         if self.spare_indexes.len() < SPARE_BUFFERS_MAX {
             self.spare_indexes.push((max_indexes, min_indexes));
         }
@@ -452,18 +454,6 @@ impl LogWriter {
             0 => 0,
             _ if self.shortage.is_urgent() => 0,
             _ => remaining.saturating_sub(WRITE_BUFFER_BYTES as u64) / 4 * 3,
-        }
-    }
-
-    /// A batch goes to the current segment.
-    fn record_segment_use(&mut self, max_indexes: &[(ShardId, Index)]) {
-        if self.segments.back().is_none_or(|last| last.number != self.segment) {
-            self.segments.push_back(SegmentUse::new(self.segment, self.current_segment_bytes));
-        }
-        if let Some(segment) = self.segments.back_mut() {
-            max_indexes
-                .iter()
-                .for_each(|(shard, last)| uses::note(&mut segment.lasts, *shard, *last));
         }
     }
 

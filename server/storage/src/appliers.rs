@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use base::placement::{home_of, shards_of};
 use engine::keyspace::Shards;
 use engine::settings::Settings;
+use engine::shared::SharedBytes;
 use replication::ids::{Index, ShardId};
 use runtime::jobs::spawn_scoped;
 
@@ -50,6 +51,19 @@ pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
         &mut dyn FnMut(ShardId, Index, P) -> Result<(), StartError>,
     ) -> Result<Replayed, StartError>,
 ) -> Result<Replayed, StartError> {
+    apply_sharing(shards, settings, threads_max, |_| None, decide)
+}
+
+/// As [`apply_by_threads`]. A large string keeps the block that `block_of` gives for its entry.
+pub(crate) fn apply_sharing<P: Deref<Target = [u8]> + Send>(
+    shards: &mut Shards,
+    settings: &Settings,
+    threads_max: usize,
+    block_of: fn(&P) -> Option<SharedBytes>,
+    decide: impl FnOnce(
+        &mut dyn FnMut(ShardId, Index, P) -> Result<(), StartError>,
+    ) -> Result<Replayed, StartError>,
+) -> Result<Replayed, StartError> {
     let (count, shard_count) = (threads_max.clamp(1, shards.count()), shards.count());
     std::thread::scope(|scope| {
         let (mut queues, mut threads) = (Vec::new(), Vec::new());
@@ -61,7 +75,7 @@ pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
                 .for_each(|shard| worker_shards.put(shard));
             threads.push(spawn_scoped(scope, move || {
                 runtime::placement::become_recovery_worker(worker);
-                apply_all(worker_shards, settings, receiver)
+                apply_all(worker_shards, settings, block_of, receiver)
             }));
             queues.push(ApplierQueue { sender, batch: Vec::new() });
         }
@@ -99,10 +113,14 @@ pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
 fn apply_all<P: Deref<Target = [u8]>>(
     worker_shards: Shards,
     settings: &Settings,
+    block_of: fn(&P) -> Option<SharedBytes>,
     receiver: Receiver<Vec<Decided<P>>>,
 ) -> Applier<'_> {
     let mut applier = Applier::new(worker_shards, settings);
-    receiver.into_iter().for_each(|batch| applier.apply(&batch));
+    for batch in receiver {
+        // An oversized entry ends its batch.
+        applier.apply_sharing(&batch, batch.last().and_then(|last| block_of(&last.payload)));
+    }
     applier
 }
 

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use engine::shared::SharedBytes;
 use replication::ids::Incarnation;
-use replication::log::recovery::read_chain;
-use replication::log::{SegmentSource, Tail, recover};
+use replication::log::recovery::{Entry, read_chain, recover_uncovered};
+use replication::log::summary::LogSummary;
+use replication::log::{SegmentSource, Tail};
 use replication::release::resolve::{Content, PositionedRecord};
 use runtime::jobs::spawn_scoped;
 
@@ -22,10 +24,12 @@ const BATCH_BYTES: usize = 128 << 10;
 const BATCH_ENTRIES: usize = 2 << 10;
 const BATCHES_MAX: usize = 2;
 
+/// An entry of this size travels alone, and its buffer may become the value that it sets.
+const OVERSIZED_BYTES: usize = 1 << 20;
+
 /// The empty batches to send after an entry of this size. They keep the sender waiting until the
 /// receiver is done with an oversized entry, so that a queue never has several of those.
 pub(crate) fn placeholders_after(entry_bytes: usize, queue_length: usize) -> Range<usize> {
-    const OVERSIZED_BYTES: usize = 1 << 20;
     0..if entry_bytes >= OVERSIZED_BYTES { queue_length + 1 } else { 0 }
 }
 
@@ -41,6 +45,13 @@ struct Batch {
 pub struct Payload {
     batch: Arc<Vec<u8>>,
     range: Range<usize>,
+}
+
+impl Payload {
+    /// The buffer of an oversized entry.
+    pub(crate) fn own_block(&self) -> Option<SharedBytes> {
+        (self.range.len() >= OVERSIZED_BYTES).then(|| self.batch.clone().into())
+    }
 }
 
 impl Deref for Payload {
@@ -68,6 +79,19 @@ pub fn read_logs(
     mode: Reading,
     consume: impl FnOnce(&mut [Log]) -> Result<Replayed, StartError>,
 ) -> Result<(Replayed, Vec<Tail>), StartError> {
+    read_summarized_logs(directories, Vec::new(), identity, bases, mode, consume)
+}
+
+/// As [`read_logs`], but a recovery skips what each core's summary stands for.
+pub(crate) fn read_summarized_logs(
+    directories: &[PathBuf],
+    summaries: Vec<Option<LogSummary>>,
+    identity: &Identity,
+    bases: &Bases,
+    mode: Reading,
+    consume: impl FnOnce(&mut [Log]) -> Result<Replayed, StartError>,
+) -> Result<(Replayed, Vec<Tail>), StartError> {
+    let mut summaries = summaries.into_iter();
     let sources = directories.iter().map(|path| match mode {
         Reading::ToRecover => SegmentFiles::list(path),
         Reading::WhileWritten => runtime::disk::list_segments(path).map(SegmentFiles::of),
@@ -81,7 +105,9 @@ pub fn read_logs(
         for (core, (path, source)) in directories.iter().zip(sources).enumerate() {
             let (sender, receiver) = sync_channel(BATCHES_MAX);
             let source = ProgressSource { source, progress: &progress };
-            let read = move || read_log(path, source, (identity, core as u16), bases, mode, sender);
+            let covered = (bases, summaries.next().flatten());
+            let read =
+                move || read_log(path, source, (identity, core as u16), covered, mode, sender);
             threads.push(spawn_scoped(scope, read));
             logs.push(Log { receiver, batch: None });
         }
@@ -107,32 +133,41 @@ fn read_log(
     directory: &Path,
     mut source: ProgressSource<'_>,
     (identity, core): (&Identity, u16),
-    bases: &Bases,
+    (bases, summary): (&Bases, Option<LogSummary>),
     mode: Reading,
     sender: SyncSender<Batch>,
 ) -> Result<Option<Tail>, StartError> {
     let mut batch = BatchBuilder::default();
     let mut has_receiver = true;
-    let read = match mode {
-        Reading::ToRecover => recover,
-        Reading::WhileWritten => read_chain,
-    };
     let indexes = identity.online_splits.indexes_of(identity.shards);
-    let tail = read(&mut source, identity.log(core), &identity.keyring, &mut |entry| {
+    let is_covered = |shard, index| index <= bases.index(shard);
+    let send = |batch: Batch| {
+        let mut placeholders = placeholders_after(batch.bytes.len(), BATCHES_MAX);
+        sender.send(batch).is_ok() && placeholders.all(|_| sender.send(Batch::default()).is_ok())
+    };
+    let mut visit = |entry: Entry<'_>, block: Option<&Arc<Vec<u8>>>| {
         let is_entry = !matches!(entry.content, Content::Members { .. });
-        if is_entry && entry.index <= bases.index(entry.shard) || !indexes.contains(&entry.index.0)
-        {
+        if is_entry && is_covered(entry.shard, entry.index) || !indexes.contains(&entry.index.0) {
             return Ok(());
         }
-        batch.entries.push(place(entry, |payload| batch.bytes.append(payload)));
-        if batch.is_full() {
-            let full = std::mem::take(&mut batch).build();
-            let mut placeholders = placeholders_after(full.bytes.len(), BATCHES_MAX);
-            has_receiver = sender.send(full).is_ok()
-                && placeholders.all(|_| sender.send(Batch::default()).is_ok());
+        if let Some(block) = block.filter(|block| block.len() >= OVERSIZED_BYTES) {
+            // The payload is the end of its block.
+            let entries = vec![place(entry, |it| block.len() - it.len()..block.len())].into_iter();
+            has_receiver = send(std::mem::take(&mut batch).build())
+                && send(Batch { bytes: block.clone(), entries });
+        } else {
+            batch.entries.push(place(entry, |payload| batch.bytes.append(payload)));
+            has_receiver = !batch.is_full() || send(std::mem::take(&mut batch).build());
         }
         if has_receiver { Ok(()) } else { Err("the log replay has stopped".into()) }
-    });
+    };
+    let (log, keyring) = (identity.log(core), &identity.keyring);
+    let tail = match mode {
+        Reading::ToRecover => {
+            recover_uncovered(&mut source, log, keyring, (&is_covered, summary), &mut visit)
+        }
+        Reading::WhileWritten => read_chain(&mut source, log, keyring, &mut |it| visit(it, None)),
+    };
     match tail {
         _ if !has_receiver => Ok(None),
         Err(error) => Err(format!("{}/{error}", directory.display()).into()),

@@ -15,15 +15,15 @@ use runtime::disk::{
     await_writes, flush, list_segments, remove_file, remove_leftovers, segment_path,
 };
 
-use super::appliers::apply_by_threads;
+use super::appliers::apply_sharing;
 use super::catalogue::Files;
 use super::checkpoint_files::{DIRECTORY, Loaded, load_checkpoints};
 use super::error::StartError;
 use super::identity::Identity;
 use super::newest::Newest;
-use super::readers::{Reading, read_logs};
+use super::readers::{Payload, Reading, read_logs, read_summarized_logs};
 use super::replay::{Bases, Replayed, take_in_order};
-use super::segments::{core_directories, lacks_logs, prefetch_during};
+use super::segments::{core_directories, lacks_logs, prefetch_during, read_summaries};
 
 pub struct Recovered {
     pub shards: Shards,
@@ -58,17 +58,19 @@ pub fn recover_directory(
     // A damaged checkpoint is reported before a missing log.
     let found = core_directories(directory).unwrap_or_default();
     await_writes(&found)?;
-    let Loaded { mut shards, files, bases, outdated } =
-        prefetch_during(&found, || load_checkpoints(directory, identity, settings, hasher))?;
+    let summaries = read_summaries(directory, found.len());
+    let load = || load_checkpoints(directory, identity, settings, hasher);
+    let Loaded { mut shards, files, bases, outdated } = prefetch_during(&found, &summaries, load)?;
     let directories = core_directories(directory)?;
     for directory in &directories {
         remove_leftovers(directory)?;
     }
     let (replayed, tails) =
         read_and_check_complete(directory, identity, &directories, &bases, || {
-            read_logs(&directories, identity, &bases, Reading::ToRecover, |logs| {
+            let mode = Reading::ToRecover;
+            read_summarized_logs(&directories, summaries, identity, &bases, mode, |logs| {
                 let threads_max = runtime::placement::recovery_workers(shards.count());
-                apply_by_threads(&mut shards, settings, threads_max, |apply| {
+                apply_sharing(&mut shards, settings, threads_max, Payload::own_block, |apply| {
                     take_in_order(logs, &bases, apply)
                 })
             })

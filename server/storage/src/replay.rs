@@ -9,6 +9,7 @@ use engine::effect::apply::replay_batch;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::settings::Settings;
+use engine::shared::SharedBytes;
 use replication::group::restart::Restart;
 use replication::group::{GroupStart, SnapshotMeta};
 use replication::ids::{Incarnation, Index, ShardId};
@@ -200,6 +201,17 @@ impl<'s> Applier<'s> {
         if self.data_bytes() + PURGED_BYTES_MIN <= bytes_before {
             runtime::process::give_back();
         }
+    }
+
+    /// As [`Applier::apply`]. A string that fills most of `block` keeps it instead of a copy.
+    pub(crate) fn apply_sharing<P: Deref<Target = [u8]>>(
+        &mut self,
+        entries: &[Decided<P>],
+        block: Option<SharedBytes>,
+    ) {
+        self.shards.received = block;
+        self.apply(entries);
+        self.shards.received = None;
     }
 
     fn data_bytes(&self) -> usize {

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use replication::checkpoint::catalogue::parse_name;
 use replication::ids::Incarnation;
-use replication::log::limits::PIECE_BYTES_MAX;
+use replication::log::limits::{PIECE_BYTES_MAX, WRITE_BUFFER_BYTES};
 use replication::log::segment::SegmentHeader;
+use replication::log::summary::{self, LogSummary};
 use replication::log::{LogIdentity, SegmentSource};
 use runtime::disk::{
     FileReader, SegmentFile, SegmentReader, create_segment, list_files, list_segments, segment_path,
@@ -76,32 +77,49 @@ pub fn read_log_piece(request: &LogPieceOrder) -> Result<Vec<u8>, StartError> {
     Ok(bytes)
 }
 
-/// Reads the start of these logs into the page cache while `work` runs. It leaves out each log's
-/// last segment, which is often unused.
-pub(crate) fn prefetch_during<T>(cores: &[PathBuf], work: impl FnOnce() -> T) -> T {
+/// The valid summaries of the cores' logs.
+pub(crate) fn read_summaries(directory: &Path, core_count: usize) -> Vec<Option<LogSummary>> {
+    let read = |core| std::fs::read(directory.join(DIRECTORY).join(summary::file_name(core)));
+    (0..core_count as u16).map(|core| LogSummary::decode(&read(core).ok()?)).collect()
+}
+
+/// Reads the records that follow each log's summary into the page cache while `work` runs.
+pub(crate) fn prefetch_during<T>(
+    cores: &[PathBuf],
+    summaries: &[Option<LogSummary>],
+    work: impl FnOnce() -> T,
+) -> T {
     /// More might be evicted before recovery reads it.
     const BYTES_MAX: u64 = 512 << 20;
-    const READ_BYTES: usize = 256 << 10;
     let is_over = AtomicBool::new(false);
-    let prefetch = |core: &Path| -> Result<(), RuntimeError> {
-        let (mut files, mut buffer) = (list_segments(core)?, vec![0; READ_BYTES]);
-        files.truncate(files.len().max(2) - 1);
-        let mut reads_left = BYTES_MAX / (cores.len() * READ_BYTES) as u64;
-        for file in &files {
+    let prefetch = |core: &Path, summary: &Option<LogSummary>| -> Result<(), RuntimeError> {
+        let (files, mut buffer) = (list_segments(core)?, vec![0; WRITE_BUFFER_BYTES]);
+        let start = summary.as_ref().map(LogSummary::position);
+        let (mut reads_left, mut newest) = (BYTES_MAX / (cores.len() * buffer.len()) as u64, None);
+        for file in files.iter().filter(|file| start.is_none_or(|it| it.segment <= file.number)) {
             let reader = SegmentReader::open(file)?;
-            for offset in (0..file.size_bytes).step_by(READ_BYTES) {
+            let first = start.filter(|it| it.segment == file.number).map_or(0, |it| it.offset);
+            for offset in (first..file.size_bytes).step_by(buffer.len()) {
                 if reads_left == 0 || is_over.load(Ordering::Relaxed) {
                     return Ok(());
                 }
                 reads_left -= 1;
                 reader.read_at(offset, &mut buffer)?;
+                // The segment's records end where the buffer has only zeros or recycled records.
+                let found = summary::newest_write_in(&buffer);
+                if found <= newest {
+                    break;
+                }
+                newest = found;
             }
         }
         Ok(())
     };
     std::thread::scope(|scope| {
         // Recovery meets any error again, and reports it.
-        cores.iter().for_each(|core| _ = spawn_scoped(scope, || prefetch(core)));
+        for (core, summary) in cores.iter().zip(summaries) {
+            let _ = spawn_scoped(scope, || prefetch(core, summary));
+        }
         let result = work();
         is_over.store(true, Ordering::Relaxed);
         result

@@ -79,14 +79,68 @@ fn replay_frees_replaced_collections() {
     assert_restart_fits(copy, "CONFIG SET maxmemory 20mb => OK");
 }
 
-/// A client's large value is shared by its request, its log entry and its key. A replay copies it.
+/// A client's large value is shared by its request, its log entry and its key. So it is in a replay.
 #[test]
-fn replay_holds_one_large_entry_at_a_time() {
-    const VALUE_BYTES: u64 = 8 << 20;
-    let command = format!("SET k {}", "v".repeat(VALUE_BYTES as usize));
-    let write = |client: &mut Client| (0..8).for_each(|_| _ = client.run(&command).unwrap());
-    let (running, restarted) = peaks("--cores 1", write, "PING");
-    assert!(restarted <= running + 7 * VALUE_BYTES, "{restarted} bytes after {running}");
+fn replay_copies_no_large_string() {
+    let command = format!("SET k {}", "v".repeat(24 << 20));
+    let write = |client: &mut Client| (0..2).for_each(|_| _ = client.run(&command).unwrap());
+    for flags in ["--cores 1", "--cores 2"] {
+        assert_restart_fits_with(flags, write, "SAVE => OK");
+    }
+}
+
+#[test]
+fn single_large_string_restarts_from_the_log_or_a_checkpoint_in_its_own_size() {
+    for last in ["PING", "SAVE"] {
+        let site = Site::new().unwrap();
+        let flags = "--cores 1 --checkpoint-log-bytes 1gb";
+        let server = site.start("data", flags).unwrap();
+        let mut client = server.client().unwrap();
+        converse(&mut client, &format!("SET k {} => OK; {last}", "v".repeat(60 << 20)));
+        let running = peak_bytes(&server);
+        server.kill().unwrap();
+        let server = site.start("data", flags).unwrap();
+        converse(&mut server.client().unwrap(), &format!("STRLEN k => {}", 60 << 20));
+        let restarted = peak_bytes(&server);
+        assert!(restarted * 100 <= running * 115, "{last}: {restarted} bytes after {running}");
+    }
+}
+
+/// The log is kept back to the older checkpoint, but is read only if the newer one is damaged.
+#[test]
+fn start_reads_the_covered_log_only_without_a_usable_summary() {
+    const DATA_BYTES: u64 = 50_000_000;
+    let site = Site::new().unwrap();
+    let start = || {
+        let server = site.start("data", "--cores 1").unwrap();
+        let io = std::fs::read_to_string(format!("/proc/{}/io", server.id())).unwrap();
+        let read = io.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse::<u64>().ok());
+        (server, read.unwrap())
+    };
+    let (server, _) = start();
+    let mut client = server.client().unwrap();
+    set_strings(&mut client);
+    converse(&mut client, "SAVE => OK; SET last 1 => OK");
+    server.kill().unwrap();
+    let restart = || {
+        let (server, read_bytes) = start();
+        converse(&mut server.client().unwrap(), "DBSIZE => 25001; GET last => 1");
+        server.stop().unwrap();
+        read_bytes
+    };
+    restart();
+    assert!(restart() < DATA_BYTES / 3);
+    let files = std::fs::read_dir(site.path("data/checkpoints")).unwrap();
+    let paths = Vec::from_iter(files.map(|file| file.unwrap().path()));
+    assert_eq!(paths.len(), 2, "a checkpoint and a summary: {paths:?}");
+    for path in paths {
+        let whole = std::fs::read(&path).unwrap();
+        let mut damaged = whole.clone();
+        damaged[40] ^= 1;
+        std::fs::write(&path, damaged).unwrap();
+        assert!(restart() > DATA_BYTES, "{path:?}");
+        std::fs::write(&path, whole).unwrap();
+    }
 }
 
 #[test]

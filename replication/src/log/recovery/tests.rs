@@ -11,6 +11,7 @@ mod damage;
 mod groups;
 mod journal;
 mod probes;
+mod summaries;
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 0xc0ffee, node: 1, core: 0 };
 

@@ -1,12 +1,60 @@
-//! Releases obsolete segments, which are then removed or recycled.
+//! Tracks what each segment holds. Summarizes the part that checkpoints cover, and releases
+//! obsolete segments, which are then removed or recycled.
 
 use super::{FollowerRetention, LogOperation, LogWriter, NextSegment};
-use crate::ids::{Index, ShardId};
+use crate::group::terms::TermRuns;
+use crate::ids::{Index, Lsn, ShardId};
 use crate::log::entries::RecordMeta;
-use crate::log::record::RecordKind;
-use crate::log::uses;
+use crate::log::kept::RetainedTerms;
+use crate::log::record::{RecordHeader, RecordKind};
+use crate::log::runs::LogPosition;
+use crate::log::summary::{IsCovered, LogSummary};
+use crate::log::uses::{self, SegmentUse};
 
 impl LogWriter {
+    /// A batch goes to the current segment, and has been indexed.
+    #[inline]
+    pub(super) fn record_segment_use(
+        &mut self,
+        position: LogPosition,
+        records: &[u8],
+        max_indexes: &[(ShardId, Index)],
+    ) {
+        if self.segments.back().is_none_or(|last| last.number != self.segment) {
+            self.segments.push_back(SegmentUse::new(self.segment, self.current_segment_bytes));
+        }
+        if let Some(SegmentUse { lasts, .. }) = self.segments.back_mut() {
+            let describe = || (RecordHeader::claimed_crc(records), lasts.clone());
+            self.sparse_index.offer_resume_point(position, describe);
+            max_indexes.iter().for_each(|(shard, last)| uses::note(lasts, *shard, *last));
+        }
+    }
+
+    /// Summarizes the part of the log that checkpoints cover, if that part ends after record
+    /// `known`. `terms`: those of each group's covered entries.
+    pub fn summarize(
+        &self,
+        is_covered: IsCovered<'_>,
+        known: Lsn,
+        terms: impl Iterator<Item = (ShardId, TermRuns)>,
+    ) -> Option<LogSummary> {
+        let point = self.sparse_index.resume.last_covered(&self.segments, self.written, is_covered);
+        let point = point.filter(|point| point.position.lsn > known)?;
+        let position = point.position;
+        let segments = self.segments.iter().take_while(|it| it.number <= position.segment);
+        let mut uses = Vec::from_iter(segments.cloned());
+        uses.last_mut()?.lasts.clone_from(&point.lasts);
+        Some(LogSummary {
+            position,
+            crc: point.crc,
+            uses,
+            runs: self.sparse_index.before(position.lsn),
+            released: self.released.clone(),
+            votes: self.votes.clone(),
+            kept: RetainedTerms::of(terms, self.incarnation),
+        })
+    }
+
     /// All unneeded segments but one, which waits to be recycled, are removed, one after the other.
     pub(super) fn poll_removal(&mut self) -> Option<LogOperation> {
         let recyclable = self.obsolete.front().is_some_and(|(_, size)| *size == self.segment_bytes);

@@ -31,6 +31,7 @@ impl Checkpoints {
             || !self.due.is_empty()
             || !self.is_startup_durable
             || self.may_release
+            || self.summary.is_due
             || !self.answered.is_empty()
             || self.needs_cleanup.iter().next().is_some()
     }
@@ -97,6 +98,7 @@ impl Checkpoints {
     fn is_checkpoint_blocked(&self, is_receiving: bool) -> bool {
         self.cores_starting > 0 && !is_injected(Fault::StartUnawaited)
             || self.is_removing
+            || self.summary.is_being_written
             || self.space.is_verifying()
             || is_receiving
     }
@@ -262,7 +264,7 @@ impl Checkpoints {
                 if let Some(data) = store.shards.get_mut(slot) {
                     data.stats.changes_saved = self.covered_changes;
                 }
-                self.may_release = true;
+                (self.may_release, self.summary.is_due) = (true, true);
                 self.check_space(context, store);
             }
             Outcome::Abandoned(reason) if reason.what == CANCELLED => {
@@ -317,7 +319,8 @@ impl Checkpoints {
     }
 
     fn remove_old_checkpoint(&mut self, context: &mut Context, groups: GroupsView<'_>) {
-        if self.is_removing || groups.reads || groups.receives || context.splits.needs_parents {
+        if self.uses_directory() || groups.reads || groups.receives || context.splits.needs_parents
+        {
             return;
         }
         let mut cursor = 0;
@@ -353,6 +356,7 @@ impl Checkpoints {
         result: Result<(), OsError>,
     ) {
         match &mut self.active {
+            _ if self.summary.is_being_written => self.summary.on_operation_done(context, result),
             Some(active) if !self.is_removing => {
                 active.writer.on_done(result.map_err(|e| e.0));
             }
@@ -461,7 +465,7 @@ impl Checkpoints {
                 }
             }
         }
-        self.requested.is_empty() && self.active.is_none()
+        self.requested.is_empty() && self.active.is_none() && !self.summary.is_being_written
     }
 
     /// When the core must wake for checkpoint work, if no event arrives earlier.

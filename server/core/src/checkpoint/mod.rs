@@ -4,6 +4,7 @@
 //! - [`active`]: one checkpoint. [`drive`]: the driver. [`pinned`]: shards that block truncation.
 //!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
 //!   `stagger`: turns among the cores. `split`: new shards. `shrinkage`: after a flush.
+//!   `summary`: the file that lets a start skip the covered log.
 //!
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
@@ -18,6 +19,7 @@ pub mod shutdowns;
 pub mod space;
 mod split;
 mod stagger;
+mod summary;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -79,6 +81,7 @@ pub struct Checkpoints {
     started_count: u64,
     not_before_ns: u64,
     stagger: stagger::Stagger,
+    summary: summary::SummaryFile,
     /// Log segments may have become obsolete in this turn.
     pub may_release: bool,
     /// Requests whose checkpoints have ended, and whether any failed.
@@ -126,6 +129,7 @@ impl Checkpoints {
             started_count: 0,
             not_before_ns: 0,
             stagger: Default::default(),
+            summary: Default::default(),
             may_release: false,
             answered: Vec::new(),
             is_shutting_down: false,
@@ -225,7 +229,12 @@ impl Checkpoints {
 
     /// Whether an operation on a file of checkpoints may be in progress.
     pub fn uses_directory(&self) -> bool {
-        self.active.is_some() || self.is_removing
+        self.active.is_some() || self.is_removing || self.summary.is_being_written
+    }
+
+    /// A request whose checkpoints have ended, and whether any failed. It waits for the summary.
+    pub(crate) fn take_answered(&mut self) -> Option<(Requester, bool)> {
+        self.answered.pop_if(|_| !self.summary.is_being_written)
     }
 
     /// Stops relying on a possibly corrupt checkpoint, and schedules a new one.

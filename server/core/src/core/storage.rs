@@ -185,7 +185,14 @@ impl Core {
         if std::mem::take(&mut self.checkpoints.may_release) {
             self.replication.release_segments(&self.context, &mut self.store, &self.checkpoints);
         }
-        while let Some((requester, failed)) = self.checkpoints.answered.pop() {
+        if let Some(log) = &self.store.log
+            && self.checkpoints.may_summarize()
+            && !self.replication.blocks_checkpoints()
+        {
+            let groups = self.replication.replicas.iter().map(|(shard, it)| (shard, &it.group));
+            self.checkpoints.summarize(&mut self.context, log, groups);
+        }
+        while let Some((requester, failed)) = self.checkpoints.take_answered() {
             self.send_response(requester, CoreResponse::Count(failed.into()));
         }
     }

@@ -427,6 +427,13 @@ impl Disk {
         records.iter().filter(|(header, _)| header.lsn == durable_lsn).map(|(_, end)| *end).min()
     }
 
+    /// Whether a start may skip the bit, because of the summary of its log.
+    pub(super) fn is_summarized(&self, Bit { core, segment, at }: Bit) -> bool {
+        let start = self.files.summary(core).map(|summary| summary.position());
+        start.is_some_and(|start| (segment, at as u64 / 8) < (start.segment, start.offset))
+            && self.logs[usize::from(core)].contains_key(&segment)
+    }
+
     pub fn flip(&mut self, Bit { core, segment, at }: Bit) {
         let bytes = self.log(core).get_mut(&segment).expect("segments stay");
         Arc::make_mut(bytes)[at / 8] ^= 1 << (at % 8);

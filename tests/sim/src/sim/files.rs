@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use engine::rng::Rng;
 use replication::checkpoint::file::PAGE_BYTES;
 use replication::checkpoint::{CheckpointSource, FileOperation};
+use replication::log::summary::{self, LogSummary};
 use server::storage::checkpoints::CheckpointDirectory;
 use server::storage::orders::{Piece, PieceOrder};
 
@@ -129,6 +130,10 @@ impl Files {
         let at = set[rng.below(set.len() as u64) as usize];
         let bits: Vec<u32> = (0..8).filter(|bit| bytes[at] >> bit & 1 == 1).collect();
         bytes[at] ^= 1 << bits[rng.below(bits.len() as u64) as usize];
+    }
+
+    pub(super) fn summary(&self, core: u16) -> Option<LogSummary> {
+        LogSummary::decode(&self.by_name.get(&summary::file_name(core))?.bytes)
     }
 
     pub fn named(&self) -> usize {

@@ -3,8 +3,9 @@
 use engine::hash::Hasher64;
 use engine::keyspace::Shards;
 use replication::ids::{Incarnation, ShardId};
-use replication::log::recovery::read_chain;
-use replication::log::{LogIdentity, Tail, recover};
+use replication::log::recovery::{Entry, read_chain, recover_uncovered};
+use replication::log::summary::IsCovered;
+use replication::log::{LogIdentity, Tail};
 use replication::release::resolve::PositionedRecord;
 use server::config::Config;
 use server::config::cluster::Cluster;
@@ -81,7 +82,7 @@ pub fn recover_disk_of(
     let (shards, files, bases) = load_checkpoints(config, identity, disk, hasher)?;
     let (mut logs, mut tails) = (Vec::new(), Vec::<Tail>::new());
     for core in 0..disk.log_count() {
-        let (entries, tail) = read_log(disk, identity, core, false)?;
+        let (entries, tail) = read_log(disk, identity, core, Some(&bases))?;
         for number in &tail.leftovers {
             disk.log(core).remove(number);
         }
@@ -100,20 +101,27 @@ pub fn recover_disk_of(
     Ok(Recovered { shards, tails, replayed, files })
 }
 
-/// `live`: the log is being written.
+/// `bases` is `None` while the log is being written.
 fn read_log(
     disk: &mut Disk,
     identity: &Identity,
     core: u16,
-    live: bool,
+    bases: Option<&Bases>,
 ) -> Result<(Entries, Tail), String> {
     let mut entries = Vec::new();
-    let read = if live { read_chain } else { recover };
-    let tail =
-        read(&mut LogSource(disk.log(core)), identity.log(core), &identity.keyring, &mut |entry| {
-            entries.push(place(entry, <[u8]>::to_vec));
-            Ok(())
-        });
+    let mut keep = |entry: Entry<'_>| {
+        entries.push(place(entry, <[u8]>::to_vec));
+        Ok(())
+    };
+    let summary = disk.files.summary(core);
+    let (source, log) = (&mut LogSource(disk.log(core)), identity.log(core));
+    let tail = match bases {
+        None => read_chain(source, log, &identity.keyring, &mut keep),
+        Some(bases) => {
+            let covered = (&(|shard, index| index <= bases.index(shard)) as IsCovered<'_>, summary);
+            recover_uncovered(source, log, &identity.keyring, covered, &mut |it, _| keep(it))
+        }
+    };
     let tail = tail.map_err(|error| format!("log of core {core}: {error}"))?;
     entries.retain(|it| identity.online_splits.indexes_of(identity.shards).contains(&it.index.0));
     Ok((Entries(entries.into_iter().peekable()), tail))
@@ -125,7 +133,10 @@ fn read_parent_logs(
     live: bool,
 ) -> Result<Vec<Entries>, String> {
     let Some(identity) = identity_before_split(identity) else { return Ok(Vec::new()) };
-    (0..disk.log_count()).map(|core| Ok(read_log(disk, &identity, core, live)?.0)).collect()
+    let cores = 0..disk.log_count();
+    let no_bases = (!live).then_some(Bases::Alone(Vec::new()));
+    let read = |core| Ok(read_log(disk, &identity, core, no_bases.as_ref())?.0);
+    cores.map(read).collect()
 }
 
 fn load_checkpoints(
@@ -179,7 +190,7 @@ pub fn rebuild(disk: &mut Disk, request: &RebuildOrder) -> Result<Rebuilt, Strin
     let loaded = loaded.map_err(|error| error.to_string())?;
     let mut logs = Vec::new();
     for core in 0..disk.log_count() {
-        logs.push(read_log(disk, &request.identity, core, true)?.0);
+        logs.push(read_log(disk, &request.identity, core, None)?.0);
     }
     let rebuilt = apply_logs(request, loaded, &mut logs).map_err(|error| error.to_string())?;
     Ok(rebuilt.0)

@@ -3,7 +3,7 @@
 
 use engine::rng::Rng;
 use harness::client::encode;
-use replication::fault::{Fault, plant};
+use replication::fault::{ExtraFault, Fault, plant};
 
 use super::client::Reply;
 use super::disk::{Damage, Disk};
@@ -90,6 +90,27 @@ fn a_checkpoint_from_a_later_time_is_refused() {
     plant(None);
     let halves = ["new", "old"].map(|value| Reply::Bulk(value.into()));
     assert_eq!(found, Ok(vec![Reply::Many(halves.to_vec())]));
+}
+
+/// The summary of the log stands for entries that only the damaged checkpoint had.
+fn start_with_a_damaged_checkpoint() -> Result<Vec<Reply>, String> {
+    let config = config(1);
+    let mut node = InstantNode::start(&config, Disk::default())?;
+    for number in 0..150 {
+        node.run(&[&format!("SET k{number} {}", "v".repeat(8_000))])?;
+    }
+    node.run(&["SAVE"])?;
+    let mut disk = node.kill()?;
+    assert!(disk.files.summary(0).is_some());
+    disk.files.rot(&mut Rng::new(1)).ok_or("there is no checkpoint")?;
+    InstantNode::start(&config, disk)?.run(&["DBSIZE"])
+}
+
+#[test]
+fn summary_is_ignored_after_a_fallback_to_the_log() {
+    let whole = Ok(vec![Reply::Integer(150)]);
+    assert_eq!(start_with_a_damaged_checkpoint(), whole);
+    assert_ne!(ExtraFault::UncoveredLogSkipped.plant_in(start_with_a_damaged_checkpoint), whole);
 }
 
 /// Runs both cores, completing only the disk operations of `core`.

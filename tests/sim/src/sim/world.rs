@@ -455,7 +455,15 @@ impl World {
             // The previous checkpoint and the log have everything.
             self.outcome.checkpoints_rotten += 1;
         }
-        match (Node::start(&self.config, disk, &mut self.rng), flipped) {
+        let mut started = Node::start(&self.config, disk, &mut self.rng);
+        if let Some((node, bit)) = started.as_mut().ok().zip(flipped)
+            && node.disk.is_summarized(bit)
+        {
+            // The start has not read this bit. Together with a later rotten checkpoint, it would
+            // be a second fault.
+            node.disk.flip(bit);
+        }
+        match (started, flipped) {
             (Ok(node), _) if self.outcome.checkpoints_rotten == 0 => match node.disk.damaged[..] {
                 [] => Ok(node),
                 ref damaged => Err(format!("checkpoints damaged by a power cut: {damaged:?}")),
