@@ -212,6 +212,7 @@ fn a_change_of_libraries_may_come_to_each_port() -> Result<()> {
     assert_eq!(again, "ERR Library 'lib' already exists");
     clients.iter_mut().for_each(|client| converse(client, "FUNCTION DELETE lib => OK"));
     assert_eq!(ask(&mut server.client()?, "FUNCTION DELETE lib"), "ERR Library not found");
+    assert_eq!(ask(&mut clients[0], "FUNCTION DELETE never"), "ERR Library not found");
     Ok(())
 }
 

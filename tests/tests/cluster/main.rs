@@ -20,6 +20,7 @@ mod families;
 mod growth;
 mod handover;
 mod healing;
+mod info;
 mod lasting_faults;
 mod links;
 mod logins;

@@ -17,6 +17,7 @@ mod descriptors;
 mod encryption;
 mod faults;
 mod functions;
+mod info;
 mod journal;
 mod large;
 mod limits;

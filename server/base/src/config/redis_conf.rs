@@ -87,6 +87,8 @@ fn is_list(name: &str) -> bool {
         .is_some_and(|setting| setting.form.ends_with('…') && !setting.form.contains(','))
 }
 
+const QUOTES: [char; 2] = ['"', '\''];
+
 /// How deep files may include each other, as in Redis.
 const INCLUDE_DEPTH_MAX: usize = 16;
 
@@ -103,7 +105,13 @@ pub struct ParsedConf {
 pub fn is_redis_conf(text: &str) -> bool {
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
     first.is_some_and(|line| {
-        let rest = line.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
+        let rest = line
+            .trim_start_matches(QUOTES)
+            .trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
+        let rest = match line.starts_with(QUOTES) {
+            true => rest.strip_prefix(&line[..1]).unwrap_or(line),
+            false => rest,
+        };
         // A Redis password may begin with `=`. No TOML value is a bare word.
         let is_password = line.starts_with("requirepass ")
             && !rest.contains(['"', '\'', '['])
@@ -124,7 +132,7 @@ pub fn parse(
     read: &dyn Fn(&str) -> Result<Vec<String>, String>,
 ) -> Result<ParsedConf, String> {
     let mut parsed = ParsedConf::default();
-    parse_into(&mut parsed, text, is_setting, read, INCLUDE_DEPTH_MAX)?;
+    parse_into(&mut parsed, text, is_setting, read, INCLUDE_DEPTH_MAX)?.transpose()?;
     check_ports(&parsed)?;
     Ok(parsed)
 }
@@ -140,13 +148,16 @@ fn check_ports(parsed: &ParsedConf) -> Result<(), String> {
     }
 }
 
+/// Returns the result of the last `replicaof`, if any, since `replicaof no one` cancels those
+/// before it.
 fn parse_into(
     parsed: &mut ParsedConf,
     text: &str,
     is_setting: &dyn Fn(&str) -> bool,
     read: &dyn Fn(&str) -> Result<Vec<String>, String>,
     includes_left: usize,
-) -> Result<(), String> {
+) -> Result<Option<Result<(), String>>, String> {
+    let mut replicaof = None;
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
@@ -168,8 +179,10 @@ fn parse_into(
                 };
                 let texts = read(&moved.to_string_lossy()).ok().filter(|it| !it.is_empty());
                 for text in texts.map_or_else(|| read(file), Ok).map_err(|why| line_error(&why))? {
-                    parse_into(parsed, &text, is_setting, read, left)
-                        .map_err(|why| format!("{file}: {why}"))?;
+                    let in_file = |why: String| format!("{file}: {why}");
+                    let included =
+                        parse_into(parsed, &text, is_setting, read, left).map_err(in_file)?;
+                    replicaof = included.map(|result| result.map_err(in_file)).or(replicaof);
                 }
             }
             continue;
@@ -179,7 +192,12 @@ fn parse_into(
             continue;
         }
         let text = String::from_utf8_lossy(&value);
-        match take(&name, &text, is_setting).map_err(|why| line_error(&why))? {
+        let taken = take(&name, &text, is_setting).map_err(|why| line_error(&why));
+        if ["replicaof", "slaveof"].contains(&&*name) {
+            replicaof = Some(taken.map(drop));
+            continue;
+        }
+        match taken? {
             None if values.len() != 1 && !is_list(&name) => {
                 return Err(line_error("one value is expected; in quotes if it has spaces or a #"));
             }
@@ -193,7 +211,7 @@ fn parse_into(
             }
         }
     }
-    Ok(())
+    Ok(replicaof)
 }
 
 /// Returns `None` if the setting applies, or else a note on why it is ignored.
@@ -282,7 +300,7 @@ fn is_built_in(module_path: &str) -> bool {
 
 /// Redacts a line for an error message.
 fn without_secrets(line: &str) -> &str {
-    let name = line.split_whitespace().next().unwrap_or_default();
+    let name = line.split_whitespace().next().unwrap_or_default().trim_matches(QUOTES);
     if settings::is_secret(name) { name } else { line }
 }
 

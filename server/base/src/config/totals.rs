@@ -10,7 +10,7 @@ use engine::keyspace::event_stream::EventCounts;
 
 use crate::acl::password::Hash;
 
-/// Concurrent changes of users that clients may repeat at other nodes.
+/// Concurrent changes of users and deletions of libraries that clients may repeat at other nodes.
 const USER_CHANGES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ impl NodeTotals {
         Arc::clone(&kept.get_or_insert_with(|| (start, Arc::new(LeadHistory::new(node, start)))).1)
     }
 
-    /// Remembers the digest of a change of a user and of its result.
+    /// Remembers the digest of a change of a user and of its result, or of a library's deletion.
     pub fn record_user_change(&self, digest: Hash) {
         let mut changes = self.user_changes.lock().unwrap_or_else(PoisonError::into_inner);
         changes.truncate(USER_CHANGES_MAX - 1);

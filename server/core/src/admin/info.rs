@@ -53,12 +53,12 @@ const NON_DEFAULT_SECTIONS: &[&str] = &["search", "stages", "commandstats", "lat
 /// The clock of Redis's LRU has seconds in 24 bits.
 const LRU_CLOCK_MAX: i64 = (1 << 24) - 1;
 
-/// Constant fields for Redis features that do not exist here, which monitoring tools expect.
+/// Constant fields that monitoring tools expect. `docs/reference/metrics.md` gives the reasons.
 const PLACEHOLDER_STATS: &str = "\
-    expire_cycle_cpu_milliseconds:0\r\ndump_payload_sanitizations:0\r\n\
+    dump_payload_sanitizations:0\r\n\
     io_threaded_reads_processed:0\r\nio_threaded_writes_processed:0\r\n\
     reply_buffer_shrinks:0\r\nreply_buffer_expands:0\r\n\
-    expired_stale_perc:0.00\r\nexpired_time_cap_reached_count:0\r\n\
+    expired_stale_perc:0.00\r\n\
     slave_expires_tracked_keys:0\r\nunexpected_error_replies:0\r\n";
 
 pub(crate) fn info(
@@ -240,7 +240,7 @@ fn info_clients(context: &Context, totals: &Snapshot) -> String {
     format!(
         "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
          total_blocking_keys:{}\r\ntotal_blocking_keys_on_nokey:{}\r\n\
-         pubsub_clients:{}\r\ncluster_connections:0\r\n{}clients_in_timeout_table:{}\r\n",
+         pubsub_clients:{}\r\n{}clients_in_timeout_table:{}\r\n",
         totals.clients,
         context.clients_max(),
         totals.blocked,
@@ -255,12 +255,10 @@ fn info_clients(context: &Context, totals: &Snapshot) -> String {
 fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> String {
     format!(
         "# Persistence\r\nloading:{}\r\nasync_loading:0\r\naof_enabled:{}\r\ndurability:{}\r\n\
-         aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0\r\n\
-         aof_last_bgrewrite_status:ok\r\naof_last_rewrite_time_sec:-1\r\n\
-         aof_current_rewrite_time_sec:-1\r\naof_last_cow_size:0\r\n\
+         aof_rewrite_scheduled:0\r\naof_last_cow_size:0\r\n\
          rdb_changes_since_last_save:{}\r\nlog_records:{}\r\nlog_records_durable:{}\r\n\
          log_bytes_written:{}\r\nlog_payload_bytes:{}\r\nrdb_last_load_keys_loaded:{}\r\n\
-         rdb_last_load_keys_expired:0\r\naof_rewrites:0\r\naof_rewrites_consecutive_failures:0\r\n\
+         rdb_last_load_keys_expired:0\r\n\
          current_cow_peak:0\r\ncurrent_cow_size:0\r\ncurrent_cow_size_age:0\r\n\
          current_fork_perc:0.00\r\nmodule_fork_in_progress:0\r\nmodule_fork_last_cow_size:0\r\n",
         u8::from(context.bars_logins),
@@ -273,6 +271,7 @@ fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> Stri
         totals.log_payload_bytes,
         context.config.keys_loaded,
     ) + &info_checkpoints(context, totals)
+        + &totals.counters().info("persistence")
         + &info_disk(context, store)
         + &info_device(context)
 }
@@ -304,7 +303,7 @@ fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> St
          total_net_input_bytes:{}\r\ntotal_net_output_bytes:{}\r\nrejected_connections:{}\r\n\
          instantaneous_ops_per_sec:{:.0}\r\ninstantaneous_input_kbps:{:.2}\r\n\
          instantaneous_output_kbps:{:.2}\r\ntotal_forks:0\r\nlatest_fork_usec:0\r\n\
-         sync_full:0\r\nsync_partial_ok:0\r\nsync_partial_err:0\r\nlazyfreed_objects:{}\r\n\
+         lazyfreed_objects:{}\r\n\
          expired_keys:{}\r\nevicted_keys:{}\r\nkeyspace_hits:{}\r\nkeyspace_misses:{}\r\n\
          pubsub_channels:{}\r\npubsub_patterns:{}\r\npubsubshard_channels:{}\r\n\
          total_error_replies:{}\r\nturns:{}\r\nforwarded_commands:{}\r\ngathered_operations:{}\r\n\

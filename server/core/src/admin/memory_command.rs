@@ -54,13 +54,13 @@ fn write_stats(reply: &mut Reply<'_>, stats: &MemoryStats) {
         integer("peak.allocated", stats.used_peak),
         integer("total.allocated", stats.used),
         integer("startup.allocated", stats.at_start),
-        integer("replication.backlog", 0),
+        integer("replication.backlog", stats.backlog),
         integer("clients.slaves", 0),
         integer("clients.normal", stats.clients),
-        integer("cluster.links", 0),
+        integer("cluster.links", stats.links),
         integer("aof.buffer", stats.log),
-        integer("lua.caches", 0),
-        integer("functions.caches", 0),
+        integer("lua.caches", stats.scripts),
+        integer("functions.caches", stats.functions),
     ];
     let names: Vec<(String, u64)> =
         tables.map(|(db, bytes)| (format!("db.{db}"), *bytes)).collect();

@@ -8,7 +8,8 @@ use replication::version::Versions;
 
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::metrics::groups::{CatchUpStats, RaftGroupStats};
+use crate::metrics::groups::{CatchUpStats, IncomingStats, RaftGroupStats};
+use crate::metrics::memory_stats::ratio;
 use crate::metrics::snapshot::Snapshot;
 use crate::replica::Replication;
 use crate::replica::shard::{Replica, ReplicaState};
@@ -42,6 +43,8 @@ pub(crate) fn collect_raft_status(context: &Context, replication: &Replication) 
         status.last += replica.group.last().0;
         status.committed += replica.group.committed().0;
         status.applied += replica.applied.0;
+        status.evicted += replica.group.memory_behind().0;
+        status.kept_bytes += replica.group.kept_bytes() as u64;
         let members = replica.group.members();
         for (node, matched) in
             replica.group.progress().filter(|_| !is_spread || replica.is_executing())
@@ -66,6 +69,8 @@ pub(crate) fn collect_raft_status(context: &Context, replication: &Replication) 
         }
         status.shard_lines.insert(shard, info_shard(shard, replica));
     }
+    status.link_bytes = replication.links.unsent_bytes() as u64;
+    status.incoming = replication.catch_up.incoming_stats();
     status.catch_up_stats =
         replication.catch_up.caught().map(|(node, caught)| (node.0, caught)).collect();
     status.version = replication
@@ -121,7 +126,7 @@ pub(super) fn info_replication(
         return "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n\
                 master_failover_state:no-failover\r\nmaster_repl_offset:0\r\n"
             .to_owned()
-            + &info_replid(context);
+            + &info_replid(context, None);
     }
     let (peers, leader) =
         (peer_statuses(context, replication, groups), replication.leadership.leader(context));
@@ -132,7 +137,9 @@ pub(super) fn info_replication(
             let since_ns =
                 replication.leadership.serving_since_ns.max(context.config.started.mono_ns);
             let unchanged_s = context.now.mono_ns.saturating_sub(since_ns) / 1_000_000_000;
-            info_follower(&peers, leader, groups.applied, unchanged_s)
+            let priority = replica_priority(context, replication, NodeId(context.node.node));
+            info_follower(&peers, leader, groups.applied, unchanged_s, priority)
+                + &info_sync(context, groups.incoming)
         }
     };
     let (state, last) = groups.failover.unwrap_or_default();
@@ -173,7 +180,7 @@ pub(super) fn info_replication(
         groups.shard_lines.len(),
         replication.shards_down().count(),
     );
-    text += &info_replid(context);
+    text += &info_replid(context, Some(groups));
     text.extend(groups.shard_lines.values().map(String::as_str));
     for (index, peer) in peers.iter().enumerate() {
         text += &format!("quoring_peer{index}:{}\r\n", info_peer(replication, groups, peer));
@@ -196,15 +203,40 @@ fn info_peer(replication: &Replication, groups: &RaftGroupStats, peer: &PeerStat
     text + &format!(",protection={}", replication.links.protection_of(peer.node))
 }
 
-/// The replication id, from the id of the data directory or cluster, and the backlog fields.
-fn info_replid(context: &Context) -> String {
+/// The replication id, from the id of the data directory or cluster, and the backlog: the entries
+/// in memory. A standalone server has no `groups`.
+fn info_replid(context: &Context, groups: Option<&RaftGroupStats>) -> String {
     format!(
         "master_replid:{:032x}00000000\r\nmaster_replid2:{:040}\r\nsecond_repl_offset:-1\r\n\
-         repl_backlog_active:0\r\nrepl_backlog_size:{}\r\nrepl_backlog_first_byte_offset:0\r\n\
-         repl_backlog_histlen:0\r\n",
+         repl_backlog_active:{}\r\nrepl_backlog_size:{}\r\nrepl_backlog_first_byte_offset:{}\r\n\
+         repl_backlog_histlen:{}\r\n",
         context.public_id(),
         0,
+        u8::from(groups.is_some()),
         context.config.catch_up_memory_bytes,
+        groups.map_or(0, |groups| groups.evicted + 1),
+        groups.map_or(0, |groups| groups.kept_bytes),
+    )
+}
+
+/// As in Redis, 0 marks a follower that is never promoted.
+pub(super) fn replica_priority(context: &Context, replication: &Replication, node: NodeId) -> u8 {
+    if replication.may_lead(context, node) { 100 } else { 0 }
+}
+
+/// Monitors expect the further fields during a transfer. An unknown size shows as 0.
+fn info_sync(context: &Context, incoming: Option<IncomingStats>) -> String {
+    let Some(IncomingStats { read_bytes, total_bytes, last_received_ns }) = incoming else {
+        return "master_sync_in_progress:0\r\n".into();
+    };
+    format!(
+        "master_sync_in_progress:1\r\nmaster_sync_total_bytes:{}\r\n\
+         master_sync_read_bytes:{read_bytes}\r\nmaster_sync_left_bytes:{}\r\n\
+         master_sync_perc:{:.2}\r\nmaster_sync_last_io_seconds_ago:{}\r\n",
+        total_bytes.unwrap_or(0),
+        total_bytes.map_or(0, |total| total.saturating_sub(read_bytes)),
+        total_bytes.map_or(0.0, |total| ratio(read_bytes, total) * 100.0),
+        context.now.mono_ns.saturating_sub(last_received_ns) / 1_000_000_000,
     )
 }
 
@@ -335,6 +367,7 @@ fn info_follower(
     leader: Option<NodeId>,
     applied: u64,
     unchanged_s: u64,
+    priority: u8,
 ) -> String {
     let leader = peers.iter().find(|peer| Some(peer.node) == leader);
     let host = leader.map_or("", |peer| &peer.host);
@@ -349,8 +382,8 @@ fn info_follower(
     format!(
         "# Replication\r\nrole:slave\r\nmaster_host:{host}\r\nmaster_port:{port}\r\n\
          master_link_status:{status}\r\nmaster_last_io_seconds_ago:{silent}\r\n\
-         master_sync_in_progress:0\r\nslave_read_repl_offset:{applied}\r\n\
-         slave_priority:100\r\nreplica_announced:1\r\n\
+         slave_read_repl_offset:{applied}\r\n\
+         slave_priority:{priority}\r\nreplica_announced:1\r\n\
          slave_repl_offset:{applied}\r\nslave_read_only:1\r\n\
          connected_slaves:0\r\n"
     )

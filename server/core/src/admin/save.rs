@@ -75,19 +75,18 @@ pub(crate) fn handle_checkpoint_request(
 
 pub(crate) fn info_checkpoints(context: &Context, totals: &Snapshot) -> String {
     let checkpoints = &totals.checkpoints;
+    let (in_progress, done) = (u8::from(checkpoints.in_progress > 0), checkpoints.done);
+    let status = if checkpoints.last_failed { "err" } else { "ok" };
     format!(
-        "rdb_bgsave_in_progress:{}\r\nrdb_last_save_time:{}\r\nrdb_last_bgsave_status:{}\r\n\
-         rdb_last_bgsave_time_sec:-1\r\nrdb_current_bgsave_time_sec:-1\r\n\
-         rdb_last_cow_size:0\r\n\
+        "aof_rewrite_in_progress:{in_progress}\r\naof_last_bgrewrite_status:{status}\r\n\
+         aof_rewrites:{done}\r\nrdb_bgsave_in_progress:{in_progress}\r\n\
+         rdb_last_save_time:{}\r\nrdb_last_bgsave_status:{status}\r\nrdb_last_cow_size:0\r\n\
          current_save_keys_processed:{}\r\ncurrent_save_keys_total:{}\r\n\
-         rdb_saves:{}\r\ncheckpoints_failed:{}\r\ncheckpoint_bytes_written:{}\r\n\
+         rdb_saves:{done}\r\ncheckpoints_failed:{}\r\ncheckpoint_bytes_written:{}\r\n\
          log_segment_bytes_on_disk:{}\r\naof_last_write_status:{}\r\nwrites_refused:{}\r\n",
-        u8::from(checkpoints.in_progress > 0),
         last_save_unix_s(context, totals),
-        if checkpoints.last_failed { "err" } else { "ok" },
         checkpoints.keys_taken,
         checkpoints.keys_total,
-        checkpoints.done,
         checkpoints.failed,
         checkpoints.bytes,
         checkpoints.log_bytes,

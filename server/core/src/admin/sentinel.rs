@@ -13,6 +13,7 @@ use instances::MonitoredMaster;
 use replication::group::NodeId;
 
 use super::permissions::{CheckSite, check_permissions};
+use super::replication::replica_priority;
 use crate::clients::Clients;
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
@@ -158,7 +159,9 @@ fn sentinel_command(
         }
         (_, None) => return Err(CommandError::new("ERR No such master with that name")),
         ("master", Some(monitored)) => monitored.write_master(reply),
-        ("replicas", Some(monitored)) => monitored.write_replicas(reply),
+        ("replicas", Some(monitored)) => {
+            monitored.write_replicas(reply, |node| replica_priority(context, replication, node))
+        }
         ("sentinels", Some(monitored)) => monitored.write_sentinels(reply),
         ("ckquorum", Some(monitored)) => reply.simple(&monitored.check_quorum()?),
         (_, Some(monitored)) => {

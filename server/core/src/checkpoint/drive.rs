@@ -181,6 +181,7 @@ impl Checkpoints {
             active.allow_references(&contents, owner.1);
         }
         self.active = Some(active);
+        self.timing.began_ns.get_or_insert(now_ns);
         let logged_bytes = &mut self.logged_bytes[usize::from(shard)];
         self.covered_log_bytes = std::mem::take(logged_bytes);
         let written_bytes = store.log.as_ref().map_or(0, LogWriter::written_bytes);
@@ -235,6 +236,9 @@ impl Checkpoints {
             "a checkpoint has {index:?}, but only {released:?} is released"
         );
         self.end_checkpoint(context, store, active.shard(), index, outcome);
+        if self.requested.is_empty() {
+            self.timing.end(context.now.mono_ns);
+        }
         let GroupMetadata { members, ended } = active.group.take().filter(|_| is_stored)?;
         let identity = active.writer.identity();
         let (index, term) = (identity.index.0, identity.term.0);
@@ -258,6 +262,7 @@ impl Checkpoints {
                 stats.done += 1;
                 stats.bytes += file_bytes;
                 stats.last_failed = false;
+                self.timing.failures_in_row = 0;
                 stats.last_unix_s = context.now.unix_us / 1_000_000;
                 self.note_new_size(context, shard, file_bytes);
                 self.files_mut(shard).add(index, file_bytes);
@@ -284,6 +289,7 @@ impl Checkpoints {
                 }
                 self.stats.failed += 1;
                 self.stats.last_failed = true;
+                self.timing.failures_in_row += 1;
                 self.has_request_failed |= self.requested.contains(&shard);
                 self.not_before_ns = context.now.mono_ns + CHECKPOINT_RETRY_NS;
                 self.space.out_of_space_ns = reason.lacks_space().then_some(context.now.mono_ns);
@@ -421,6 +427,7 @@ impl Checkpoints {
         }
         self.requested.clear();
         self.has_request_failed = false;
+        self.timing.began_ns.take_if(|_| self.active.is_none());
         if let Some(active) = self.active.as_mut().filter(|_| !self.was_due) {
             active.writer.abandon(CANCELLED);
         }

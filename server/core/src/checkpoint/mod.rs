@@ -4,7 +4,7 @@
 //! - [`active`]: one checkpoint. [`drive`]: the driver. [`pinned`]: shards that block truncation.
 //!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
 //!   `stagger`: turns among the cores. `split`: new shards. `shrinkage`: after a flush.
-//!   `summary`: the file that lets a start skip the covered log.
+//!   `summary`: the file that lets a start skip the covered log. `timing`: figures for INFO.
 //!
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
@@ -20,6 +20,7 @@ pub mod space;
 mod split;
 mod stagger;
 mod summary;
+mod timing;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -82,6 +83,7 @@ pub struct Checkpoints {
     not_before_ns: u64,
     stagger: stagger::Stagger,
     summary: summary::SummaryFile,
+    timing: timing::Timing,
     /// Log segments may have become obsolete in this turn.
     pub may_release: bool,
     /// Requests whose checkpoints have ended, and whether any failed.
@@ -130,6 +132,7 @@ impl Checkpoints {
             not_before_ns: 0,
             stagger: Default::default(),
             summary: Default::default(),
+            timing: Default::default(),
             may_release: false,
             answered: Vec::new(),
             is_shutting_down: false,

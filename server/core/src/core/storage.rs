@@ -21,6 +21,7 @@ use crate::checkpoint::drive::GroupsView;
 use crate::completion::LogDone;
 use crate::mesh::routing::fan_out::CoreResponse;
 use crate::mesh::spread::LocalLeadState;
+use crate::metrics::counters::Counter;
 use crate::replica::shard::Replica;
 use crate::store::shortage::log_shortage;
 
@@ -399,17 +400,13 @@ impl Core {
 
     /// Runs one timed slice of active expiry. The next turn continues if more keys are due.
     fn run_expire_cycle(&mut self) {
-        let began_ns =
-            self.context.measures.records_events().then(|| self.context.host.monotonic_ns());
+        let began_ns = self.context.host.monotonic_ns();
         self.context.budget.more_expired = self.expire_slice();
-        if let Some(began_ns) = began_ns {
-            let ns = self.context.host.monotonic_ns().saturating_sub(began_ns);
-            self.context.measures.note_event(
-                "expire-cycle",
-                ns,
-                self.context.now.unix_us / 1_000_000,
-            );
-        }
+        let ns = self.context.host.monotonic_ns().saturating_sub(began_ns);
+        let measures = &mut self.context.measures;
+        measures.counters.add(Counter::ExpiryTime, ns);
+        measures.counters.add(Counter::FullExpirySlices, self.context.budget.more_expired.into());
+        measures.note_event("expire-cycle", ns, self.context.now.unix_us / 1_000_000);
     }
 
     /// Deletes a bounded number of expired keys. Returns whether more are due.

@@ -41,8 +41,14 @@ impl Core {
             input = input.max(client.query.capacity());
             output = output.max(client.replies.unsent_bytes());
         }
-        context.measures.counters.set(Counter::LargestInput, input as u64);
-        context.measures.counters.set(Counter::LargestOutput, output as u64);
+        let (counters, links) = (&mut context.measures.counters, &replication.links.stats);
+        counters.set(Counter::LargestInput, input as u64);
+        counters.set(Counter::LargestOutput, output as u64);
+        counters.set(Counter::Links, links.standing as u64);
+        counters.set(Counter::LinkMessagesSent, links.frames_sent);
+        counters.set(Counter::LinkMessagesReceived, links.frames_received);
+        counters.set(Counter::LinkOverflows, links.dropped_full);
+        self.checkpoints.report_timing(counters, context.now.mono_ns);
         Snapshot {
             stats: context.stats.clone(),
             per_second: context.measures.rates.per_second(context.now.mono_ns, &context.stats),
@@ -94,6 +100,7 @@ impl Core {
             groups: collect_raft_status(context, replication),
         }
         .with_counters(&context.measures.counters)
+        .with_counters(&replication.catch_up.counters)
     }
 
     /// Adds this core's part to the totals of the node.
@@ -122,6 +129,7 @@ impl Core {
         self.context.config.totals().reset_excess();
         self.memory.defrag.reset_stats();
         self.cold.stats = Default::default();
+        self.replication.catch_up.counters = Default::default();
         self.scripts.reset_figures();
         self.jobs.large_commands = 0;
         self.context.stats = Default::default();

@@ -225,6 +225,15 @@ impl ConnectionTable {
         }
     }
 
+    /// The bytes that established links have yet to send.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        let unsent = |stage: &Stage| match stage {
+            Stage::Standing(established) => established.outbox.bytes(),
+            _ => 0,
+        };
+        self.slots.iter().flatten().map(|connection| unsent(&connection.stage)).sum()
+    }
+
     pub fn insert(&mut self, connection: Connection) {
         let index = connection.id.index as usize;
         if self.slots.len() <= index {

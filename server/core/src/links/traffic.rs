@@ -65,6 +65,11 @@ impl Links {
         self.link_of(to, shard).map_or(0, |link| link.outbox.bytes())
     }
 
+    /// Bytes queued on all links.
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.connections.unsent_bytes()
+    }
+
     /// The connection that this shard's messages use now.
     pub(crate) fn connection_to(&self, to: NodeId, shard: ShardId) -> Option<ConnId> {
         self.peers.get(&to)?.choose(shard, &self.identity)

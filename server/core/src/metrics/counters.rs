@@ -4,10 +4,14 @@
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Counts events until CONFIG RESETSTAT. The cores' values add up.
+    /// A count of events, or a current amount. The cores' values add up.
     Sum,
+    /// Nanoseconds that add up, shown in milliseconds.
+    Millis,
     /// A current size. The largest of the cores' values is shown.
     Largest,
+    /// A duration that may be absent: see `set_seconds`. The longest is shown, or -1.
+    Seconds,
 }
 
 macro_rules! counters {
@@ -19,10 +23,25 @@ macro_rules! counters {
     };
 }
 
-// The name in the code, the kind, the section of INFO ("clients" or "stats"), and the field there.
+// The name in the code, the kind, the section of INFO ("clients", "persistence" or "stats"), and
+// the field there. CONFIG RESETSTAT resets the values that `add` has counted.
 counters! {
     LargestInput: Largest "clients" "client_recent_max_input_buffer",
     LargestOutput: Largest "clients" "client_recent_max_output_buffer",
+    Links: Sum "clients" "cluster_connections",
+    CurrentSave: Seconds "persistence" "rdb_current_bgsave_time_sec",
+    LastSave: Seconds "persistence" "rdb_last_bgsave_time_sec",
+    CurrentRewrite: Seconds "persistence" "aof_current_rewrite_time_sec",
+    LastRewrite: Seconds "persistence" "aof_last_rewrite_time_sec",
+    FailuresInRow: Largest "persistence" "aof_rewrites_consecutive_failures",
+    FullSyncs: Sum "stats" "sync_full",
+    PartialSyncs: Sum "stats" "sync_partial_ok",
+    FailedPartialSyncs: Sum "stats" "sync_partial_err",
+    ExpiryTime: Millis "stats" "expire_cycle_cpu_milliseconds",
+    FullExpirySlices: Sum "stats" "expired_time_cap_reached_count",
+    LinkMessagesSent: Sum "stats" "quoring_link_messages_sent",
+    LinkMessagesReceived: Sum "stats" "quoring_link_messages_received",
+    LinkOverflows: Sum "stats" "quoring_link_overflows",
     TrimmedEvents: Sum "stats" "event_stream_trimmed_events",
     LostEvents: Sum "stats" "event_stream_lost_events",
 }
@@ -46,16 +65,29 @@ impl Counters {
         self.0[counter as usize] = value;
     }
 
+    /// Stores the whole seconds plus one, so that 0 stands for `None`.
+    pub fn set_seconds(&mut self, counter: Counter, ns: Option<u64>) {
+        self.set(counter, ns.map_or(0, |ns| ns / 1_000_000_000 + 1));
+    }
+
     /// Includes another core's values.
     pub fn merge(&mut self, other: &Counters) {
         for ((own, other), (kind, ..)) in self.0.iter_mut().zip(other.0).zip(ROWS) {
-            *own = if *kind == Kind::Sum { *own + other } else { other.max(*own) };
+            *own = match kind {
+                Kind::Sum | Kind::Millis => *own + other,
+                Kind::Largest | Kind::Seconds => other.max(*own),
+            };
         }
     }
 
     /// The lines of a section of INFO.
     pub fn info(&self, section: &str) -> String {
         let rows = ROWS.iter().zip(self.0).filter(|((_, own, _), _)| *own == section);
-        rows.map(|((.., field), value)| format!("{field}:{value}\r\n")).collect()
+        rows.map(|((kind, _, field), value)| match kind {
+            Kind::Sum | Kind::Largest => format!("{field}:{value}\r\n"),
+            Kind::Millis => format!("{field}:{}\r\n", value / 1_000_000),
+            Kind::Seconds => format!("{field}:{}\r\n", value as i64 - 1),
+        })
+        .collect()
     }
 }

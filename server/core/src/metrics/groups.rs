@@ -13,6 +13,12 @@ pub struct RaftGroupStats {
     pub(crate) last: u64,
     pub(crate) committed: u64,
     pub(crate) applied: u64,
+    /// The last indexes that are no longer in memory, summed, and the size of the later entries.
+    pub(crate) evicted: u64,
+    pub(crate) kept_bytes: u64,
+    /// The bytes that wait to be sent to other nodes.
+    pub(crate) link_bytes: u64,
+    pub(crate) incoming: Option<IncomingStats>,
     /// Per node: the sum of its match indexes.
     pub(crate) matched: BTreeMap<u64, u64>,
     /// Per node: the number of groups in which it votes.
@@ -37,6 +43,10 @@ impl RaftGroupStats {
         self.last += other.last;
         self.committed += other.committed;
         self.applied += other.applied;
+        self.evicted += other.evicted;
+        self.kept_bytes += other.kept_bytes;
+        self.link_bytes += other.link_bytes;
+        self.incoming = self.incoming.into_iter().chain(other.incoming).reduce(IncomingStats::sum);
         for (node, matched) in &other.matched {
             *self.matched.entry(*node).or_default() += matched;
         }
@@ -70,6 +80,25 @@ impl RaftGroupStats {
     pub(crate) fn lag_of(&self, node: NodeId) -> Option<u64> {
         let matched = self.matched.get(&node.0)?;
         Some(self.last.saturating_sub(*matched))
+    }
+}
+
+/// The checkpoints that are arriving from other nodes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IncomingStats {
+    pub read_bytes: u64,
+    /// `None` if a sender does not know the size yet.
+    pub total_bytes: Option<u64>,
+    pub last_received_ns: u64,
+}
+
+impl IncomingStats {
+    fn sum(self, other: IncomingStats) -> IncomingStats {
+        IncomingStats {
+            read_bytes: self.read_bytes + other.read_bytes,
+            total_bytes: self.total_bytes.zip(other.total_bytes).map(|(a, b)| a.saturating_add(b)),
+            last_received_ns: self.last_received_ns.max(other.last_received_ns),
+        }
     }
 }
 

@@ -23,6 +23,12 @@ pub struct MemoryStats {
     pub unfreed_count: u64,
     /// The process's RSS. The allocator does not report its share.
     pub resident: u64,
+    /// Entries kept for followers, and messages that wait for other nodes. `used` has neither.
+    pub(crate) backlog: u64,
+    pub(crate) links: u64,
+    /// The sources of cached scripts, and of function libraries.
+    pub(crate) scripts: u64,
+    pub(crate) functions: u64,
     system_total: u64,
     defrag_percent: u64,
     maxmemory: u64,
@@ -46,6 +52,10 @@ impl MemoryStats {
             clients_count: totals.clients as u64,
             unfreed_count: totals.unfreed as u64,
             resident,
+            backlog: totals.groups.kept_bytes,
+            links: totals.groups.link_bytes,
+            scripts: totals.scripts.cached_bytes as u64,
+            functions: totals.scripts.libraries[2] as u64,
             system_total: system,
             defrag_percent: totals.defrag.cpu_percent,
             maxmemory: config.maxmemory_bytes,
@@ -103,9 +113,9 @@ impl MemoryStats {
         fields.extend(ratio_and_diff("rss_overhead", self.resident, self.resident));
         fields.extend(ratio_and_diff("mem_fragmentation", self.resident, self.used));
         fields.push(plain("mem_not_counted_for_evict", self.log));
-        fields.push(plain("mem_replication_backlog", 0));
-        fields.push(plain("mem_total_replication_buffers", 0));
-        fields.push(plain("mem_cluster_links", 0));
+        fields.push(plain("mem_replication_backlog", self.backlog));
+        fields.push(plain("mem_total_replication_buffers", self.backlog));
+        fields.push(plain("mem_cluster_links", self.links));
         fields.push(plain("active_defrag_running", self.defrag_percent));
         fields.push(plain("mem_clients_slaves", 0));
         fields.push(plain("mem_clients_normal", self.clients));

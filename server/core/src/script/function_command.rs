@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::acl::password::Hash;
 use engine::args::Args;
 use engine::command::glob::matches;
 use engine::command::table::unknown_or_arity;
@@ -45,10 +46,7 @@ impl Scripts {
             "restore" => return self.restore(context, args, may_repeat).inspect(|_| reply.ok()),
             "flush" => return self.flush(context, args).inspect(|_| reply.ok()),
             "delete" => {
-                let is_loaded = self.libraries.records.contains_key(args.at(2));
-                check(is_loaded || may_repeat, "ERR Library not found")?;
-                reply.ok();
-                return Ok(is_loaded.then(|| (args.at(2).into(), None)).into_iter().collect());
+                return self.delete(context, args.at(2), may_repeat).inspect(|_| reply.ok());
             }
             "list" => self.list(args, reply)?,
             "dump" => reply.bulk(&libraries::dump(context.system.records())),
@@ -131,6 +129,24 @@ impl Scripts {
             sources.retain(|source| !self.has_source(source));
         }
         self.plan_library_edits(context, sources.iter().map(|source| &source[..]), policy)
+    }
+
+    /// Only the node's record of recent changes tells a repetition from an unknown library.
+    fn delete(
+        &self,
+        context: &Context,
+        name: &[u8],
+        may_repeat: bool,
+    ) -> Result<Vec<Edit>, CommandError> {
+        let (totals, digest) = (context.config.totals(), Hash::of(&[b"library ", name].concat()));
+        if !self.libraries.records.contains_key(name) {
+            check(may_repeat && totals.has_user_change(digest), "ERR Library not found")?;
+            return Ok(Vec::new());
+        }
+        if may_repeat {
+            totals.record_user_change(digest);
+        }
+        Ok(vec![(name.into(), None)])
     }
 
     /// Whether a library with exactly this source is loaded.

@@ -6,6 +6,7 @@ use base::config::Config;
 use base::limits::HANDOVER_SYNC_NS_MAX;
 use engine::error::CommandError;
 use engine::reply::Reply;
+use replication::group::NodeId;
 
 use crate::replica::members::topology::{Endpoint, Topology};
 
@@ -47,7 +48,7 @@ impl<'a> MonitoredMaster<'a> {
         self.write_instance(reply, "master", &self.config.discovery.master_name, &master, fields);
     }
 
-    pub fn write_replicas(&self, reply: &mut Reply<'_>) {
+    pub fn write_replicas(&self, reply: &mut Reply<'_>, priority_of: impl Fn(NodeId) -> u8) {
         reply.array(self.replicas().count());
         for replica in self.replicas() {
             let link = if replica.is_up && self.is_master_up() { "ok" } else { "err" };
@@ -59,7 +60,7 @@ impl<'a> MonitoredMaster<'a> {
                 ("master-link-status", &link),
                 ("master-host", &self.master.host),
                 ("master-port", &self.master.port),
-                ("slave-priority", &100),
+                ("slave-priority", &priority_of(replica.node)),
                 ("slave-repl-offset", &0),
                 ("replica-announced", &1),
             ];

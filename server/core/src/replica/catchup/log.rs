@@ -20,6 +20,7 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::EMPTY_ENTRY;
+use crate::metrics::counters::Counter;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
@@ -239,7 +240,7 @@ impl CatchUp {
                 cursor.is_awaited = true;
                 continue;
             }
-            self.log_cursors.remove(&target);
+            let is_new = self.log_cursors.remove(&target).is_none();
             if !links.is_linked(node) {
                 continue;
             }
@@ -255,6 +256,7 @@ impl CatchUp {
             let reader =
                 LogReader::new(identity, &context.config.encryption.keyring, shard, next, position);
             self.log_cursors.insert(target, LogCursor { reader, is_awaited: true });
+            self.counters.add(Counter::PartialSyncs, is_new.into());
             tracing::info!(
                 core = context.id,
                 shard = shard.0,

@@ -23,7 +23,8 @@ use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::log::LogReader;
 
-use crate::metrics::groups::CatchUpStats;
+use crate::metrics::counters::{Counter, Counters};
+use crate::metrics::groups::{CatchUpStats, IncomingStats};
 
 /// A remote replica: shard and node.
 type RemoteReplica = (u16, NodeId);
@@ -55,6 +56,8 @@ pub struct CatchUp {
     queues: BTreeMap<NodeId, queue::TransferQueue<StreamSlot>>,
     /// Statistics per node, since startup.
     stats: BTreeMap<NodeId, CatchUpStats>,
+    /// The `sync_` fields of INFO.
+    pub(crate) counters: Counters,
 }
 
 impl CatchUp {
@@ -80,6 +83,9 @@ impl CatchUp {
 
     pub(crate) fn record_checkpoint_sent(&mut self, to: NodeId) {
         self.stats.entry(to).or_default().checkpoints += 1;
+        self.counters.add(Counter::FullSyncs, 1);
+        // A checkpoint is sent only where the log cannot serve the follower.
+        self.counters.add(Counter::FailedPartialSyncs, 1);
     }
 
     /// The earliest log position that a reader is waiting for.
@@ -109,6 +115,14 @@ impl CatchUp {
 
     pub(crate) fn is_receiving(&self) -> bool {
         self.receiving.is_some()
+    }
+
+    pub(crate) fn incoming_stats(&self) -> Option<IncomingStats> {
+        self.receiving.as_ref().map(|transfer| IncomingStats {
+            read_bytes: transfer.offset,
+            total_bytes: Some(transfer.size).filter(|size| *size != archive::values::UNKNOWN_SIZE),
+            last_received_ns: transfer.last_received_ns,
+        })
     }
 }
 
