@@ -141,7 +141,15 @@ fn a_log_cut_short_is_sound_and_a_damaged_checkpoint_is_found() {
         "{said}"
     );
     let newest = std::fs::read_dir(directory.path().join("checkpoints")).unwrap();
-    let newest = newest.map(|entry| entry.unwrap().path()).max().unwrap();
+    let summary = directory.path().join("checkpoints/core-0.summary");
+    let newest = newest.map(|entry| entry.unwrap().path());
+    let newest = newest.filter(|path| !path.to_string_lossy().contains("summary")).max().unwrap();
+    // The summary is a cache, and its damage is none of the directory's.
+    std::fs::write(summary, "rubbish").unwrap();
+    let repair = || ctl(&["repair", directory.path().to_str().unwrap()]);
+    for (code, said) in [verify(directory.path()), repair()] {
+        assert!(code == 0 && !said.contains("summary"), "{said}");
+    }
     let mut bytes = std::fs::read(&newest).unwrap();
     bytes[5_000] ^= 1;
     std::fs::write(&newest, bytes).unwrap();
@@ -149,6 +157,8 @@ fn a_log_cut_short_is_sound_and_a_damaged_checkpoint_is_found() {
     let name = newest.file_name().unwrap().to_str().unwrap();
     assert_eq!(code, 1, "{said}");
     assert!(said.contains(&format!("DAMAGED: checkpoints/{name}: corrupt at byte ")), "{said}");
+    let (code, said) = repair();
+    assert!(code == 1 && said.contains(&format!("DAMAGED: checkpoints/{name}")), "{said}");
 }
 
 /// MSET of keys on two cores: each log has its part, and names the other's.

@@ -186,6 +186,8 @@ fn secrets_change_with_one_command_and_outdated_files_revive_none() {
     let document: serde_json::Value =
         serde_json::from_str(&on_call("status --json", true)).unwrap();
     assert_eq!(document["health"]["spare_nodes"], 1);
+    assert!(document["unfinished_not_checked"].is_null(), "{document}");
+    assert!(site.ctl(&format!("{PROFILE} archive mark --help"), true).contains("[ARCHIVE]"));
     ["nodes", "events", "can-stop 127.0.0.1 --wait 30"]
         .iter()
         .for_each(|words| _ = on_call(words, true));

@@ -68,7 +68,19 @@ pub fn leader_of(cluster: &Cluster) -> usize {
 }
 
 pub fn switch(site: &Site, standby: &Server, primary: &Server) {
-    site.run(standby, &format!("promote --primary {}", primary.address()), true);
+    let said = site.run(standby, &format!("promote --primary {}", primary.address()), true);
+    assert!(said.contains("is the primary. Move the clients now."), "{said}");
+}
+
+#[test]
+fn switch_fails_while_the_old_primary_cannot_follow() {
+    let (site, primary, standby) = pair();
+    switch(&site, &standby, &primary);
+    std::fs::rename(site.path("b"), site.path("away")).unwrap();
+    wait(&primary, "INFO standby", "standby_status:failing");
+    let again = format!("promote --timeout 1s --primary {}", primary.address());
+    let said = site.run(&standby, &again, false);
+    assert!(said.contains("Move the clients") && said.contains("cannot follow"), "{said}");
 }
 
 #[test]

@@ -198,7 +198,8 @@ fn mirror_recovers_from_disturbances_a_rival_a_gap_and_a_seal() {
     source.seal(&last);
     second.ends(1, "is sealed");
     converse(&mut target, "MGET kept surplus => 1 nil");
-    mirror(&source, redis.address(), "--source-is-down").ends(0, "move the clients");
+    mirror(&source, redis.address(), "--source-is-down").ends(2, "lacks later writes");
+    mirror(&source, redis.address(), "--source-is-down --yes").ends(0, "move the clients");
 }
 
 #[test]
@@ -322,7 +323,7 @@ fn mirror_waits_as_long_as_the_source_needs_for_an_upload() {
     source.mark();
     let tool = mirror(&source, target.address(), "--source-is-down");
     tool.await_line("watching the archive for 11");
-    source.run("SET k 2");
+    // Even a cut without a write shows that the source runs.
     source.mark();
     tool.ends(2, "the source is not down");
 }

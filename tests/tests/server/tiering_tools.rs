@@ -116,7 +116,7 @@ fn damaged_and_missing_value_files_are_named_and_cost_no_checkpoint() {
     names_file("repair @new --yes-i-accept-losing-acknowledged-writes");
     fs::write(path, "").unwrap();
     names_file("verify @new");
-    site.ctl("repair @new --yes-i-accept-losing-acknowledged-writes", true);
+    names_file("repair @new --yes-i-accept-losing-acknowledged-writes");
     assert_eq!(files(&site, "new/checkpoints"), checkpoints);
     let server = site.start("new", TIERING).unwrap();
     assert_eq!(ask(&server, "GET small2"), "2");

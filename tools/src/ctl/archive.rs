@@ -139,12 +139,12 @@ pub fn verify_within(
         Err(error) if space.check_not_full().is_err() => return Err(error),
         Err(error) => errors.push(format!("the newest cut does not restore: {error}")),
     }
-    print_errors(&errors, out)?;
+    print_errors(&errors, is_restorable, out)?;
     Ok(is_restorable && errors.is_empty())
 }
 
 /// A missing encryption key is reported once, and not as corruption.
-fn print_errors(errors: &[String], out: &mut impl Write) -> Result<()> {
+fn print_errors(errors: &[String], is_restorable: bool, out: &mut impl Write) -> Result<()> {
     let (mut causes, mut is_damaged) = (BTreeSet::new(), false);
     for fault in errors {
         let cause = decryption_failure(fault);
@@ -154,7 +154,8 @@ fn print_errors(errors: &[String], out: &mut impl Write) -> Result<()> {
         }
     }
     let verdict = match errors {
-        [] => "sound",
+        [] if is_restorable => "sound",
+        [] => "INCOMPLETE: no object is damaged, but the newest writes are not restorable",
         _ if is_damaged => "DAMAGED",
         _ => "NOT VERIFIED: some objects need another key",
     };
@@ -209,4 +210,14 @@ pub fn hold(store: &Arc<dyn ObjectStore>, base: &Base) -> Option<Hold> {
             eprintln!("warning: cannot protect the base backup from expiry: {error}")
         })
         .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn archive_that_ends_in_a_gap_is_not_called_sound() {
+        let mut out = Vec::new();
+        super::print_errors(&[], false, &mut out).unwrap();
+        assert!(out.starts_with(b"INCOMPLETE"));
+    }
 }

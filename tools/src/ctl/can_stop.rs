@@ -1,14 +1,15 @@
 //! `quoring-ctl can-stop`: whether every shard keeps a majority of synced voters without a node,
 //! and whether that node could start again.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::client::{Server, command};
+use super::client::{Link, Server, command, refusal_of};
 use super::health::{Problem, node_findings};
-use super::members::{Addresses, check_identity, node_of};
+use super::members::Addresses;
 use super::nodes::{field, find_node, list};
 use super::status::Info;
 
@@ -35,7 +36,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         let is_last = began.elapsed().as_secs() >= options.wait.unwrap_or(0);
         let why = match list(server) {
             Ok(nodes) if !nodes.starts_with("node=") => {
-                let why = restart_obstacle(&options.addresses, server, &nodes, 1);
+                let why = restart_obstacle(&ask_members(&options.addresses, server, &nodes)?, 1);
                 Some(why.context("this server is not part of a cluster")?)
             }
             Ok(nodes) => {
@@ -67,28 +68,48 @@ pub(super) fn obstacle(
     nodes: &str,
     node: u64,
 ) -> Result<Option<String>> {
-    let restart = || restart_obstacle(addresses, server, nodes, node);
-    match command(server, &["NODES", "SHARDS"]) {
-        Ok(shards) => Ok(find_blocker(nodes, &shards, node).or_else(restart)),
-        Err(error) if is_temporary(&error) => Ok(Some(format!("{error:#}"))),
-        Err(error) => Err(error),
+    let replies = command(server, &["NODES", "SHARDS"])
+        .and_then(|shards| Ok((shards, ask_members(addresses, server, nodes)?)));
+    let (shards, members) = match replies {
+        Err(error) if is_temporary(&error) => return Ok(Some(format!("{error:#}"))),
+        replies => replies?,
+    };
+    // The leader notices a frozen node only after seconds. A refusal is a sign of life too.
+    let is_silent = |line: &str| {
+        let member = field(line, "node").and_then(|it| members.get(&it.parse::<u64>().ok()?));
+        member.is_some_and(|it| it.as_ref().is_err_and(|error| refusal_of(error).is_none()))
+    };
+    // A node of release 0.2 advertises no client address.
+    let has_address = |line: &str| field(line, "clients").is_some_and(|it| it != "unknown");
+    let observed = nodes.lines().map(|line| match has_address(line) && is_silent(line) {
+        true => line.replace(" link=up ", " link=unanswered ") + "\n",
+        false => format!("{line}\n"),
+    });
+    let blocker = find_blocker(&observed.collect::<String>(), &shards, node);
+    Ok(blocker.or_else(|| restart_obstacle(&members, node)))
+}
+
+type Members = BTreeMap<u64, Result<(Link, Info)>>;
+
+/// Empty if the user may not send INFO.
+fn ask_members(addresses: &Addresses, seed: &Server, nodes: &str) -> Result<Members> {
+    match command(seed, &["INFO"]) {
+        Err(error) if refusal_of(&error).is_some_and(|it| it.starts_with("NOPERM")) => {
+            eprintln!("warning: NOT CHECKED: whether the nodes answer. The user needs +info");
+            Ok(Members::new())
+        }
+        info => Ok(addresses.survey((seed, &Info::parse(&info?)), nodes)),
     }
 }
 
 /// Why `node` could not start again. A node that cannot be asked may be down already, or be
-/// closed to this user, so it counts as having no obstacle.
-fn restart_obstacle(
-    addresses: &Addresses,
-    seed: &Server,
-    nodes: &str,
-    node: u64,
-) -> Option<String> {
-    let fetch = |server: &Server| command(server, &["INFO"]).ok().map(|text| Info::parse(&text));
-    let at_seed = fetch(seed)?;
-    let server = addresses.resolve(seed, node_of(&at_seed), nodes).remove(&node)??;
-    let info = fetch(&server)?;
-    check_identity(&info, node, at_seed.text("master_replid").ok()?).ok()?;
-    let mut findings = node_findings(&info).into_iter();
+/// closed to this user, so that is only a warning.
+fn restart_obstacle(members: &Members, node: u64) -> Option<String> {
+    let warn = |error: &&anyhow::Error| {
+        eprintln!("warning: NOT CHECKED: whether node {node} could start again: {error:#}")
+    };
+    let (_, info) = members.get(&node)?.as_ref().inspect_err(warn).ok()?;
+    let mut findings = node_findings(info).into_iter();
     findings.find(|it| it.problem == Problem::RestartWouldFail).map(|it| it.detail)
 }
 
@@ -128,6 +149,9 @@ pub(super) fn unhealthy_reason(line: Option<&str>) -> Option<&'static str> {
     let is_close =
         field("lag").and_then(|lag| lag.parse().ok()).is_some_and(|it: u64| it <= LAG_MAX);
     match field("synced") {
+        _ if field("link") == Some("unanswered") => {
+            Some("is down, or is not reachable from here (see --node-at)")
+        }
         _ if field("link") != Some("up") => Some("is down"),
         _ if field("duty") == Some("leaving") => Some("is being removed"),
         Some("yes") => None,

@@ -134,6 +134,12 @@ pub fn evictions(server: &Server) -> Result<BTreeMap<String, u64>> {
     nodes.iter().map(|it| Ok((it.text("run_id")?.into(), it.number("evicted_keys")?))).collect()
 }
 
+/// The keys that were evicted since [`evictions`] returned `before`.
+pub(super) fn evictions_since(server: &Server, before: &BTreeMap<String, u64>) -> Result<u64> {
+    let added = |(run, count): (String, u64)| count.saturating_sub(*before.get(&run).unwrap_or(&0));
+    Ok(evictions(server)?.into_iter().map(added).sum())
+}
+
 /// The part of a database's `bytes` that a node holds, if they are spread evenly.
 pub fn share_of(info: &Info, bytes: u64) -> u64 {
     let (held, all) = held_shards(info);

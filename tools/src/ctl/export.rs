@@ -108,6 +108,10 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     ensure!(may_replace(&path), "{name} exists and is not an RDB file; it was not replaced");
     if super::unfinished::has_migration(server).unwrap_or(false) {
         eprintln!("warning: a migration is unfinished, so keys and expiry times may be wrong");
+    } else {
+        for work in super::unfinished::survey(server).lines {
+            eprintln!("warning: keys may be missing, because of unfinished work: {work}");
+        }
     }
     let folder = path.parent().unwrap_or(Path::new("/"));
     let mut draft = Draft::create(folder).with_context(|| format!("cannot write {name}"))?;

@@ -14,6 +14,7 @@ use super::token::read_token;
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// The fewest voters that tolerate a failure.
 const VOTERS: usize = 3;
+const VOTES: &str = "votes";
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -61,7 +62,7 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
             }
         }
         out.flush()?;
-        let voters = nodes.matches(" role=voter ").count();
+        let voters = nodes.lines().filter_map(describe).filter(|it| it.ends_with(VOTES)).count();
         if voters >= VOTERS {
             writeln!(out, "the cluster has {voters} voters")?;
             return Ok(true);
@@ -80,6 +81,21 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
 /// Describes a line of NODES for the operator.
 fn describe(line: &str) -> Option<String> {
     let field = |name| line.split(' ').find_map(|field| field.strip_prefix(name));
-    let activity = if field("role=")? == "voter" { "votes" } else { "is catching up" };
+    let activity = match (field("role=")?, field("link=")) {
+        ("voter", Some("up")) => VOTES,
+        ("voter", _) => "is down",
+        _ => "is catching up",
+    };
     Some(format!("node {} at {} {activity}", field("node=")?, field("address=")?))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn voter_counts_only_while_it_is_up() {
+        for (link, expected) in [("up", "votes"), ("silent", "is down"), ("down", "is down")] {
+            let line = super::describe(&format!("node=2 address=a role=voter link={link}"));
+            assert_eq!(line, Some(format!("node 2 at a {expected}")));
+        }
+    }
 }

@@ -86,6 +86,7 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
     let text = |name| info.text(name).unwrap_or_default();
     let number = |name| info.number(name).unwrap_or(0);
     let is_near = |used, max| number(max) > 0 && number(used) as f64 > number(max) as f64 * 0.9;
+    let percent = |used, max| number(used).saturating_mul(100) / number(max).max(1);
     let mut all = Vec::from_iter(write_refusal(info));
     let mut add = |is_found: bool, problem, detail: &str| {
         all.extend(is_found.then(|| Finding { problem, detail: detail.into() }))
@@ -101,11 +102,11 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
     add(is_failing, Problem::CheckpointsFail, "check its disk and its log");
     let is_full =
         is_near("used_memory_led", "maxmemory_led") && !info.evicts() && !info.has_tiering();
-    add(
-        is_full,
-        Problem::NearlyOutOfMemory,
-        "memory is 90 % full: raise maxmemory, or delete keys",
+    let detail = format!(
+        "memory is {} % full: raise maxmemory, or delete keys",
+        percent("used_memory_led", "maxmemory_led")
     );
+    add(is_full, Problem::NearlyOutOfMemory, &detail);
     // The next checkpoints, and the cleaning of value files, need up to as much as the data.
     let free = info.number("disk_available_bytes").unwrap_or(u64::MAX);
     let detail = format!("only {} of disk are free: enlarge the volume", bytes(free));
@@ -113,7 +114,9 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
     let garbage = number("tiered_garbage_bytes").min(number("tiered_entries_bytes") / 2);
     add(free < needed - garbage, Problem::NearlyOutOfDisk, &detail);
     let is_full = is_near("connected_clients", "maxclients");
-    add(is_full, Problem::NearlyOutOfConnections, "90 % of maxclients are used: raise it");
+    let used = percent("connected_clients", "maxclients");
+    let detail = format!("{used} % of maxclients are used: raise it");
+    add(is_full, Problem::NearlyOutOfConnections, &detail);
     let why = text("quoring_unfit_to_lead");
     add(!["", "no"].contains(&why), Problem::UnfitToLead, &format!("{why}: see the server's log"));
     if let Ok(left_s @ ..CERTIFICATE_WARNING_S) = text("tls_server_cert_expires_in_seconds").parse()
@@ -353,6 +356,12 @@ mod tests {
             problems.dedup();
             assert_eq!(problems, expected, "{fields}");
         }
+    }
+
+    #[test]
+    fn nearly_full_memory_is_reported_as_measured() {
+        let found = node_findings(&Info::parse("used_memory_led:103\nmaxmemory_led:100"));
+        assert!(found[0].detail.starts_with("memory is 103 % full"));
     }
 
     #[test]

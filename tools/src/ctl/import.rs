@@ -40,7 +40,7 @@ use source::{Entry, Source, Unreadable};
 use support::Support;
 
 use super::archive::time;
-use super::capacity::{Demand, evictions};
+use super::capacity::{Demand, evictions, evictions_since};
 pub use super::client as link;
 use super::client::{self, Server, is_silence, is_transient};
 use super::destination::Destination;
@@ -106,6 +106,14 @@ pub(super) enum Existing {
     Keep,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Complete,
+    /// All keys have arrived. A repetition would not bring the events either.
+    EventsLeftOut,
+    KeysMissing,
+}
+
 /// The findings of the first pass.
 #[derive(Default)]
 struct FileSummary {
@@ -150,7 +158,7 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     }
     let mut target = (!options.check).then(|| Failover::open(server)).transpose()?;
     let opened = options.paths().map(|path| options.stores.open(path));
-    import_sources(options, opened, target.as_mut(), out)
+    import_sources(options, opened, target.as_mut(), out).map(|it| it == Outcome::Complete)
 }
 
 /// Imports RDB files, or only checks them without a target. `opened` has one for each path.
@@ -159,7 +167,7 @@ pub(super) fn import_sources(
     opened: impl IntoIterator<Item = Result<Source>>,
     mut target: Option<&mut Failover>,
     out: &mut impl Write,
-) -> Result<bool> {
+) -> Result<Outcome> {
     let mut support = Support::of(None)?;
     if let Some(target) = &mut target {
         ensure!(
@@ -182,10 +190,12 @@ pub(super) fn import_sources(
         total.checksum = total.checksum.rotate_left(1) ^ summary.checksum;
         sources.push(source);
     }
-    let is_sound = sources.len() == options.paths().count();
-    let Some(target) = target.filter(|_| is_sound) else { return Ok(is_sound) };
+    if sources.len() < options.paths().count() {
+        return Ok(Outcome::KeysMissing);
+    }
+    let Some(target) = target else { return Ok(Outcome::Complete) };
     if !options.accept_size(&demand, target, out)? {
-        return Ok(false);
+        return Ok(Outcome::KeysMissing);
     }
     let is_addition = options.replace || options.resume;
     let closes = if is_addition { Closes::OnlyIfClosed } else { Closes::IfEmpty };
@@ -203,25 +213,29 @@ fn load(
     (summary, support): (&FileSummary, Support),
     target: &mut Failover,
     out: &mut impl Write,
-) -> Result<bool> {
+) -> Result<Outcome> {
     let local = options.file.file_name().filter(|_| stores::is_remote(&options.file));
     let name = local.map_or(&*options.file, Path::new).display();
     let path = options.progress_file.clone().unwrap_or_else(|| format!("{name}.progress").into());
     let info = Info::parse(&target.retry(|server| client::command(server, &["INFO"]))?);
     let mut progress = Progress::new(path, summary.checksum, info.data_id()?);
     progress.check_path()?;
-    // Saved progress does not apply to an empty server.
-    let start = if options.resume && target.retry(has_keys)? { progress.load()? } else { 0 };
+    let marker = progress::marker_value(summary.checksum, &info)?;
+    let mut start = if options.resume && target.retry(has_keys)? { progress.load()? } else { 0 };
+    let stored = |server: &Server| RestoreMarker::new(server, "import").interrupted_cut();
+    if start > 0 && target.retry(stored)? != Some(marker) {
+        writeln!(out, "the server may have lost keys of the interrupted import; starting over")?;
+        start = 0;
+    }
     progress.save(start)?;
     let hint = match options.is_restore {
         true => "repeat the command to finish",
-        false if info.text("durability").ok() == Some("sync") => "--resume continues from there",
-        false => "--resume continues from there. If the server has crashed, use --replace instead",
+        false => "--resume continues from there",
     };
     hint_at_interrupt(hint)?;
     // A restore has a marker of its own.
     if !options.is_restore {
-        target.retry(|server| RestoreMarker::new(server, "import").begin(0))?;
+        target.retry(|server| RestoreMarker::new(server, "import").begin(marker))?;
     }
     let mut transfer = Transfer {
         support,
@@ -236,8 +250,7 @@ fn load(
         unsent_offset: 0,
         has_repeated: false,
     };
-    let evicted_before =
-        (info.evicts() && !options.yes).then(|| target.retry(evictions)).transpose()?;
+    let evicted_before = info.evicts().then(|| target.retry(evictions)).transpose()?;
     let sent = sources.into_iter().try_fold(0, |mut count, mut source| {
         if transfer.start < source.snapshot_len() {
             count += transfer.run(&mut source, target, options.rate)?;
@@ -253,15 +266,16 @@ fn load(
     }
     transfer.progress.remove()?;
     report(&transfer, count, summary, out)?;
-    if let Some(before) = evicted_before {
-        let added =
-            |(run, count): (String, u64)| count.saturating_sub(*before.get(&run).unwrap_or(&0));
-        if let count @ 1.. = target.retry(evictions)?.into_iter().map(added).sum::<u64>() {
-            writeln!(out, "The server has EVICTED {count} keys meanwhile. Raise maxmemory.")?;
-            return Ok(false);
+    if let Some(before) = evicted_before
+        && let count @ 1.. = target.retry(|server| evictions_since(server, &before))?
+    {
+        writeln!(out, "The server has EVICTED {count} keys meanwhile. Raise maxmemory.")?;
+        if !options.yes {
+            return Ok(Outcome::KeysMissing);
         }
     }
-    Ok(transfer.unmerged_count == 0 || options.skip_unsupported)
+    let has_events = transfer.unmerged_count == 0 || options.skip_unsupported;
+    Ok(if has_events { Outcome::Complete } else { Outcome::EventsLeftOut })
 }
 
 fn report(

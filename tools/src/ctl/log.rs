@@ -18,6 +18,7 @@ use replication::log::limits::BLOCK_BYTES;
 use replication::log::record::{HEADER_BYTES, RecordHeader, RecordKind};
 use replication::log::recovery::{RecordsPastEnd, Verdict, decide};
 use replication::log::segment::{HeaderError, SegmentHeader, number_of};
+use replication::log::uses::decode_release;
 use replication::log::walk::{Stored, walk_segment};
 use runtime::disk::{SegmentFile, list_segments};
 use storage::segments::SegmentFiles;
@@ -35,12 +36,17 @@ pub fn print(
     shown_bytes_max: usize,
     out: &mut dyn Write,
 ) -> Result<bool> {
-    let mut printer = Printer { out, shown_bytes_max, chain: None, is_intact: true };
+    let mut printer =
+        Printer { out, shown_bytes_max, chain: None, is_intact: true, first_needed: 0 };
     for path in paths {
         let keyring = keys_of(path, key)?;
-        for file in segments_at(path)? {
+        let files = segments_at(path)?;
+        let numbers = Vec::from_iter(files.iter().map(|file| file.number));
+        printer.first_needed = 0;
+        for file in files {
             printer.print_segment(file, &keyring)?;
         }
+        printer.print_gaps(path, &numbers)?;
     }
     printer.finish_chain()?;
     Ok(printer.is_intact)
@@ -173,9 +179,28 @@ struct Printer<'o> {
     shown_bytes_max: usize,
     chain: Option<Chain>,
     is_intact: bool,
+    /// The directory's release records have let all earlier segments go.
+    first_needed: u64,
 }
 
 impl Printer<'_> {
+    /// Segments before a gap are leftovers if a release covers the gap.
+    fn print_gaps(&mut self, directory: &Path, numbers: &[u64]) -> Result<()> {
+        for pair in numbers.windows(2) {
+            let (first, last) = (self.first_needed.max(pair[0] + 1), pair[1] - 1);
+            if first <= last {
+                self.finish_chain()?;
+                self.is_intact = false;
+                writeln!(
+                    self.out,
+                    "{}: MISSING: segments {first} to {last}, which no readable record releases",
+                    directory.display()
+                )?;
+            }
+        }
+        Ok(())
+    }
+
     fn print_segment(&mut self, file: SegmentFile, keyring: &Keyring) -> Result<()> {
         let shown = file.path.display().to_string();
         let (number, size) = (file.number, file.size_bytes);
@@ -298,6 +323,11 @@ impl Printer<'_> {
                 return Ok(writeln!(self.out, "{:14}CORRUPT: {error}", "")?);
             }
         };
+        if header.kind == RecordKind::Release
+            && let Some((first, _)) = decode_release(payload)
+        {
+            self.first_needed = self.first_needed.max(first);
+        }
         let mut lines = Vec::new();
         let assembled = chain.assembler.take(header, payload, &mut |entry| {
             lines = describe_content(&entry.content, self.shown_bytes_max);

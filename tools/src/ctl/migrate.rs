@@ -66,6 +66,8 @@ struct Migration<'a, W> {
     /// During a cut-over, a connection to each shard.
     primaries: Vec<Link>,
     paused_at: Option<Instant>,
+    /// The write count at the start of the quiet period, or once the pause has taken effect.
+    quiet_write_count: u64,
     /// Caught only during a cut-over, which must not leave the source paused.
     interrupt: Interrupt,
     reported_at: Instant,
@@ -104,6 +106,7 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
         feeds,
         primaries,
         paused_at: None,
+        quiet_write_count: 0,
         interrupt: Interrupt::default(),
         reported_at,
         loading,
@@ -221,7 +224,8 @@ impl<W: Write> Migration<'_, W> {
         // All shards send their snapshots at once.
         for (shard, spool) in Vec::from_iter(self.shards.iter().map(receive)) {
             let target = (target_support(replay)?, self.options.skip_unsupported);
-            let (name, mut feed) = (shard.name(), Psync::new(shard, spool, target));
+            let name = shard.name();
+            let mut feed = Psync::new(shard, spool, target, !self.options.no_pause);
             refused_count += loop {
                 if let Some(count) = feed.check_snapshot(replay).with_context(|| name.clone())? {
                     break count;
@@ -348,9 +352,9 @@ impl<W: Write> Migration<'_, W> {
         if !self.options.no_pause {
             return Ok(true);
         }
-        let write_count = self.write_count();
+        self.quiet_write_count = self.write_count();
         std::thread::sleep(QUIET_PERIOD);
-        let is_quiet = self.catch_up(DRAIN_MAX, replay)? && self.write_count() == write_count;
+        let is_quiet = self.catch_up(DRAIN_MAX, replay)? && self.is_quiet();
         if !is_quiet {
             self.report("the cut-over waits for the source's clients to stop writing");
         }
@@ -362,12 +366,13 @@ impl<W: Write> Migration<'_, W> {
             self.interrupt = Interrupt::catch()?;
             self.report("pausing the source's writes; CLIENT UNPAUSE there ends the pause");
             self.paused_at = Some(Instant::now());
-            for primary in &mut self.primaries {
-                primary.ask(&["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]).context("CLIENT PAUSE")?;
-            }
+            self.pause()?;
         }
         let changes_at_pause = self.source_changes()?;
         ensure!(self.catch_up(DRAIN_MAX, replay)?, "timeout waiting for the source's last writes");
+        if !self.options.no_pause {
+            self.quiet_write_count = self.write_count();
+        }
         self.feeds.iter_mut().try_for_each(|feed| feed.complete(replay))?;
         self.copy_indexes(replay)?;
         let mut expected = 0;
@@ -382,16 +387,39 @@ impl<W: Write> Migration<'_, W> {
             found == expected,
             "the source has {expected} keys without a deadline, and the target {found}"
         );
-        let mut changes = self.source_changes()?.into_iter().zip(changes_at_pause);
-        ensure!(
-            self.options.no_pause || changes.all(|(now, before)| now <= before),
-            "the source has taken writes, so its pause was ended"
-        );
+        self.check_no_late_writes(changes_at_pause, replay)?;
         ensure!(!self.interrupt.has_come(), "interrupted");
         Ok(())
     }
 
-    /// Each primary's changes since its last snapshot. Only a write raises that count.
+    fn pause(&mut self) -> Result<()> {
+        let pause = |primary: &mut Link| primary.ask(&["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]);
+        self.primaries.iter_mut().try_for_each(|it| pause(it).map(drop)).context("CLIENT PAUSE")
+    }
+
+    fn check_no_late_writes(
+        &mut self,
+        changes_before: Vec<u64>,
+        replay: &mut Replay,
+    ) -> Result<()> {
+        let mut is_unchanged = true;
+        let mut cause = "a client still writes there";
+        if !self.options.no_pause {
+            // Somebody may have ended the pause. No write may follow this check.
+            self.pause()?;
+            let mut changes = self.source_changes()?.into_iter().zip(changes_before);
+            is_unchanged = changes.all(|(now, before)| now <= before);
+            cause = "its pause was ended";
+        }
+        ensure!(
+            is_unchanged && self.catch_up(DRAIN_MAX, replay)? && self.is_quiet(),
+            "the source has taken writes, so {cause}"
+        );
+        Ok(())
+    }
+
+    /// Each primary's changes since its last snapshot. Only a write raises that count, even one
+    /// without a keyspace event. A snapshot resets it, so it cannot prove the absence of writes.
     fn source_changes(&mut self) -> Result<Vec<u64>> {
         let changes = |primary| {
             let info = shard::info(primary, "persistence")?;
@@ -413,6 +441,10 @@ impl<W: Write> Migration<'_, W> {
             self.step(replay)?;
         }
         Ok(true)
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.write_count() == self.quiet_write_count
     }
 
     fn write_count(&self) -> u64 {

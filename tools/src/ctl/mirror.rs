@@ -42,6 +42,7 @@ use super::changes::source::{
     Next, POLL, RETRY_PAUSE_MAX, Source, Tail, describe_seal, is_gap, is_split,
 };
 use super::client::{Refusal, Server, is_transient};
+use super::operator::require_consent;
 use super::restore::cluster::upload_period;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -59,13 +60,22 @@ pub struct Options {
     /// Finish at the end of the archive, for a source that is stopped or lost
     #[arg(long, conflicts_with = "cut_over_mark")]
     source_is_down: bool,
-    /// Do not compare all keys at the cut-over
-    #[arg(long)]
-    no_verify: bool,
+    #[command(flatten)]
+    waivers: Waivers,
     /// Leave out the types, hash field TTLs, databases, libraries and indexes that the target
     /// cannot store
     #[arg(long)]
     skip_unsupported: bool,
+}
+
+#[derive(clap::Args)]
+struct Waivers {
+    /// Do not compare all keys at the cut-over
+    #[arg(long)]
+    no_verify: bool,
+    /// Cut over even if the archive is sealed, and so lacks the writes of its successor
+    #[arg(long)]
+    yes: bool,
 }
 
 impl Options {
@@ -97,6 +107,9 @@ struct Mirror<'a> {
     has_reached_mark: bool,
     /// The mark was there at the last load, so the clients may have resumed since.
     is_mark_old: bool,
+    /// The number of the archive's newest cut at the start of this program, and that moment.
+    first_seen: (u64, Instant),
+    accepts_seal: bool,
     out: &'a mut dyn Write,
 }
 
@@ -108,6 +121,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
 
 fn mirror(options: &Options, server: &Server, out: &mut dyn Write) -> Result<bool> {
     let (store, catalogue) = options.location.open()?;
+    let first_seen = (catalogue.last_cut.as_ref().map_or(0, |it| it.point.number), Instant::now());
     let target = Target::connect(server, &catalogue.cluster, options.skip_unsupported)?;
     let retries = !options.source_is_down;
     let source = Source { store, data_id: catalogue.cluster, retries, ignores_seal: false };
@@ -120,6 +134,8 @@ fn mirror(options: &Options, server: &Server, out: &mut dyn Write) -> Result<boo
         base_cut_min: 0,
         has_reached_mark: false,
         is_mark_old: false,
+        first_seen,
+        accepts_seal: options.waivers.yes,
         out,
     };
     loop {
@@ -158,6 +174,9 @@ impl Mirror<'_> {
             std::thread::sleep(pause);
             pause = RETRY_PAUSE_MAX.min(pause * 2);
         };
+        if let Some(seal) = seal.filter(|_| self.options.source_is_down) {
+            self.check_seal(seal)?;
+        }
         let has_mark = catalogue.marks.iter().any(|mark| mark.0 == self.options.cut_over_mark);
         self.has_reached_mark = has_mark && seal.is_none() && !self.options.source_is_down;
         self.is_mark_old = self.has_reached_mark;
@@ -225,6 +244,7 @@ impl Mirror<'_> {
     fn follow(&mut self, shadow: &mut Shadow, tail: &mut Tail) -> Result<Option<bool>> {
         let (mut commit_at, mut report_at) = (Instant::now(), Instant::now());
         while !self.has_reached_mark {
+            self.check_down(tail)?;
             let next = tail.peek()?;
             if let Next::Cut(cut) = &next {
                 tail.read(cut, |entry| shadow.apply(entry, &mut self.target))?;
@@ -271,7 +291,7 @@ impl Mirror<'_> {
     }
 
     fn finish(&mut self, shadow: &mut Shadow, tail: &mut Tail) -> Result<()> {
-        if !self.options.no_verify {
+        if !self.options.waivers.no_verify {
             let count = resync::run(shadow, &mut self.target)?;
             ensure!(
                 count == 0 || resync::run(shadow, &mut self.target)? == 0,
@@ -297,6 +317,13 @@ impl Mirror<'_> {
         }
         outcome?;
         self.target.release()?;
+        if self.options.source_is_down {
+            self.report(&format!(
+                "no new cut was seen in {} s. An idle source makes only one a minute, so make \
+                 sure that it is stopped",
+                self.first_seen.1.elapsed().as_secs()
+            ))?;
+        }
         self.report(&format!(
             "the target has the state of {}; move the clients",
             utc(tail.point.time_ms)
@@ -321,15 +348,35 @@ impl Mirror<'_> {
                         checked.map_err(|cause| self.options.explain_write(cause))?;
                         shadow.apply(entry, &mut self.target)
                     })?;
+                    self.check_down(tail)?;
                     shadow.check_counts(&cut)?;
                     self.check_role(shadow)?;
                 }
                 Next::Idle if is_waiting => std::thread::sleep(POLL),
-                Next::Idle | Next::Sealed(_) => break,
+                Next::Idle => break,
+                Next::Sealed(seal) => break self.check_seal(seal)?,
             }
         }
         shadow.write_dirty(&mut self.target)?;
         self.target.commit(Some(tail.point))
+    }
+
+    /// Only a running source makes a cut, even an empty one. Numbers do not depend on clocks.
+    fn check_down(&self, tail: &Tail) -> Result<()> {
+        if self.options.source_is_down && tail.point.number > self.first_seen.0 {
+            let cause = anyhow!("cut {} was made after this start", tail.point.number);
+            return Err(self.options.explain_write(cause));
+        }
+        Ok(())
+    }
+
+    fn check_seal(&mut self, seal: Seal) -> Result<()> {
+        let harm = format!(
+            "another cluster took over at {}, so this archive lacks later writes. They are in \
+             that cluster's archive",
+            utc(seal.time_ms)
+        );
+        require_consent(self.accepts_seal, &harm).map(|()| self.accepts_seal = true)
     }
 
     fn check_indexes(&mut self, shadow: &mut Shadow) -> Result<()> {

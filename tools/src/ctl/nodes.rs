@@ -3,20 +3,25 @@
 //! a stopped server's directory.
 
 use std::io::Write;
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use base::refusal::RefusalKind;
 use replication::version::Version;
+use runtime::disk::is_in_use;
+use storage::identity::Identity;
 
 use super::client::{Server, command, refusal_of};
 use super::masters::are_spread;
 use super::owner::write_as_owner_of;
+use super::parallel;
 use super::shards::{Change, WaitFlags};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a command and prints the reply. Retries during a membership or leader change.
 pub fn tell(server: &Server, args: &[&str], out: &mut impl Write) -> Result<bool> {
@@ -290,18 +295,48 @@ pub fn force_quorum(directory: &Path, accepted: bool, out: &mut impl Write) -> R
              --yes-i-accept-losing-acknowledged-writes"
         );
     }
+    check_majority_lost(directory, out)?;
     write_as_owner_of(directory)?;
     let identity = storage::offline::force_quorum(directory)
         .map_err(|error| anyhow::anyhow!("{}: {error}", directory.display()))?;
     writeln!(
         out,
         "node {} is the only voter from its next start (epoch {}). Nodes {:?} are excluded. Make \
-         sure that none of them starts with its directory: a majority of them that does not \
-         reach this node would serve clients too. Give them empty directories, and start them \
-         with --join",
+         sure that none of them runs with its directory: a majority of them would serve clients \
+         too, as a second cluster. Give them empty directories, and start them with --join",
         identity.node, identity.epoch, identity.lost
     )?;
+    writeln!(
+        out,
+        "If leaders were spread, this node may lack some shards. After its start, quoring-ctl \
+         shards shows them without a leader, and quoring-ctl restore-shard restores them"
+    )?;
     Ok(true)
+}
+
+/// Dials the members' peer ports. The node's own counts too, since the directory may be a copy.
+fn check_majority_lost(directory: &Path, out: &mut impl Write) -> Result<()> {
+    // The change itself refuses an unreadable directory, and one that is in use.
+    let Some(Identity { mut addresses, lost, .. }) =
+        Identity::load(directory).ok().filter(|_| !is_in_use(directory))
+    else {
+        return Ok(());
+    };
+    addresses.retain(|node, _| !lost.contains(node));
+    let running = parallel::map(addresses.iter(), addresses.len(), |(node, address)| {
+        let socket = TcpStream::connect_timeout(address, DIAL_TIMEOUT);
+        socket.ok().map(|_| format!("node {node} at {address}"))
+    });
+    let running = Vec::from_iter(running.flatten());
+    if running.len() > addresses.len() / 2 {
+        bail!(
+            "a majority of the nodes still answers ({}), so there would be two writable \
+             clusters. Nothing was changed. If those servers have lost their data, stop them \
+             first. To use this directory apart from its cluster, run quoring-ctl detach",
+            running.join(", ")
+        );
+    }
+    Ok(running.iter().try_for_each(|node| writeln!(out, "warning: {node} still answers"))?)
 }
 
 /// Converts a copy of a node's directory for a standalone server.

@@ -25,6 +25,7 @@ use super::access::is_open;
 use super::archive::time;
 use super::client::{Server, is_transient};
 use super::operator::{Interrupt, confirm, require_consent};
+use super::status::Info;
 
 const POLL: Duration = Duration::from_millis(20);
 /// Shorter waits are not printed.
@@ -79,7 +80,7 @@ pub fn promote(options: &Options, server: &Server, out: &mut impl Write) -> Resu
 }
 
 fn force(run: &mut Promotion<'_, impl Write>, options: &Options) -> Result<bool> {
-    let (infos, address) = (run.standby.infos().unwrap_or_default(), run.standby.server.address());
+    let (infos, address) = (run.await_infos()?, run.standby.server.address());
     let is_set = |name| infos.iter().any(|it| it.number(name).ok() == Some(1));
     let is_standby = infos.iter().any(|it| it.text("standby_role").ok() == Some("standby"));
     if let Some(shortage) = checks::memory_shortage(&infos, &[]).filter(|_| is_standby) {
@@ -153,19 +154,21 @@ fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
         }
     }
     let address = run.standby.server.address();
-    if checked.keys_differ {
-        writeln!(run.out, "{address} is the primary. Move the clients now.")?;
-        run.out.flush()?;
-        let follows = |_: &Status, old: &Status| match &old.error {
-            Some(error) => Err(error.clone()),
-            None if old.is_caught_up => Ok(Step::Done),
-            None => Ok(Step::Wait("the old primary to follow".into())),
-        };
-        run.drive(follows).context(
-            "the switch is done, but the old primary cannot follow. Add the new primary's key to \
-             its --encryption-key",
-        )?;
-    }
+    writeln!(run.out, "{address} is the primary. Move the clients now.")?;
+    run.out.flush()?;
+    let follows = |_: &Status, old: &Status| match &old.error {
+        Some(error) if checked.keys_differ => Err(error.clone()),
+        Some(error) => Ok(Step::Wait(format!("the old primary to follow: {error}"))),
+        None if old.is_caught_up => Ok(Step::Done),
+        None => Ok(Step::Wait("the old primary to follow".into())),
+    };
+    let remedy = match checked.keys_differ {
+        true => "Add the new primary's key to its --encryption-key",
+        false => "See quoring-ctl status there",
+    };
+    run.drive(follows).with_context(|| {
+        format!("the switch is done, but the old primary cannot follow. {remedy}")
+    })?;
     writeln!(
         run.out,
         "{address} is the primary, and the old primary is its standby. Move the clients now."
@@ -242,6 +245,19 @@ impl<'a, W: Write> Promotion<'a, W> {
         Promotion { standby, primary, timeout, data_time: None, interrupt, out }
     }
 
+    /// The standby's leaders may be in an election.
+    fn await_infos(&self) -> Result<Vec<Info>> {
+        let began = Instant::now();
+        loop {
+            match self.standby.infos() {
+                Err(error) if is_transient(&error) && began.elapsed() < self.timeout => {
+                    std::thread::sleep(POLL);
+                }
+                infos => return infos.context("cannot check the standby"),
+            }
+        }
+    }
+
     /// Both sides of an unfinished switch are standbys, and each may have been forced.
     fn check_not_sealed(&mut self) -> Result<()> {
         let (began, first) = (Instant::now(), self.standby.status()?.archive_object);
@@ -255,7 +271,16 @@ impl<'a, W: Write> Promotion<'a, W> {
                 );
             }
             let has_looked = status.archive_object > first.map(|it| it + 1);
-            if has_looked || began.elapsed() > SEAL_WAIT || self.interrupt.has_come() {
+            if has_looked {
+                return Ok(());
+            } else if began.elapsed() > SEAL_WAIT || self.interrupt.has_come() {
+                // An idle server adds no object. It has looked by now, unless its store fails.
+                let fails = |it: &Info| it.text("archive_status").ok() == Some("failing");
+                ensure!(
+                    !self.interrupt.has_come() && !self.await_infos()?.iter().any(fails),
+                    "the server is promoted, but it is unknown whether the other side was \
+                     promoted too. Run quoring-ctl status at both before you move the clients"
+                );
                 return Ok(());
             }
             std::thread::sleep(POLL);

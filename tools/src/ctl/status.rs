@@ -14,7 +14,7 @@ pub use super::client::{Server, read_reply};
 use super::cluster;
 use super::health::{self, Finding, Problem, Severity};
 use super::members::{node_of, reachable_members};
-use super::unfinished;
+use super::unfinished::{self, Survey};
 use verdict::Verdict;
 
 /// Prints the status of one node. Returns false if there is a failure, or a cluster setting is
@@ -41,31 +41,41 @@ fn print_text(server: &Server, out: &mut impl Write) -> Result<bool> {
     let verdict = is_serving.then(|| Verdict::of(server));
     // A follower reads the archive only now and then. Of two lines, the later one counts.
     let source = verdict.iter().flatten().find_map(|verdict| verdict.source.as_ref());
-    for name in ["archive_lag_seconds", "archive_behind"] {
+    let status = info.contains("archive_status:awaits_base").then_some("archive_status");
+    for name in ["archive_lag_seconds", "archive_behind"].into_iter().chain(status) {
         info.extend(source.and_then(|it| it.text(name).ok()).map(|it| format!("\n{name}:{it}")));
     }
-    let mut is_healthy = print_node(server, &info, out)? & unfinished::print(server, out)?;
+    let is_healthy = print_node(server, &info, out)? & unfinished::print(server, out)?;
+    let Some(verdict) = verdict else { return Ok(is_healthy) };
     match verdict {
-        Some(Ok(verdict)) => {
-            verdict.print(out)?;
-            is_healthy &= !verdict.health.has_failure;
+        Ok(mut verdict) => {
+            if !is_healthy {
+                verdict.health.fail();
+            }
+            verdict.print(out).map(|()| !verdict.health.has_failure)
         }
-        Some(Err(why)) => writeln!(out, "{:<17} only this node was judged: {why:#}", "verdict")?,
-        None => {}
+        Err(why) => {
+            writeln!(out, "{:<17} only this node was judged: {why:#}", "verdict")?;
+            out.flush()?;
+            if is_healthy { Err(why.context("the cluster was not judged")) } else { Ok(false) }
+        }
     }
-    Ok(is_healthy)
 }
 
 /// Prints the verdict, the findings, the nodes and the shards as one JSON document.
 fn print_json(server: &Server, out: &mut impl Write) -> Result<bool> {
-    let verdict = Verdict::of(server).inspect_err(|error| {
+    let mut verdict = Verdict::of(server).inspect_err(|error| {
         let _ =
             writeln!(out, "{:#}", serde_json::json!({"ok": false, "error": format!("{error:#}")}));
     })?;
-    let unfinished = unfinished::describe(server).unwrap_or_default();
-    let is_healthy = !verdict.health.has_failure && unfinished.is_empty();
+    let Survey { lines, not_checked } = unfinished::survey(server);
+    if !lines.is_empty() {
+        verdict.health.fail();
+    }
+    let is_healthy = !verdict.health.has_failure;
     let mut document = serde_json::to_value(&verdict)?;
-    (document["ok"], document["unfinished"]) = (is_healthy.into(), unfinished.into());
+    (document["ok"], document["unfinished"]) = (is_healthy.into(), lines.into());
+    document["unfinished_not_checked"] = not_checked.into();
     writeln!(out, "{document:#}")?;
     Ok(is_healthy)
 }

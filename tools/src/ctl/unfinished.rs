@@ -18,6 +18,9 @@ pub const RESTORES: &str = "quoring-ctl:unfinished-restores";
 /// The prefix of the key in which a restore builds a large value.
 pub const STAGING: &str = "quoring-ctl:staging:";
 
+/// The ACL rules that let a user see the markers, and no other key.
+pub(super) const READ_RIGHTS: &str = "+exists +hkeys %R~quoring-ctl:unfinished*";
+
 /// Enough to reach the leader and follow a hand-over.
 const REDIRECTS_MAX: usize = 4;
 
@@ -61,28 +64,52 @@ pub fn has_migration(server: &Server) -> Result<bool> {
 }
 
 /// For `status`: names each migration and restore that is running or was interrupted. Returns
-/// whether there is none.
+/// whether it has found none.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
-    // `status` has already said why a server does not answer reads.
-    let lines = describe(server).unwrap_or_default();
+    let Survey { lines, not_checked } = survey(server);
     lines.iter().try_for_each(|line| writeln!(out, "{:<17} {line}", "UNFINISHED"))?;
+    if let Some(why) = not_checked {
+        writeln!(out, "{:<17} unfinished imports, restores and migrations: {why}", "NOT CHECKED")?;
+    }
     Ok(lines.is_empty())
 }
 
-pub(super) fn describe(server: &Server) -> Result<Vec<String>> {
+/// The migrations and restores that are running or were interrupted.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub lines: Vec<String>,
+    /// Why there may be more.
+    pub not_checked: Option<String>,
+}
+
+pub(super) fn survey(server: &Server) -> Survey {
     let mut lines = Vec::new();
+    let not_checked = describe(server, &mut lines).err().map(|error| format!("{error:#}"));
+    Survey { lines, not_checked }
+}
+
+/// False only if the server denies this user the markers.
+pub(super) fn may_look(server: &Server) -> bool {
+    !matches!(query(server, &["HKEYS", RESTORES]), Ok(Value::Null))
+}
+
+fn describe(server: &Server, lines: &mut Vec<String>) -> Result<()> {
     let info = Info::parse(&command(server, &["INFO", "server"])?);
     lines.extend(info.unfinished_work().map(loading::advice));
     if info.number("quoring_ready")? == 0 {
-        return Ok(lines);
+        return Ok(());
     }
-    if has_migration(server)? {
+    let look = |args| match query(server, args)? {
+        Value::Null => bail!("the user needs the rights {READ_RIGHTS}"),
+        reply => Ok(reply),
+    };
+    if look(&["EXISTS", MIGRATION])?.number()? == 1 {
         lines.push("a migration or AOF import. If it has stopped: migrate --flush-target".into());
     }
-    for command in query(server, &["HKEYS", RESTORES])?.items().unwrap_or_default() {
+    for command in look(&["HKEYS", RESTORES])?.items()? {
         lines.push(format!("{}. If it has stopped, repeat it", escape_controls(&command.text()?)));
     }
-    Ok(lines)
+    Ok(())
 }
 
 /// Follows redirects. Null if the user lacks permission.

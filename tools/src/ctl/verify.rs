@@ -37,6 +37,10 @@ pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<b
     );
     let mut identity = Identity::load(directory).map_err(|message| anyhow!(message))?;
     identity.keyring = key.unlock(directory)?;
+    verify_unlocked(directory, identity, out)
+}
+
+fn verify_unlocked(directory: &Path, identity: Identity, out: &mut dyn Write) -> Result<bool> {
     writeln!(
         out,
         "{}: node {} of cluster {:032x}, {} shards",
@@ -109,7 +113,7 @@ pub fn repair(
     // The directory's owner may lack access to the key.
     let keyring = key.unlock(directory)?;
     write_as_owner_of(directory)?;
-    let repaired = storage::repair::repair(directory, keyring, accepts_loss)
+    let repaired = storage::repair::repair(directory, keyring.clone(), accepts_loss)
         .map_err(|error| anyhow!("{shown}: {error}"))?;
     for file in &repaired.lengthened {
         writeln!(out, "{} has its full length again", file.display())?;
@@ -120,11 +124,21 @@ pub fn repair(
     for cost in &repaired.costs {
         writeln!(out, "lost: {cost}")?;
     }
-    match repaired == Repaired::default() {
-        true => writeln!(out, "{shown}: there is nothing to repair")?,
-        false => writeln!(out, "{shown}: the server can be started")?,
+    if repaired != Repaired::default() {
+        writeln!(out, "{shown}: the server can be started")?;
+        return Ok(true);
     }
-    Ok(true)
+    let identity = Identity::load(directory).map_err(|message| anyhow!(message))?;
+    let mut report = Vec::new();
+    if verify_unlocked(directory, Identity { keyring, ..identity }, &mut report)? {
+        writeln!(out, "{shown}: there is nothing to repair")?;
+        return Ok(true);
+    }
+    for line in String::from_utf8_lossy(&report).lines().filter(|it| it.contains("DAMAGED: ")) {
+        writeln!(out, "{}", line.trim_start())?;
+    }
+    writeln!(out, "{shown}: the server can be started, but repair does not mend this damage")?;
+    Ok(false)
 }
 
 /// Reports the checkpoint that each shard would load. A corrupt one fails the check, although it

@@ -210,6 +210,27 @@ fn restore_fails_if_the_server_evicts_meanwhile() {
             None
         });
         let said = site.ctl(&format!("restore @a --to-mark m --keys * --at {at}{flag}"), succeeds);
-        assert_eq!(said.contains("EVICTED"), !succeeds, "{said}");
+        assert!(said.contains("EVICTED"), "{said}");
     }
+}
+
+#[test]
+fn restore_stays_unfinished_after_evictions() {
+    let (site, server) = filled();
+    ask(&server, "CONFIG SET maxmemory 99mb maxmemory-policy volatile-lru");
+    ask(&server, "SET brief 1 EX 9000");
+    let mut client = server.client().unwrap();
+    let at = relay(server.address(), move |name| {
+        if name.starts_with("APPEND") {
+            client.run("CONFIG SET maxmemory 1").unwrap();
+            client.await_reply("EXISTS brief", "0").unwrap();
+            client.run("CONFIG SET maxmemory 99mb").unwrap();
+        }
+        None
+    });
+    let restore = "restore @a --to-mark m --keys *";
+    assert!(site.ctl(&format!("{restore} --at {at}"), false).contains("EVICTED"));
+    assert!(site.run(&server, "status", false).contains("UNFINISHED"));
+    site.run(&server, restore, true);
+    site.run(&server, "status", true);
 }

@@ -203,6 +203,33 @@ fn an_interrupted_import_resumes_at_the_key_that_failed() {
     assert!(!target.directory.path().join("dump.rdb.progress").exists());
 }
 
+#[test]
+fn resumed_import_starts_over_if_the_server_may_have_lost_keys() {
+    let long = record_of(b'b', &payload_of(&format!("SET k {}", "x".repeat(1_200_000))));
+    let file = file_of(&[b"\0\x01a\x011", &long[..]].concat());
+    for is_flushed in [true, false] {
+        let mut target = Target::start();
+        let restart = |target: Target| {
+            target.server.stop().unwrap();
+            let flags = ["--cores", "2", "--durability", "interval"];
+            let server = Server::start(&target.directory.path().join("data"), &flags).unwrap();
+            let client = as_loader(server.client().unwrap());
+            Target { client, server, directory: target.directory, relay: None }
+        };
+        target = restart(target);
+        target.run("CONFIG SET proto-max-bulk-len 1048576");
+        target.import(&file, &[], 2, "string exceeds");
+        target.run("CONFIG SET proto-max-bulk-len 2000000");
+        if is_flushed {
+            target.run("FLUSHALL");
+            target.run("SET new 1");
+        } else {
+            target = restart(target);
+        }
+        target.import(&file, &["--resume"], 0, "starting over\nimported 2 keys of 2");
+    }
+}
+
 /// A relay that deletes `k` before the fourth command of each connection, as an eviction may.
 fn start_deleting_relay(server: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

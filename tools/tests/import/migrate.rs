@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 
 use harness::certificates::Authority;
@@ -173,8 +174,9 @@ fn disturbed_cut_over_fails_and_leaves_the_source_writable() {
     for is_interrupted in [true, false] {
         let (mut redis, mut target) = (Redis::start(""), Target::start());
         redis.run("SET k 0");
-        let relay = HeldRelay::start(redis.address);
+        let relay = HeldRelay::start(redis.address, b"keyspace");
         let mut migration = Migration::following(relay.address, target.server.address(), "");
+        relay.arm();
         migration.ask_for_cut_over();
         migration.await_line("pausing the source");
         relay.await_request();
@@ -191,24 +193,52 @@ fn disturbed_cut_over_fails_and_leaves_the_source_writable() {
     }
 }
 
-/// Holds the request for the source's key count, which is the cut-over's last check but one.
+#[test]
+#[ignore = "needs redis-server"]
+fn write_after_the_last_copy_fails_the_cut_over() {
+    for (flags, held, script) in [
+        ("", b"keyspace", "CLIENT UNPAUSE; INCR k; SAVE"),
+        ("", b"keyspace", "CLIENT UNPAUSE; DEL brief; SAVE"),
+        ("--no-pause", b"keyspace", "INCR k"),
+        ("--scan", b"FUNCTION", "CLIENT UNPAUSE; INCR k; SAVE"),
+        ("--scan --no-pause", b"FUNCTION", "INCR k"),
+        ("--scan --no-pause", b"FUNCTION", "DEL brief"),
+    ] {
+        let (mut redis, target) = (Redis::start("--notify-keyspace-events EA"), Target::start());
+        redis.run("SET k 0; SET brief 1 EX 9000");
+        let relay = HeldRelay::start(redis.address, held);
+        let migration = Migration::following(relay.address, target.server.address(), flags);
+        relay.arm();
+        migration.ask_for_cut_over();
+        relay.await_request();
+        redis.run(script);
+        relay.release();
+        migration.ends(2, "the source has taken writes");
+    }
+}
+
+/// Once it is armed, holds the next request with a given word. A cut-over asks for `keyspace` to
+/// count the source's keys, and with `--scan` it copies each FUNCTION just before that.
 struct HeldRelay {
+    is_armed: Arc<AtomicBool>,
     address: SocketAddr,
     gate: Arc<Barrier>,
 }
 
 impl HeldRelay {
-    fn start(to: SocketAddr) -> HeldRelay {
+    fn start(to: SocketAddr, held: &'static [u8; 8]) -> HeldRelay {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let relay =
-            HeldRelay { address: listener.local_addr().unwrap(), gate: Barrier::new(2).into() };
-        let gate = Arc::clone(&relay.gate);
+        let (address, gate) = (listener.local_addr().unwrap(), Barrier::new(2).into());
+        let relay = HeldRelay { is_armed: Arc::default(), address, gate };
+        let (gate, is_armed) = (Arc::clone(&relay.gate), Arc::clone(&relay.is_armed));
         let serve = move |mut client: TcpStream| -> std::io::Result<()> {
             let (mut server, mut buffer) = (TcpStream::connect(to)?, [0; 4096]);
             let (mut replies, mut back) = (server.try_clone()?, client.try_clone()?);
             std::thread::spawn(move || std::io::copy(&mut replies, &mut back));
             while let len @ 1.. = client.read(&mut buffer)? {
-                if buffer[..len].windows(8).any(|word| word == b"keyspace") {
+                if buffer[..len].windows(8).any(|word| word == held)
+                    && is_armed.swap(false, Ordering::SeqCst)
+                {
                     (0..2).for_each(|_| _ = gate.wait());
                 }
                 server.write_all(&buffer[..len])?;
@@ -221,6 +251,10 @@ impl HeldRelay {
             }
         });
         relay
+    }
+
+    fn arm(&self) {
+        self.is_armed.store(true, Ordering::SeqCst);
     }
 
     fn await_request(&self) {

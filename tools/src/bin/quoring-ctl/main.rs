@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use groups::{ArchiveAction, ShardAction};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tools::ctl::encryption::KeyFlags;
@@ -351,7 +351,10 @@ fn with_planned_archive(command: clap::Command) -> clap::Command {
             })
             .mut_subcommands(|inner| set_default(inner, archive))
     }
-    let Ok(early) = command.clone().ignore_errors(true).try_get_matches() else { return command };
+    // The help must show the default too, so --help may not end this pass.
+    let help = Arg::new("help").short('h').long("help").action(ArgAction::SetTrue).global(true);
+    let lenient = command.clone().disable_help_flag(true).arg(help).ignore_errors(true);
+    let Ok(early) = lenient.try_get_matches() else { return command };
     let is_recovery = early
         .subcommand_matches("restore")
         .is_some_and(|restore| restore.value_source("cluster") == Some(ValueSource::CommandLine));

@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use super::nodes::Nodes;
-use super::snapshot::{NodeView, Snapshot};
+use super::snapshot::{NodeView, Snapshot, UNKNOWN_ADDRESS};
 use crate::ctl::health::{self, Problem, Severity};
 use crate::ctl::loading;
 use crate::ctl::status::Info;
@@ -107,6 +107,11 @@ impl Health {
     /// Adds a difference between the kit and the cluster, which the console cannot see.
     pub fn add_kit_fault(&mut self, detail: &str) {
         self.add(Warn, "The kit does not match the cluster", detail, "apply --dry-run", "");
+        self.fail();
+    }
+
+    /// Records a failure that only `status` can see, so that the title agrees with its exit code.
+    pub fn fail(&mut self) {
         self.has_failure = true;
         if self.level > Warn {
             (self.level, self.title) = (Warn, "Degraded");
@@ -152,7 +157,10 @@ impl Health {
         let mut add = |level, what: &str, detail: &str, action: &str, at: &str| {
             self.add(level, &format!("Node {id} {what}"), detail, action, at)
         };
-        let cause = format!("{address}: {}.", error.trim_end_matches('.'));
+        let cause = match address.as_str() {
+            UNKNOWN_ADDRESS => "It has not reported its client address.".into(),
+            _ => format!("{address}: {}.", error.trim_end_matches('.')),
+        };
         match (node.is_up, error.is_empty()) {
             (false, false) if error.contains("WRONGPASS") => {
                 let detail = format!("{cause} Give it the current bundle or configuration.");

@@ -13,6 +13,7 @@ use crate::ctl::status::Info;
 
 /// A node that hangs delays a page by this much.
 const TIMEOUT: Duration = Duration::from_secs(2);
+const TOO_MANY_CLIENTS: &str = "ERR max number of clients";
 
 pub struct Nodes {
     pub seed: Server,
@@ -156,12 +157,15 @@ impl Peer {
             return Ok(replies);
         }
         self.link = None;
-        let mut link = Link::open_within(
-            self.server.as_ref().context("its client address is unknown")?,
-            TIMEOUT,
-        )?;
+        let server = self.server.as_ref().context("its client address is unknown")?;
+        let mut link = Link::open_within(server, TIMEOUT)?;
         // Without this optional permission, NODES at a follower can wait for a dead leader.
-        link.send(&["READONLY"]).and_then(|()| link.read())?;
+        link.send(&["READONLY"])?;
+        if matches!(link.read()?, Value::Error(Refusal(text)) if text.starts_with(TOO_MANY_CLIENTS))
+        {
+            // Beyond maxclients, a node keeps only connections that send administrative commands.
+            link = Link::open_within(server, TIMEOUT)?;
+        }
         exchange(&mut link).inspect(|_| self.link = Some(link))
     }
 

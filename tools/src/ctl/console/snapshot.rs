@@ -11,6 +11,8 @@ use crate::ctl::client::Server;
 use crate::ctl::shards::placement::{Shard, field, number};
 use crate::ctl::status::{Info, tiers};
 
+pub const UNKNOWN_ADDRESS: &str = "unknown address";
+
 #[derive(Default, Serialize)]
 pub struct Snapshot {
     /// The client address of the node whose view this is.
@@ -147,7 +149,7 @@ impl NodeView {
             id,
             name: text("name").unwrap_or_default().into(),
             zone: text("zone").filter(|zone| *zone != "none").unwrap_or_default().into(),
-            address: peer.server.as_ref().map_or("unknown address".into(), Server::address),
+            address: peer.server.as_ref().map_or(UNKNOWN_ADDRESS.into(), Server::address),
             is_voter: text("role") != Some("learner"),
             is_up: nodes.source.is_some() && text("link").is_none_or(|link| link == "up"),
             is_behind: nodes.leaders().any(|(_, info)| sends_catch_up(info))

@@ -6,9 +6,20 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use engine::rdb::CHECKSUM;
+
+use crate::ctl::status::Info;
 
 /// Input bytes between two saves.
 const STEP_BYTES: u64 = 4 << 20;
+
+/// The value of an import's marker at the server. Progress counts only while the marker has this
+/// value: a flush removes it, and a restart changes it if a crash can lose acknowledged writes.
+pub fn marker_value(checksum: u64, info: &Info) -> Result<u64> {
+    let run = if info.text("durability").ok() == Some("sync") { "" } else { info.text("run_id")? };
+    // The marker holds a signed number.
+    Ok(CHECKSUM.checksum(format!("{checksum} {run}").as_bytes()) >> 1)
+}
 
 pub struct Progress {
     path: PathBuf,

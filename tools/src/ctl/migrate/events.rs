@@ -32,6 +32,8 @@ pub type Name = (usize, Vec<u8>);
 pub struct Events {
     pub changed: HashSet<Name>,
     pub write_count: u64,
+    /// The hash of the last event, if that was the expiry of fields. A `del` follows the last one.
+    expiring_hash: Option<Name>,
     /// Incremented by the consumer. Once `acked_ping` equals it, all earlier events are in
     /// `changed`.
     pub requested_ping: i64,
@@ -158,9 +160,35 @@ impl Events {
             // This program's DUMP of an absent key causes one.
             && event != "keymiss"
         {
-            self.changed.insert((database.parse()?, content.bytes()?));
-            self.write_count += u64::from(!["expired", "hexpired", "del"].contains(&event));
+            let name = (database.parse()?, content.bytes()?);
+            let is_emptied = self.expiring_hash.take().is_some_and(|it| it == name);
+            match event {
+                "hexpired" => self.expiring_hash = Some(name.clone()),
+                "expired" => {}
+                "del" if is_emptied => {}
+                _ => self.write_count += 1,
+            }
+            self.changed.insert(name);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deletion_is_a_write_unless_expiry_has_caused_it() {
+        for (script, expected) in
+            [("expired:a", 0), ("del:a", 1), ("hexpired:a del:a", 0), ("hexpired:a del:b", 1)]
+        {
+            let mut events = Events::default();
+            for (event, key) in script.split(' ').filter_map(|it| it.split_once(':')) {
+                let message = [format!("__keyevent@0__:{event}"), key.into()];
+                events.on_message(message.map(|it| Value::Text(it.into())).into()).unwrap();
+            }
+            assert_eq!(events.write_count, expected, "{script}");
+        }
     }
 }

@@ -33,6 +33,8 @@ pub struct Psync {
     /// A replication id and an offset.
     goal: (Option<String>, u64),
     write_count: u64,
+    /// The stream shows an expiry as a deletion, but nothing expires during a pause.
+    counts_deletions: bool,
     alias_candidates: BTreeSet<Vec<u8>>,
 }
 
@@ -41,6 +43,7 @@ impl Psync {
         shard: Shard,
         spool: Arc<Mutex<Spool>>,
         (support, skips_dictionaries): (Support, bool),
+        counts_deletions: bool,
     ) -> Psync {
         Psync {
             shard,
@@ -52,6 +55,7 @@ impl Psync {
             is_loaded: false,
             goal: (None, 0),
             write_count: 0,
+            counts_deletions,
             alias_candidates: BTreeSet::new(),
         }
     }
@@ -111,7 +115,7 @@ impl Feed for Psync {
         let has_all_keys = self.shard.has_all_keys();
         self.sequence.drain(&mut |command| {
             let deletes = ["DEL", "UNLINK", "HDEL"].iter().any(|name| command.args.is(0, name));
-            self.write_count += u64::from(!deletes);
+            self.write_count += u64::from(!deletes || self.counts_deletions);
             if is_search(command)
                 || self.skips_dictionaries && self.support.lacks_dictionary(command)
             {

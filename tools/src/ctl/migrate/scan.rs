@@ -32,6 +32,8 @@ pub struct Scan {
     outage: Outage,
     /// `None` during an outage.
     pass: Option<Pass>,
+    /// The writes of earlier passes. The end of a pass counts as one, since it may hide some.
+    earlier_write_count: u64,
     /// The source's time when the first subscription was established.
     pub subscribed_at_s: i64,
 }
@@ -61,7 +63,8 @@ impl Scan {
         events::prove_hidden_setting(&mut shard).context(shard.name())?;
         let [seconds, _] = pass.link.ask(&["TIME"])?.pair()?;
         let (outage, subscribed_at_s) = (Outage::default(), seconds.number()?);
-        Ok(Scan { shard, trusts_events, outage, pass: Some(pass), subscribed_at_s })
+        let pass = Some(pass);
+        Ok(Scan { shard, trusts_events, outage, pass, earlier_write_count: 0, subscribed_at_s })
     }
 
     /// A snapshot that has keys of this shard takes the place of its SCAN.
@@ -74,6 +77,10 @@ impl Scan {
                 pass.streams.insert((entry.database as usize, name.to_vec()));
             }
         }
+    }
+
+    fn end_pass(&mut self) {
+        (self.earlier_write_count, self.pass) = (self.write_count() + 1, None);
     }
 
     fn try_step(&mut self, replay: &mut Replay) -> Result<bool> {
@@ -102,7 +109,7 @@ impl Scan {
 impl Feed for Scan {
     fn step(&mut self, replay: &mut Replay) -> Result<bool> {
         self.try_step(replay).or_else(|error| {
-            self.pass = None;
+            self.end_pass();
             self.outage.wait_or_fail(&self.shard, error).map(|()| false)
         })
     }
@@ -123,7 +130,9 @@ impl Feed for Scan {
     fn set_goal(&mut self, primary: &mut Link) -> Result<()> {
         events::check_setting(primary, self.trusts_events)?;
         let flushes = count_flushes(primary)?;
-        self.pass.take_if(|pass| pass.flushes != flushes);
+        if self.pass.as_ref().is_some_and(|pass| pass.flushes != flushes) {
+            self.end_pass();
+        }
         self.pass.iter().for_each(|pass| lock(&pass.events).requested_ping += 1);
         Ok(())
     }
@@ -133,7 +142,8 @@ impl Feed for Scan {
     }
 
     fn write_count(&self) -> u64 {
-        self.pass.as_ref().map_or(0, |pass| lock(&pass.events).write_count)
+        self.earlier_write_count
+            + self.pass.as_ref().map_or(0, |pass| lock(&pass.events).write_count)
     }
 
     fn complete(&mut self, replay: &mut Replay) -> Result<()> {

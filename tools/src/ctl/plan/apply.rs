@@ -25,8 +25,10 @@ use super::kit::{APPLYING, ON_CALL_PASSWORD, new_secret};
 use super::profile::{self, Profile};
 use crate::ctl::client::{Link, Server};
 use crate::ctl::operator::{confirm, hint_at_interrupt, require_consent};
+use crate::ctl::unfinished;
 
-/// What on-call staff may do: look at the cluster, and move leadership. They can read no key.
+/// What on-call staff may do: look at the cluster, and move leadership. They can read no key
+/// of an application.
 const ON_CALL_RIGHTS: &str = "+ping +info +readonly +slowlog|get +nodes|list +nodes|shards \
                               +nodes|settings +nodes|events +nodes|drain +nodes|undrain";
 
@@ -96,6 +98,7 @@ fn apply(options: &Options, out: &mut impl Write) -> Result<bool> {
     lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
     if lines.is_empty() {
         writeln!(out, "The cluster matches the kit.")?;
+        writeln!(out, "Settings that the plan does not name were not compared.")?;
     }
     out.flush()?;
     if options.dry_run {
@@ -200,7 +203,8 @@ fn execute(
     if folder.kit.has(ON_CALL_PASSWORD) && !has_on_call_user(folder, &members[0].server) {
         let password = format!(">{}", folder.kit.read(ON_CALL_PASSWORD)?);
         let words = ["ACL", "SETUSER", ON_CALL, "reset", "on", &password];
-        let words = Vec::from_iter(words.into_iter().chain(ON_CALL_RIGHTS.split(' ')));
+        let rights = ON_CALL_RIGHTS.split(' ').chain(unfinished::READ_RIGHTS.split(' '));
+        let words = Vec::from_iter(words.into_iter().chain(rights));
         Link::open(&members[0].server)?.ask(&words).context("ACL SETUSER")?;
         report(out, &format!("On-call staff need only {}.", folder.path.join(ON_CALL).display()))?;
     }
@@ -261,7 +265,9 @@ fn verify(access: &Access, folder: &Folder, members: &[Member]) -> Result<()> {
 
 fn has_on_call_user(folder: &Folder, server: &Server) -> bool {
     let password = folder.kit.read(ON_CALL_PASSWORD).ok();
-    Link::open(&Server { user: Some(ON_CALL.into()), password, ..server.clone() }).is_ok()
+    let login = Server { user: Some(ON_CALL.into()), password, ..server.clone() };
+    // Earlier releases have created the user with fewer rights.
+    Link::open(&login).is_ok() && unfinished::may_look(&login)
 }
 
 fn report(out: &mut impl Write, line: &str) -> Result<()> {

@@ -15,7 +15,7 @@ use crate::ctl::capacity::Demand;
 use crate::ctl::event_streams::is_stream_key;
 use crate::ctl::failover::Failover;
 use crate::ctl::import::source::Source;
-use crate::ctl::import::{self, Existing};
+use crate::ctl::import::{self, Existing, Outcome};
 use crate::ctl::memory::MemoryFlags;
 use crate::ctl::operator::require_consent;
 use crate::ctl::status::bytes;
@@ -70,11 +70,14 @@ impl Delivery<'_> {
             existing,
             self.ignores_capacity,
         );
-        let is_sent = import::import_sources(&options, [Source::of(file)], Some(self.target), out)?;
+        let outcome = import::import_sources(&options, [Source::of(file)], Some(self.target), out)?;
         self.target.retry_printing(out, |server, out| {
             libraries.map_or(Ok(()), |records| indexes::restore(records, server, out))?;
-            RestoreMarker::new(server, &self.command).finish()?;
-            rules::report_missing(alive(), server, out).map(|()| is_sent)
+            // The marker lets the same command run again, although the server has keys by now.
+            if outcome != Outcome::KeysMissing {
+                RestoreMarker::new(server, &self.command).finish()?;
+            }
+            rules::report_missing(alive(), server, out).map(|()| outcome == Outcome::Complete)
         })
     }
 }

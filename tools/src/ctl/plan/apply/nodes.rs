@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::Write;
+use std::net::IpAddr;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -23,8 +24,8 @@ use crate::ctl::status::Info;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// These matter only at a node's first start, or depend on its machine.
-const NOT_COMPARED: [&str; 4] = [AWAITS_RESTORE, "bind", "shards", "standby-of"];
+/// These matter only at a node's first start.
+const NOT_COMPARED: [&str; 3] = [AWAITS_RESTORE, "shards", "standby-of"];
 /// A restart of one node with another value would cut it off from its data or its cluster.
 const FIXED: [&str; 5] = ["dir", "durability", "election-timeout-ms", "peer-port", "tls-port"];
 
@@ -108,6 +109,19 @@ fn is_wrong_password(error: &anyhow::Error) -> bool {
     refusal_of(error).is_some_and(|text| text.starts_with("WRONGPASS"))
 }
 
+/// A machine skips an address with `-` that it lacks. Only that machine can resolve a host name.
+fn is_bound_as_planned(planned: &str, running: &str) -> bool {
+    let parse = |word: &str| match word.trim_start_matches('-') {
+        "*" => Some(IpAddr::from([0; 4])),
+        "::*" => Some(IpAddr::from([0_u16; 8])),
+        address => address.parse().ok(),
+    };
+    let planned = Vec::from_iter(planned.split_whitespace().map(|it| (parse(it), it)));
+    let running = Vec::from_iter(running.split_whitespace().map(parse));
+    planned.iter().all(|(it, word)| it.is_none() || word.starts_with('-') || running.contains(it))
+        && running.iter().all(|bound| planned.iter().any(|(it, _)| it.is_none() || it == bound))
+}
+
 impl Member {
     /// Fails for a setting that cannot be changed one node at a time.
     pub fn mismatches(&self, bundle: &Bundle) -> Result<Vec<Mismatch>> {
@@ -119,7 +133,11 @@ impl Member {
                 bail!("{} does not know the setting {name}: upgrade it first", self.host);
             };
             let running = running.text()?;
-            if read_as_server(name, &running).is_some_and(|it| it == expected) {
+            let is_same = match name.as_str() {
+                "bind" => is_bound_as_planned(value, &running),
+                _ => read_as_server(name, &running).is_some_and(|it| it == expected),
+            };
+            if is_same {
                 continue;
             }
             let (name, planned) = (name.clone(), value.clone());
@@ -245,4 +263,21 @@ fn shell(script: &str, host: &str) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", script]).env("HOST", host);
     command
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn bind_differs_unless_only_optional_addresses_are_missing() {
+        for (planned, running, expected) in [
+            ("0.0.0.0 -::*", "0.0.0.0", true),
+            ("* -::*", "0.0.0.0 ::", true),
+            ("db1", "10.0.0.1", true),
+            ("10.0.0.1", "0.0.0.0", false),
+            ("10.0.0.1", "10.0.0.1 10.0.0.2", false),
+            ("10.0.0.1 10.0.0.2", "10.0.0.1", false),
+        ] {
+            assert_eq!(super::is_bound_as_planned(planned, running), expected, "{planned}");
+        }
+    }
 }
