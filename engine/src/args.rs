@@ -152,6 +152,8 @@ pub struct ArgsBatch {
     /// In place of `buffer`, for one large command.
     shared: Option<SharedBytes>,
     ranges: Vec<ArgRange>,
+    /// The numbers of the commands that have a label, ascending, with their labels.
+    labels: Vec<(u32, u64)>,
 }
 
 impl ArgsBatch {
@@ -160,7 +162,7 @@ impl ArgsBatch {
         let (first, end) = args.span();
         let shared = received.take_over(&args.buffer[first as usize..end as usize])?;
         let ranges = args.ranges.iter().map(|r| ArgRange { start: r.start - first, len: r.len });
-        Some(ArgsBatch { buffer: Vec::new(), shared: Some(shared), ranges: ranges.collect() })
+        Some(ArgsBatch { shared: Some(shared), ranges: ranges.collect(), ..ArgsBatch::default() })
     }
 
     pub fn shared(&self) -> Option<&SharedBytes> {
@@ -194,6 +196,19 @@ impl ArgsBatch {
         self.shared = None;
         self.buffer.clear();
         self.ranges.clear();
+        self.labels.clear();
+    }
+
+    /// Attaches a value to a command that follows all labelled ones.
+    pub fn set_label(&mut self, number: u32, label: u64) {
+        debug_assert!(self.labels.last().is_none_or(|(last, _)| *last < number));
+        self.labels.push((number, label));
+    }
+
+    #[inline]
+    pub fn label(&self, number: u32) -> Option<u64> {
+        let at = self.labels.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+        Some(self.labels[at].1)
     }
 }
 

@@ -66,6 +66,8 @@ impl Version {
     pub const LOADING: Version = Version(11);
     /// The cuts of spread leaders are in the log of shard 0.
     pub const LOGGED_CUTS: Version = Version(11);
+    /// The log has the outcomes of forwarded commands.
+    pub const OUTCOMES: Version = Version(11);
 
     /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
     pub fn encode(self) -> [u8; 2] {

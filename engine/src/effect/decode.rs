@@ -1,7 +1,7 @@
 //! Decodes effects, the data changes in a log entry. Every length is checked, since the input comes
 //! from disk or another node.
 
-use super::{FORMAT_VERSION, Kind, SAME_KEY};
+use super::{Kind, SAME_KEY, outcome};
 pub use crate::codec::DecodeError;
 use crate::codec::Reader;
 use crate::value::stream::{Edit, Element};
@@ -12,7 +12,8 @@ impl std::fmt::Display for DecodeError {
             DecodeError::NewerVersion { version } => write!(
                 f,
                 "effects have format version {version}; this binary supports up to \
-                 {FORMAT_VERSION}"
+                 {}",
+                outcome::PAYLOAD_VERSION
             ),
             DecodeError::UnknownKind { kind, offset } => {
                 write!(f, "unknown kind of effect {kind} at byte {offset} of the entry")
@@ -150,22 +151,50 @@ impl<'a> Decoder<'a> {
         self.reader.offset()
     }
 
+    /// Skips effects up to the next outcome. Returns its place in the payload, and its contents.
+    pub(super) fn next_outcome(&mut self) -> Option<(std::ops::Range<usize>, &'a [u8])> {
+        loop {
+            match self.next_head().ok()?? {
+                (offset, outcome::CODE) => {
+                    let contents = self.reader.bytes().ok()?;
+                    return Some((offset..self.reader.offset(), contents));
+                }
+                (offset, head) => _ = self.effect(offset, head).ok()?,
+            }
+        }
+    }
+
     fn next_effect(&mut self) -> Result<Option<Effect<'a>>, DecodeError> {
+        loop {
+            match self.next_head()? {
+                None => return Ok(None),
+                Some((_, outcome::CODE)) => _ = self.reader.bytes()?,
+                Some((offset, head)) => return self.effect(offset, head).map(Some),
+            }
+        }
+    }
+
+    /// The offset and the first byte of the next effect or outcome.
+    #[inline(always)]
+    fn next_head(&mut self) -> Result<Option<(usize, u8)>, DecodeError> {
         if self.reader.is_empty() {
             return Ok(None);
         }
         if !self.started {
             self.started = true;
             let version = self.reader.u8()?;
-            if version > FORMAT_VERSION {
+            if version > outcome::PAYLOAD_VERSION {
                 return Err(DecodeError::NewerVersion { version });
             }
             if self.reader.is_empty() {
                 return Ok(None);
             }
         }
-        let offset = self.reader.offset();
-        let head = self.reader.u8()?;
+        Ok(Some((self.reader.offset(), self.reader.u8()?)))
+    }
+
+    #[inline(always)]
+    fn effect(&mut self, offset: usize, head: u8) -> Result<Effect<'a>, DecodeError> {
         if head & SAME_KEY == 0 {
             let db = u16::try_from(self.reader.varint()?)
                 .map_err(|_| DecodeError::Malformed { offset })?;
@@ -173,7 +202,7 @@ impl<'a> Decoder<'a> {
         }
         let (db, key) = self.last.ok_or(DecodeError::Malformed { offset })?;
         let change = self.change(head & !SAME_KEY, offset)?;
-        Ok(Some(Effect { db, key, change }))
+        Ok(Effect { db, key, change })
     }
 
     fn change(&mut self, kind: u8, offset: usize) -> Result<Change<'a>, DecodeError> {

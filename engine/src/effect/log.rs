@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::decode::{Change, Decoder, Effect};
-use super::{FORMAT_VERSION, Kind, SAME_KEY};
+use super::{FORMAT_VERSION, Kind, SAME_KEY, outcome};
 use crate::codec::{put_bytes, put_varint};
 use crate::image;
 use crate::keyspace::ValueRef;
@@ -114,6 +114,16 @@ impl EffectLog {
             self.bytes.buffer.push(FORMAT_VERSION);
         }
         self.bytes.buffer.extend_from_slice(effects);
+    }
+
+    /// Appends an outcome whose contents are the concatenated parts.
+    #[inline]
+    pub(crate) fn append_outcome(&mut self, parts: &[&[u8]]) {
+        self.append(&[outcome::CODE]);
+        self.bytes.buffer[0] = outcome::PAYLOAD_VERSION;
+        Arguments(&mut self.bytes).joined(parts);
+        // Retracting that effect would remove the outcome too.
+        self.last_put = None;
     }
 
     /// Appends a `Put`.

@@ -4,6 +4,7 @@
 //! - [`decode`]: reads them back.
 //! - [`apply`]: replays them on a shard.
 //! - [`cut`]: a restore point that is consistent across all shards.
+//! - [`outcome`]: the reply of a forwarded command, beside its effects.
 //! - [`relay`]: the effects that a standby copies from its upstream database.
 //! - [`removal`]: one effect for many removed elements.
 
@@ -11,6 +12,7 @@ pub mod apply;
 pub mod cut;
 pub mod decode;
 pub mod log;
+pub mod outcome;
 pub mod relay;
 pub mod removal;
 

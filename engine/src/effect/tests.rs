@@ -44,7 +44,7 @@ fn deadlines_of_fields_have_the_documented_bytes() {
 fn what_cannot_be_read_is_refused() {
     let read = |bytes: &[u8]| Decoder::new(bytes).collect::<Result<Vec<_>, _>>().map(|e| e.len());
     assert_eq!(read(b""), Ok(0));
-    assert_eq!(read(b"\x02"), Err(DecodeError::NewerVersion { version: 2 }));
+    assert_eq!(read(b"\x03"), Err(DecodeError::NewerVersion { version: 3 }));
     assert_eq!(read(b"\x01\x3f\x00\x01k"), Err(DecodeError::UnknownKind { kind: 63, offset: 1 }));
     assert_eq!(read(b"\x01\x82\x01v"), Err(DecodeError::Malformed { offset: 1 }));
     assert_eq!(read(b"\x01\x02\x00\x09k"), Err(DecodeError::Malformed { offset: 4 }));

@@ -232,6 +232,17 @@ impl Shard {
         self.effects.len() > self.effects_before
     }
 
+    /// Logs the [outcome](crate::effect::outcome) of the running operation. The outcome makes
+    /// [`Shard::wrote`] true only if it `counts_as_write`.
+    #[inline]
+    pub fn log_outcome(&mut self, parts: &[&[u8]], counts_as_write: bool) {
+        let counts_as_write = counts_as_write || self.wrote();
+        self.effects.append_outcome(parts);
+        if !counts_as_write {
+            self.effects_before = self.effects.len();
+        }
+    }
+
     /// The entry that must be released before the data read may be returned. 0 for none.
     pub fn observed(&self) -> u64 {
         self.observed

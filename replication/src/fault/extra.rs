@@ -85,6 +85,14 @@ open_list! {
         IncompleteDatabaseServes,
         /// A start trusts the summary of a log although it has fallen back to an older checkpoint.
         UncoveredLogSkipped,
+        /// A follower resends a write without waiting for the outcomes that it has yet to apply.
+        OutcomesUnawaited,
+        /// A follower answers a write without a logged outcome as if it had run.
+        WriteTakenAsRun,
+        /// A follower gives a command the logged reply of its predecessor.
+        OutcomeMisnumbered,
+        /// A follower resends a write whose entry it has skipped through a checkpoint.
+        SkippedOutcomesIgnored,
     }
 }
 

@@ -4,9 +4,11 @@
 //! `tests/sim/src/cluster_sim/bounds.rs`.
 
 mod cross_core;
+mod tunnels;
 
 pub use cross_core::*;
 use engine::settings::EntryLimits;
+pub use tunnels::*;
 
 /// Arguments per command, as in Redis (a signed 32-bit count); more are a protocol error.
 pub const WORDS_MAX: i64 = i32::MAX as i64;
@@ -401,35 +403,6 @@ pub const FULL_NS_MIN: u64 = 1_000_000_000;
 
 /// Interval between a drained node's attempts to transfer leadership.
 pub const DRAIN_RETRY_NS: u64 = 2_000_000_000;
-
-/// A client's unanswered commands proxied to the leader, in bytes and by count. At either limit the
-/// client pauses until half are answered.
-pub const TUNNEL_BYTES_MAX: usize = 4 << 20;
-pub const TUNNEL_COMMANDS_MAX: usize = 8192;
-
-/// Bytes of proxied commands per send to the leader; one send is in flight at a time.
-pub const TUNNEL_SEND_BYTES_MAX: usize = 1 << 20;
-
-/// How long a client's commands wait while the leader is unknown, unreachable or silent. Those that
-/// were not sent then get an error. The time allows for several elections with the default timeout.
-pub const TUNNEL_PRIMARY_NS_MAX: u64 = 3_000_000_000;
-
-/// How long proxied commands wait for the old leader's replies once a new leader is known.
-pub const TUNNEL_FAREWELL_NS_MAX: u64 = 1_000_000_000;
-
-/// How long the leader keeps a silent follower's proxied clients: the peer TCP timeout.
-pub const TUNNEL_SILENCE_NS_MAX: u64 = 5 * GOSSIP_NS;
-
-/// Proxy connections that a core opens at once. Eight cores fit `LINK_HELLOS_MAX` of one core of
-/// the leader. At four round trips of 1 ms each, a core connects 8,000 clients a second.
-pub const TUNNEL_GREETINGS_MAX: usize = 32;
-
-/// Backoff for connecting to the leader: the first delay, and the maximum number of doublings.
-pub const TUNNEL_RETRY_NS_MIN: u64 = 10_000_000;
-pub const TUNNEL_RETRIES_DOUBLED_MAX: u32 = 5;
-
-/// Shutdown timeout for replies to proxied commands. They arrive promptly unless quorum is lost.
-pub const TUNNEL_DRAIN_NS_MAX: u64 = 5_000_000_000;
 
 /// At shutdown, a client that reads no replies for this long is disconnected. Equals the timeouts
 /// for the disk and the leader.

@@ -98,6 +98,7 @@ impl Lane {
 
     /// After an error the open batch must be discarded.
     pub fn add_entry(&mut self, index: u64, payload: &[u8], cut: u64) -> Result<()> {
+        let payload = &*engine::effect::outcome::without_outcomes(payload);
         if self.open_batch.len() + payload.len() > BATCH_BYTES {
             self.close_batch(None);
         }

@@ -141,6 +141,7 @@ pub struct Replies {
     /// Replies of unknown size that scatters owe, although the client's next commands run.
     pub(crate) scattered_unsized: usize,
     pub(crate) order: super::order::Order,
+    pub(crate) origin: super::tunnel::outcome::Origin,
     /// Which core sends most of them.
     pub(crate) affinity: super::affinity::Affinity,
     pub(crate) check: super::reply_check::ReplyCheck,
@@ -211,6 +212,18 @@ impl Replies {
         let start = self.start_of(index);
         self.held.iter_mut().skip(index).for_each(|held| held.end = start);
         self.held_buffer.truncate((start - self.held_base_offset) as usize);
+    }
+
+    /// The bytes of a part so far, without shared strings and awaited answers.
+    pub(crate) fn part_bytes(&self, part: Part) -> &[u8] {
+        let start = self.start_of((part.0 - self.popped_segments) as usize);
+        &self.held_buffer[(start - self.held_base_offset) as usize..]
+    }
+
+    /// The reply that `begin` started.
+    #[inline]
+    pub(crate) fn bytes_from(&self, start: usize) -> &[u8] {
+        &(if self.held.is_empty() { &self.ready } else { &self.held_buffer })[start..]
     }
 
     /// The position at which a segment begins.

@@ -10,6 +10,7 @@ pub mod auth;
 pub mod budget;
 pub mod counting;
 mod lifecycle;
+pub(crate) mod outcomes;
 pub mod pause;
 mod polling;
 pub mod system;
@@ -75,6 +76,9 @@ pub struct Context {
     pub auth: Auth,
     /// The database is incomplete.
     pub(crate) bars_logins: bool,
+    /// The term of shard 0, as the coordinator has announced it.
+    pub(crate) first_shard_term: replication::ids::Term,
+    pub(crate) outcomes: outcomes::AppliedOutcomes,
     pub stats: CoreStats,
     pub measures: CommandMetrics,
     pub turn_meter: TurnMeter,
@@ -178,6 +182,8 @@ impl Context {
             system: SystemCopy { settings: NodeSettings::new(&config), ..SystemCopy::default() },
             auth: Auth::new(config.users()),
             bars_logins: false,
+            first_shard_term: replication::ids::Term(0),
+            outcomes: Default::default(),
             backpressure: Backpressure::default(),
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),

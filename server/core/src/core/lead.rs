@@ -49,11 +49,13 @@ impl Core {
         }
         self.replication.drive_catch_up(&mut self.context, &mut self.store);
         self.refresh_serving();
+        self.drive_fence();
     }
 
     /// Takes the next leadership transition for all of this core's shards. Returns whether there
     /// was one, after which their Raft groups must be driven again.
     pub(super) fn advance_leadership(&mut self) -> bool {
+        self.announce_term();
         if self.replication.must_step_down() {
             self.end_leader_epoch(true);
             self.replication.report_core_status(&mut self.context, &self.store);
@@ -176,6 +178,12 @@ impl Core {
         if matches!(self.replication.leadership.serving(), Serving::AsReplica(_)) {
             self.close_inbound_tunnels(|_| true);
             self.replication.spread.clear_moves();
+        } else if !self.replication.leadership.routes_by_slot() {
+            // Their followers may have resent their commands to the leader of a term in between.
+            let term = self.context.first_shard_term;
+            self.close_inbound_tunnels(|it| {
+                it.replies.origin.binding.is_some_and(|it| it.1 != term)
+            });
         }
         if !self.tunnels.is_empty() {
             self.advance_all_tunnels();

@@ -259,6 +259,8 @@ impl Core {
 
     /// Prepares the first turn.
     pub(super) fn initialize(mut self, records: Records) -> Core {
+        let (incarnation, cores) = (self.checkpoints.incarnation, self.context.config.cores);
+        self.context.outcomes = crate::context::outcomes::AppliedOutcomes::new(incarnation, cores);
         self.context.system.released = records;
         self.scripts.follow(&self.context);
         system::apply_records(&mut self, false);
@@ -505,6 +507,7 @@ impl Core {
                 self.replication.leadership.silent_leader = silent;
                 self.advance_all_tunnels();
             }
+            InternalMessage::Outcomes(message) => self.on_outcome_message(message),
             InternalMessage::JournalDue => self.store.scheduler.request_journal_write(),
             InternalMessage::ForLink(request) => self.scatters.enqueue_link(request),
             InternalMessage::Linked(request, index) => self.on_linked(request, index),

@@ -186,6 +186,14 @@ impl<'a> Inspection<'a> {
         (leadership.needs_read_alignment(), changes)
     }
 
+    /// The clients that this core has disconnected in doubt: for the cluster's version, a command
+    /// outside the log, a large reply, skipped entries, and the lack of a new leader.
+    pub fn doubt_disconnects(self) -> [u64; 5] {
+        use crate::metrics::counters::Counter::*;
+        [DoubtOfOldVersion, DoubtOfUnlogged, DoubtOfOversized, DoubtOfSkipped, DoubtOverdue]
+            .map(|counter| self.0.context.measures.counters.get(counter))
+    }
+
     /// Commands that this core has sent to others.
     pub fn forwarded(self) -> u64 {
         self.0.context.stats.forwarded

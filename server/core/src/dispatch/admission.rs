@@ -43,12 +43,13 @@ use engine::search::{deletes_documents, new_default_dialect};
 impl Core {
     /// One command of a client: checked, then run here, sent to where it runs, or queued.
     pub(crate) fn run_command(&mut self, connection: &mut Connection, args: Args<'_>) {
-        if connection.reply_mode == ReplyMode::SkipNext {
-            connection.reply_mode = ReplyMode::Skipping;
-        } else if connection.reply_mode == ReplyMode::Skipping {
-            connection.reply_mode = ReplyMode::On;
+        match connection.reply_mode {
+            ReplyMode::SkipNext => connection.reply_mode = ReplyMode::Skipping,
+            ReplyMode::Skipping => connection.reply_mode = ReplyMode::On,
+            ReplyMode::On | ReplyMode::Off => {}
         }
         connection.commands_total += 1;
+        connection.replies.origin.count += 1;
         if !connection.replays_own() {
             connection.replies.check.on_command(args);
         }

@@ -29,7 +29,10 @@ pub(crate) enum HeldReply<'a> {
 impl Core {
     /// Completes an operation that has run on these shards.
     #[inline(always)]
-    pub(crate) fn complete_operation(&mut self, reply: HeldReply<'_>, shards: &[u16]) {
+    pub(crate) fn complete_operation(&mut self, mut reply: HeldReply<'_>, shards: &[u16]) {
+        if let Some(label) = reply.label() {
+            self.log_outcome(label, &mut reply, shards);
+        }
         match reply {
             HeldReply::Client { connection, start, body } => {
                 self.hold_reply(connection, start, shards);

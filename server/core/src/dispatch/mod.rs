@@ -16,6 +16,7 @@ mod handlers;
 pub(crate) mod kill;
 pub(crate) mod migration;
 pub(crate) mod order;
+mod outcomes;
 mod oversized;
 mod sending;
 pub mod server_commands;

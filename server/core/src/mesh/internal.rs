@@ -40,6 +40,7 @@ pub(crate) enum InternalMessage {
     EntryRequested(u16),
     /// From the coordinator: the leader that has fallen silent, or `None` once it is heard again.
     LeaderSilent(Option<SilentLeader>),
+    Outcomes(crate::mesh::routing::outcomes::OutcomeMessage),
     /// To a stand-in: the turn that it has run has left records in the journal for it to write.
     JournalDue,
     /// To the coordinator: an operation that must follow its client's writes to other shards.

@@ -42,6 +42,14 @@ counters! {
     LinkMessagesSent: Sum "stats" "quoring_link_messages_sent",
     LinkMessagesReceived: Sum "stats" "quoring_link_messages_received",
     LinkOverflows: Sum "stats" "quoring_link_overflows",
+    RecoveredWrites: Sum "stats" "quoring_failover_recovered_writes",
+    ResentWrites: Sum "stats" "quoring_failover_resent_writes",
+    OvertakenCommands: Sum "stats" "quoring_failover_lost_replies",
+    DoubtOfOldVersion: Sum "stats" "quoring_failover_disconnects_version",
+    DoubtOfUnlogged: Sum "stats" "quoring_failover_disconnects_unlogged",
+    DoubtOfOversized: Sum "stats" "quoring_failover_disconnects_oversized",
+    DoubtOfSkipped: Sum "stats" "quoring_failover_disconnects_skipped",
+    DoubtOverdue: Sum "stats" "quoring_failover_disconnects_timeout",
     TrimmedEvents: Sum "stats" "event_stream_trimmed_events",
     LostEvents: Sum "stats" "event_stream_lost_events",
 }
@@ -59,6 +67,10 @@ impl Counters {
     #[inline]
     pub fn add(&mut self, counter: Counter, amount: u64) {
         self.0[counter as usize] += amount;
+    }
+
+    pub fn get(&self, counter: Counter) -> u64 {
+        self.0[counter as usize]
     }
 
     pub fn set(&mut self, counter: Counter, value: u64) {

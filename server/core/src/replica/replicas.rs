@@ -22,6 +22,8 @@ use super::shard::{Replica, ReplicaState};
 pub struct Replicas {
     /// No entry is applied until tiering has freed memory.
     pub(crate) awaits_offload: bool,
+    /// A checkpoint has replaced entries that were not applied, and the tunnels have yet to hear.
+    pub(crate) has_skipped_entries: bool,
     /// The node is in a cluster, even if this core has no shard.
     is_grouped: bool,
     pub(super) core_count: usize,

@@ -230,13 +230,22 @@ impl Replicas {
     }
 
     /// Records that a worker thread applied an entry, just before the shard returns to this core.
-    pub(crate) fn mark_applied(&mut self, store: &mut Store, shard: &mut Shard, index: Index) {
+    pub(crate) fn mark_applied(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        shard: &mut Shard,
+        index: Index,
+    ) {
         // If a checkpoint arrived meanwhile, this copy of the shard is discarded.
         if self.is_unloaded(shard.id()) || is_injected(Fault::LargeEntryRepeated) {
             return;
         }
         let Some(replica) = self.get_mut(shard.id()) else { return };
-        assert_eq!(replica.pending.front().map(|entry| entry.index), Some(index));
+        let entry = replica.pending.front().filter(|entry| entry.index == index);
+        let entry = entry.expect("the thread has applied the first pending entry");
+        let effects = effects_of(entry, ShardId(shard.id())).unwrap_or_default();
+        context.outcomes.collect(context.node.node, effects);
         replica.drop_pending_through(index);
         replica.applied = index;
         shard.resume_after(index.0);
@@ -337,7 +346,7 @@ fn queue_for_apply(store: &mut Store, shard: ShardId, replica: &mut Replica, ent
 }
 
 fn apply_entry(
-    context: &Context,
+    context: &mut Context,
     store: &mut Store,
     shard: ShardId,
     entry: &Entry,
@@ -345,6 +354,7 @@ fn apply_entry(
     let Index(index) = entry.index;
     match content(entry, shard) {
         Some(Content::Entry { payload, .. }) => {
+            context.outcomes.collect(context.node.node, payload);
             let batch = [(usize::from(shard.0), payload)];
             let applied = apply_batch(&mut store.shards, &context.settings, &batch);
             applied.map_err(|(_, error)| format!("entry {index}: {error}"))

@@ -231,6 +231,9 @@ fn add_batch(
     for (key_layout, args) in &plan.commands {
         builder.add(&core.store.shards, connection, *key_layout, *args);
     }
+    if totals.writes && connection.replies.origin.binding.is_some() {
+        builder.label_steps(first, connection);
+    }
     let parts = &builder.scatter.parts[builder.scatter.parts.len() - totals.parts..];
     let has_several_shards =
         parts.iter().any(|it| it.key_location.shard != parts[0].key_location.shard);

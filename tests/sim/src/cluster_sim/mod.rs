@@ -38,6 +38,8 @@ mod documents;
 pub mod ending;
 pub mod events;
 mod evictions;
+#[cfg(test)]
+mod exactly_once;
 pub mod faults;
 mod feature_probes;
 mod gaps;

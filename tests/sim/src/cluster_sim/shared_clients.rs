@@ -32,13 +32,19 @@ pub(super) struct SharedRole {
     pub refusal: Option<String>,
     /// [`World::leader_changes`] when the connection was made.
     leader_changes: u64,
+    doubt_disconnects: [u64; 5],
 }
 
 impl World {
     pub(super) fn add_shared_clients(&mut self) {
         for shared in SharedClient::all(self.plan.seed, PAUSE_NS_MAX, self.plan.spreads) {
             let mut client = Client::listener();
-            let role = SharedRole { client: shared, refusal: None, leader_changes: 0 };
+            let role = SharedRole {
+                client: shared,
+                refusal: None,
+                leader_changes: 0,
+                doubt_disconnects: [0; 5],
+            };
             client.role = Some(Role::Shared(Box::new(role)));
             self.clients.push(client);
         }
@@ -56,8 +62,10 @@ impl World {
         if let Some(End::Node { machine, conn, .. }) = self.wires.get_mut(wire).map(|it| it.ends[1])
             && is_new
         {
-            let leader_changes = self.leader_changes(machine);
-            self.shared_role(client).into_iter().for_each(|it| it.leader_changes = leader_changes);
+            let counts = (self.leader_changes(machine), self.doubt_disconnects(machine));
+            if let Some(role) = self.shared_role(client) {
+                (role.leader_changes, role.doubt_disconnects) = counts;
+            }
             self.machines[machine].node_mut().into_iter().for_each(|it| it.reply_ages.watch(conn));
         }
         let (conditions, node) = (self.conditions(), self.clients[client].machine + 1);
@@ -111,7 +119,9 @@ impl World {
     /// As for a session, only a request whose outcome is in doubt explains a disconnect.
     pub(super) fn may_close_shared(&self, machine: usize, role: &SharedRole) -> bool {
         let has_changed = self.leader_changes(machine) != role.leader_changes || self.plan.spreads;
-        let is_in_doubt = role.client.may_be_writing() || has_changed && !role.client.is_idle();
+        let is_in_doubt = role.client.may_be_writing()
+            && self.has_given_up(machine, role.doubt_disconnects, false)
+            || has_changed && !role.client.is_idle();
         is_in_doubt && !self.has_only_hand_overs()
     }
 

@@ -1,7 +1,10 @@
 //! A follower's state for proxying one client to the leader: the command [`queue`], the reply
 //! [`scanner`], the internal protocol ([`words`]), and tracking and MONITOR state ([`listens`]).
+//! The `ledger` has each `outcome` that the log shows for a command in flight.
 
+pub(crate) mod ledger;
 pub mod listens;
+pub(crate) mod outcome;
 pub mod queue;
 mod results;
 pub mod scanner;
@@ -23,6 +26,8 @@ use words::RESOLVED_LETTER;
 pub struct Tunnel {
     pub queue: Queue,
     pub(crate) upstream: Upstream,
+    /// Present once the commands on the connection to the leader are numbered.
+    pub(crate) ledger: Option<ledger::Ledger>,
     pub(crate) scanner: Scanner,
     pub(crate) observer: UpstreamObserver,
     /// The incomplete value that is being received. No local reply may land in the middle of a
@@ -80,7 +85,16 @@ impl Tunnel {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.queue.memory_bytes() + self.partial_value.capacity() + self.resubscription.capacity()
+        self.queue.memory_bytes()
+            + self.partial_value.capacity()
+            + self.resubscription.capacity()
+            + self.ledger.as_ref().map_or(0, ledger::Ledger::memory_bytes)
+    }
+
+    /// When the connection to the leader was lost, if the log has yet to settle its commands.
+    #[inline]
+    pub(crate) fn in_doubt_since_ns(&self) -> Option<u64> {
+        self.ledger.as_ref()?.lost_ns
     }
 }
 

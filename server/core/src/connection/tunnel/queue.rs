@@ -17,6 +17,8 @@ use super::results::ReplyResults;
 use super::words::{find_word, write_command, write_mode, write_say, write_word};
 use crate::connection::timeout::BlockingTimeout;
 
+pub(crate) mod settlement;
+
 /// How a command affects watches and subscriptions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
@@ -38,6 +40,10 @@ pub struct ProxiedCommand {
     pub silent: bool,
     /// The command changes nothing, so it is safe to repeat.
     pub harmless: bool,
+    /// The command acts only through the log, which then has its outcome (ADR 112).
+    pub(crate) is_logged: bool,
+    /// The leaders that were lost while they had this logged command.
+    pub(crate) loss_count: u8,
     /// A read, which might overload the leader.
     pub reads: bool,
     /// A read that is too cheap to have overloaded the leader. It is resent once if that is lost.
@@ -79,7 +85,17 @@ pub struct Queue {
     results: ReplyResults,
     /// The clients that the first command has killed at this node, and the leader's reply so far.
     killed: Option<(u64, Vec<u8>)>,
+    /// The last send may have ended within a command.
+    has_sent_part: bool,
+    answered_count: u64,
+    /// The queued commands with `is_logged`.
+    logged_count: usize,
 }
+
+/// A costly write is given up once this many leaders were lost with it. It may be the cause.
+const LOSSES_MAX: u8 = 3;
+const NOT_RETRIED: &str = "CLUSTERDOWN The primary was lost repeatedly with this command. The \
+                           command has changed nothing, and was not retried";
 
 /// Answered bytes at the front of `buffer` are discarded beyond this size.
 const ANSWERED_BYTES_MAX: usize = 64 * 1024;
@@ -185,13 +201,7 @@ impl Queue {
 
     /// Whether all commands in flight are safe to repeat.
     pub fn may_repeat(&self) -> bool {
-        let mut end = self.answered;
-        let sent = self.commands.iter().take_while(|item| {
-            let is_sent = end < self.sent;
-            end += item.bytes;
-            is_sent
-        });
-        !self.has_partial_reply && sent.into_iter().all(|item| item.harmless || item.bytes == 0)
+        !self.has_partial_reply && self.in_flight().all(|item| item.harmless || item.bytes == 0)
     }
 
     /// Appends a command. `session`: the session state, if it has changed.
@@ -207,6 +217,7 @@ impl Queue {
         write(&mut self.buffer);
         item.bytes = self.buffer.len() - start;
         item.replies_to_skip = item.hidden;
+        self.logged_count += usize::from(item.is_logged);
         match item.kind {
             Kind::Plain | Kind::Subscribe => {}
             Kind::Watch => self.watches_at_back = true,
@@ -237,7 +248,7 @@ impl Queue {
     pub fn take_unsent(&mut self, bytes_max: usize) -> Vec<u8> {
         let end = self.buffer.len().min(self.sent.saturating_add(bytes_max));
         let bytes = self.buffer[self.sent..end].to_vec();
-        self.sent = end;
+        (self.sent, self.has_sent_part) = (end, end < self.buffer.len());
         bytes
     }
 
@@ -304,6 +315,8 @@ impl Queue {
     fn pop(&mut self, out: &mut Vec<u8>) {
         let Some(first) = self.commands.pop_front() else { return };
         self.has_partial_reply = false;
+        self.answered_count += first.command_count();
+        self.logged_count -= usize::from(first.is_logged);
         if let Some((count, reply)) = self.killed.take() {
             write_kill_reply(out, count, &reply);
         }
@@ -337,8 +350,12 @@ impl Queue {
         let mut start = std::mem::take(&mut self.answered);
         for item in &mut self.commands {
             let is_cleared = std::mem::take(&mut item.is_blocked);
-            let is_suspect = start < sent && item.reads && !is_cleared;
-            let should_fail = is_suspect && !std::mem::take(&mut item.is_cheap);
+            let should_fail = if start < sent && item.is_logged {
+                item.loss_count = item.loss_count.saturating_add(1);
+                item.loss_count >= LOSSES_MAX && !item.is_cheap && !item.blocking
+            } else {
+                start < sent && item.reads && !is_cleared && !std::mem::take(&mut item.is_cheap)
+            };
             let encoded = &text[start..start + item.bytes];
             start += item.bytes;
             if !should_fail {
@@ -353,7 +370,9 @@ impl Queue {
             self.buffer.extend_from_slice(&encoded[..item.session_bytes]);
             write_command(&mut self.buffer, [substitute].into_iter());
             let mut local_reply = Vec::new();
+            self.logged_count -= usize::from(item.is_logged);
             if !item.silent {
+                let error = if item.is_logged { NOT_RETRIED } else { error };
                 Reply::new(&mut local_reply, item.protocol).error(error);
             }
             *item = ProxiedCommand {
@@ -373,7 +392,7 @@ impl Queue {
     /// Prepares to resend all commands to a new leader. They must be unexecuted or safe to repeat.
     /// Returns whether a future EXEC has lost its watches; a queued one fails as if keys changed.
     pub fn rewind(&mut self) -> bool {
-        self.sent = self.answered;
+        (self.sent, self.has_sent_part) = (self.answered, false);
         self.results = ReplyResults::default();
         self.commands.iter_mut().for_each(|item| item.replies_to_skip = item.hidden);
         if !std::mem::take(&mut self.watches_at_front) || is_injected(Fault::WatchForgotten) {
@@ -410,6 +429,7 @@ impl Queue {
         item.local_reply = Some(null.into());
         item.kind = Kind::Unwatch;
         item.harmless = true;
+        self.logged_count -= usize::from(std::mem::take(&mut item.is_logged));
         item.after = Vec::new();
         (item.hidden, item.replies_to_skip) = (0, 0);
     }

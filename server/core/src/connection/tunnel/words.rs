@@ -5,6 +5,8 @@
 //! | --- | --- |
 //! | `\0client id peer local age_ms` | identifies the client; sent once, first |
 //! | `\0session db protocol name lib-name lib-ver flags` | session state for the next commands |
+//! | `\0origin id term` | numbers the next commands from `id` on, and lets them run only in this term of shard 0; cluster version 11 |
+//! | `\0keep 1` or `0` | whether the next commands' replies are logged even if they change nothing |
 //! | `\0resubscribe term kind more name…` | restores subscriptions that left the leader of `term` |
 //!
 //! `kind` is 0 for channels, 1 for patterns and 2 for shard channels. `more` is 0 in a client's
@@ -73,6 +75,8 @@ pub const TARGETED: &[u8] = b"\0T\n";
 pub const TARGETED_LETTER: u8 = b'T';
 
 pub(crate) const CLIENT: &[u8] = b"\0client";
+pub(crate) const ORIGIN: &[u8] = b"\0origin";
+pub(crate) const KEEP: &[u8] = b"\0keep";
 pub(crate) const SESSION: &[u8] = b"\0session";
 pub(crate) const RESUBSCRIBE: &[u8] = b"\0resubscribe";
 pub(crate) const MODE: &[u8] = b"\0mode";

@@ -6,6 +6,7 @@ pub mod fan_out;
 pub mod follower_read;
 pub mod forward;
 pub mod job;
+pub(crate) mod outcomes;
 pub mod scatter;
 pub mod search;
 pub mod trip;

@@ -107,6 +107,38 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("quoring_link_messages_sent", "link_messages_sent_total", "Messages to other nodes"),
     ("quoring_link_messages_received", "link_messages_received_total", "Messages from other nodes"),
     ("quoring_link_overflows", "link_overflows_total", "Messages dropped at a full send queue"),
+    (
+        "quoring_failover_recovered_writes",
+        "failover_recovered_writes_total",
+        "Replies from the log",
+    ),
+    ("quoring_failover_resent_writes", "failover_resent_writes_total", "Writes that had not run"),
+    ("quoring_failover_lost_replies", "failover_lost_replies_total", "Reads that got an error"),
+    (
+        "quoring_failover_disconnects_version",
+        "failover_disconnects_version_total",
+        "Writers closed because the cluster version is below 11",
+    ),
+    (
+        "quoring_failover_disconnects_unlogged",
+        "failover_disconnects_unlogged_total",
+        "Clients closed because a command acts outside the log",
+    ),
+    (
+        "quoring_failover_disconnects_oversized",
+        "failover_disconnects_oversized_total",
+        "Clients closed because a reply was too large for the log",
+    ),
+    (
+        "quoring_failover_disconnects_skipped",
+        "failover_disconnects_skipped_total",
+        "Writers closed because this node caught up from a checkpoint",
+    ),
+    (
+        "quoring_failover_disconnects_timeout",
+        "failover_disconnects_timeout_total",
+        "Writers closed because no new leader served in time",
+    ),
     ("keyspace_hits", "keyspace_hits_total", "Reads that found their key"),
     ("keyspace_misses", "keyspace_misses_total", "Reads that did not find their key"),
     ("pubsub_channels", "pubsub_channels", "Channels with subscribers"),

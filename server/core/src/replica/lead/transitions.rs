@@ -163,6 +163,7 @@ impl Replication {
         let after = log.appended();
         replica.pending.clear();
         replica.pending_bytes = 0;
+        self.replicas.has_skipped_entries = true;
         replica.applied = index;
         store.release.reset(shard, index);
         if let Some(aside) = replica.aside.take() {

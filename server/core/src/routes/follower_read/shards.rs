@@ -17,6 +17,11 @@ use crate::replica::apply_limit::NO_LIMIT;
 const READERS_IDLE_NS: u64 = 60_000_000_000;
 
 pub(crate) fn on_message(core: &mut Core, ReadPointMessage(step): ReadPointMessage) {
+    if let Step::Response { asked_ns, point } = &step
+        && core.on_fence_point(*asked_ns, point)
+    {
+        return;
+    }
     let Core { context, replication, read_points: points, .. } = core;
     match step {
         Step::Want => points.exchange.is_wanted = true,

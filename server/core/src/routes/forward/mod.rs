@@ -3,7 +3,7 @@
 //! Gain: one message each way serves all such commands of a turn, and no shard moves (ADR 4).
 
 use base::limits::COMMANDS_AHEAD_MAX;
-use base::placement::ShardSet;
+use base::placement::{ShardSet, add_shard};
 use base::resp::write_reply;
 use engine::args::Args;
 use engine::args::ArgsBatch;
@@ -41,6 +41,9 @@ impl Core {
         connection.expect_forwarded(header.ticket, spec.answers_briefly(args), args.span_bytes());
         if is_writer(spec) && self.orders_writes() {
             connection.replies.order.record_write(&[shard]);
+        } else if connection.replies.origin.keeps_replies && self.orders_writes() {
+            // A later write must not survive without this command's outcome.
+            add_shard(&mut connection.replies.order.written_shards, shard);
         }
         self.context.stats.forwarded += 1;
         self.context.polling.awaits_answers = true;
@@ -65,7 +68,11 @@ impl Core {
         ForwardedHead {
             spec,
             conn: connection.id,
-            ticket: self.context.next_ticket(),
+            ticket: connection
+                .replies
+                .origin
+                .label(0)
+                .map_or_else(|| self.context.next_ticket(), |it| it.0),
             key_place: None,
             shard,
             db: connection.db,

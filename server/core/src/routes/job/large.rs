@@ -444,7 +444,8 @@ pub(super) fn on_entry_applied(core: &mut Core, mut entry: LargeEntry) {
         return context.fail_replica(ShardId(entry.shard), &message);
     }
     let mut loan = Loan::from_worker(&mut entry.shards);
-    loan.iter_mut().for_each(|shard| replication.replicas.mark_applied(store, shard, entry.index));
+    loan.iter_mut()
+        .for_each(|shard| replication.replicas.mark_applied(context, store, shard, entry.index));
     core.jobs.large_commands += 1;
     core.return_loan(loan);
 }

@@ -17,11 +17,14 @@ use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 
+use super::split::Merge;
 use crate::connection::listener::client_at;
+use crate::connection::tunnel::outcome::Label;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
 use crate::dispatch::caller::{Caller, Outcome};
 use crate::mesh::message::Message;
+use crate::mesh::routing::scatter::Part;
 use crate::mesh::routing::scatter::{PartReplies, Refusal, Round, Scatter};
 use crate::store::gate::Waiter;
 
@@ -149,6 +152,11 @@ impl Core {
         }
     }
 
+    fn logged_bytes(&self, part: &Part) -> usize {
+        let shard = self.store.shards.get(part.key_location.shard.into());
+        shard.map_or(0, |shard| shard.effects.len())
+    }
+
     /// Returns false if the scatter only reads, and is too much work.
     fn execute_parts(
         &mut self,
@@ -192,6 +200,8 @@ impl Core {
                     part.share_arg_count == 0 && self.context.measures.should_time(spec, args);
                 let from_ns = is_timed.then(|| self.context.host.monotonic_ns());
                 let caller = Caller { large_elements, ..Caller::from_scatter_part(part) };
+                let label = scatter.args.label(part.args_ref.0).map(Label);
+                let logged_before = label.map(|_| self.logged_bytes(part));
                 let outcome = if start - operation_start > REPLY_BYTES_MAX && !spec.has(WRITE) {
                     Reply::new(out, caller.protocol)
                         .error(reply_too_long(start - operation_start).0);
@@ -202,6 +212,12 @@ impl Core {
                     self.call_engine(spec, args, caller, Reply::new(out, caller.protocol))
                 };
                 self.store.shards.forget_known();
+                if let Some(label) = label {
+                    let whole = scatter.args.get(part.args_ref.0, part.args_ref.1);
+                    let (merge, reply) = (Merge::for_splittable(spec, whole), &out[start..]);
+                    let has_changed = logged_before != Some(self.logged_bytes(part));
+                    self.log_part_outcome((label, part), merge, has_changed, reply);
+                }
                 if let Some(from_ns) = from_ns {
                     let elapsed_ns = self.context.host.monotonic_ns().saturating_sub(from_ns);
                     timed_ns.push((part.args_ref.0, elapsed_ns));

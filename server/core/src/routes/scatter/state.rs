@@ -9,6 +9,7 @@ use base::limits::{SPARE_SCATTER_BYTES_MAX, SPARE_SCATTERS_MAX};
 use base::placement::add_shard;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::WRITE;
 use engine::keyspace::Shards;
 use replication::release::Participant;
 
@@ -196,6 +197,31 @@ impl ScatterBuilder {
             parts: first_part..parts.len(),
             timed: None,
         });
+    }
+
+    /// Labels the commands of a forwarded client's batch, which begins at step `first` (ADR 112).
+    pub(crate) fn label_steps(&mut self, first: usize, client: &Connection) {
+        let steps = &self.layout.steps[first..];
+        // EXEC comes before its commands among the steps, and after them in the client's input.
+        let mut distance = -client.transaction.as_ref().map_or(0, |it| it.commands().len() as i64);
+        let mut at = 0;
+        while let Some(step) = steps.get(at) {
+            let (commands, has_exec) = match step.merge {
+                Merge::Multi(_) => (&steps[..0], false),
+                Merge::Exec(count) => (&steps[at + 1..][..count], true),
+                _ => (&steps[at..=at], false),
+            };
+            let is_compound = has_exec || step.parts.len() > 1;
+            let is_needed = is_compound && commands.iter().any(|it| it.spec.has(WRITE));
+            for (command, distance) in commands.iter().zip(distance..) {
+                if let Some(label) = client.replies.origin.label(distance) {
+                    let label = if is_needed { label.always() } else { label };
+                    self.scatter.args.set_label(command.arg_range.0, label.0);
+                }
+            }
+            let count = if has_exec { commands.len() + 1 } else { 1 };
+            (at, distance) = (at + count, distance + count as i64);
+        }
     }
 
     /// Groups the parts by owner. `spare_parts` is exchanged for their first buffer.

@@ -62,6 +62,7 @@ impl Tunnels {
             kind,
             silent: connection.is_silent(),
             harmless: is_repeatable(spec),
+            is_logged: !is_repeatable(spec) && acts_through_log(spec),
             reads: shows_data(spec),
             is_cheap: spec.has(FAST),
             blocking: spec.has(BLOCKING),
@@ -109,6 +110,7 @@ impl Tunnels {
             assert!(tunnel.queue.is_empty(), "a half-closed tunnel must have no queued commands");
             self.close_upstream(&tunnel.upstream, &mut context.outputs);
             tunnel.reset_upstream();
+            self.end_ledger(&mut tunnel);
         }
         let mut session = None;
         if std::mem::take(&mut tunnel.session_stale) {
@@ -185,6 +187,11 @@ pub(super) fn is_repeatable(spec: &CommandSpec) -> bool {
             Run::Server(_) => spec.is(Property::Repeatable),
             _ => false,
         }
+}
+
+/// Whether a command has no effect unless its log entry is committed.
+pub(super) fn acts_through_log(spec: &CommandSpec) -> bool {
+    spec.is_script() || matches!(spec.run, Run::Engine(_)) && !spec.has(SYSTEM)
 }
 
 pub(super) fn shows_data(spec: &CommandSpec) -> bool {

@@ -8,12 +8,15 @@
 //!
 //! - [`follower`]: proxying commands. [`session`]: transferring session state.
 //! - [`upstream`]: the connection to the leader. `replies`: reading from it.
+//! - `doubt`: writes that were in flight when the leader was lost. `fence`: their outcomes.
 //! - [`silence`]: hung followers.
 //! - [`redirect`]: cluster clients are redirected instead.
 //! - `handshakes`: limits concurrent handshakes.
 //!
 //! This file handles the events of tunnels.
 
+mod doubt;
+mod fence;
 pub mod follower;
 mod handshakes;
 pub mod redirect;
@@ -38,7 +41,8 @@ use replication::link::LinkError;
 use replication::link::channel::Channel;
 
 use self::follower::{
-    affects_tracking, execution_site, is_repeatable, refuse_in_transaction, shows_data,
+    acts_through_log, affects_tracking, execution_site, is_repeatable, refuse_in_transaction,
+    shows_data,
 };
 use self::redirect::{old_leader_scope_error, redirect_to_leader};
 use self::session::session_of;
@@ -268,10 +272,17 @@ impl Core {
         let positions: Box<[usize]> = positions.collect();
         let is_barrier = !positions.is_empty() || transaction.edits_system;
         let specs = || transaction.specs.iter().copied();
+        let harmless = specs().all(is_repeatable);
+        // A transaction's messages are published only after its commit.
+        let publishes =
+            |spec: &CommandSpec| matches!(spec.run, Run::Server(ServerCommand::Publish));
+        let is_logged = specs().any(|it| !is_repeatable(it) && acts_through_log(it))
+            && specs().all(|it| is_repeatable(it) || acts_through_log(it) || publishes(it));
         let proxied = ProxiedCommand {
             kind: Kind::Exec,
             silent: connection.is_silent(),
-            harmless: specs().all(is_repeatable),
+            harmless,
+            is_logged,
             reads: specs().any(shows_data),
             is_cheap: specs().all(|spec| spec.has(FAST)),
             hidden: 1 + commands.len(),
@@ -348,8 +359,11 @@ impl Core {
     }
 
     fn advance_tunnel(&mut self, conn: ConnId) {
-        let Core { context, replication, clients, waiting, tunnels, .. } = self;
-        let Some(mut connection) = clients.connections.take(conn) else { return };
+        let Some(mut connection) = self.clients.connections.take(conn) else { return };
+        if connection.tunnel.as_ref().is_some_and(|it| it.in_doubt_since_ns().is_some()) {
+            self.settle_doubt(&mut connection);
+        }
+        let Core { context, replication, waiting, tunnels, .. } = self;
         if connection.tunnel.is_some() {
             tunnels.drive_tunnel(context, replication, waiting, &mut connection);
         }
@@ -446,7 +460,7 @@ impl Core {
         let Core { context, replication, clients, waiting, tunnels, .. } = self;
         let Some(client) = tunnels.client_by_upstream.get(&conn).copied() else { return };
         let Some(mut connection) = clients.connections.take(client) else { return };
-        tunnels.disconnect_upstream(context, waiting, &mut connection, false);
+        tunnels.lose_upstream(context, waiting, &mut connection);
         tunnels.drive_tunnel(context, replication, waiting, &mut connection);
         self.reschedule_proxied(connection);
     }
@@ -487,15 +501,18 @@ impl Core {
         }
     }
 
-    /// Dismisses these nodes' proxied clients, so that they retry at the current leader. Unanswered
+    /// Dismisses these proxied clients, so that they retry at the current leader. Unanswered
     /// commands have not run: a client with a running one is disconnected instead. Returns the
     /// number of clients.
-    pub(crate) fn close_inbound_tunnels(&mut self, is_selected: impl Fn(NodeId) -> bool) -> usize {
+    pub(crate) fn close_inbound_tunnels(
+        &mut self,
+        is_selected: impl Fn(&Connection) -> bool,
+    ) -> usize {
         let proxied = self
             .clients
             .connections
             .iter()
-            .filter(|c| c.speaker.is_some_and(&is_selected) && !c.closing);
+            .filter(|c| c.is_tunnelled() && is_selected(c) && !c.closing);
         let proxied: Vec<ConnId> = proxied.map(|connection| connection.id).collect();
         for &conn in &proxied {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
@@ -540,7 +557,7 @@ impl Core {
     }
 
     pub(crate) fn on_follower_timeout(&mut self, node: NodeId) {
-        let clients = self.close_inbound_tunnels(|follower| follower == node);
+        let clients = self.close_inbound_tunnels(|client| client.speaker == Some(node));
         if clients > 0 {
             tracing::warn!(
                 node = node.0,

@@ -13,9 +13,13 @@ use engine::classes::Classes;
 use engine::number::parse_i64;
 use engine::reply::Protocol;
 use replication::fault::{Fault, is_injected};
+use replication::ids::Term;
 
 use crate::connection::session::{SessionChange, SessionFlag};
-use crate::connection::tunnel::words::{CLIENT, END, MODE, SAY, SESSION, write_command};
+use crate::connection::tunnel::outcome::Origin;
+use crate::connection::tunnel::words::{
+    CLIENT, END, GO_ON, KEEP, MODE, ORIGIN, SAY, SESSION, write_command,
+};
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
 
@@ -77,7 +81,13 @@ pub fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
 
 /// Executes an internal command.
 pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
+    connection.replies.origin.count -= 1;
     let result = match (args.at(0), args.len()) {
+        (ORIGIN, 3) if connection.is_tunnelled() => set_origin(context, connection, args),
+        (KEEP, 2) if connection.is_tunnelled() => {
+            connection.replies.origin.keeps_replies = args.at(1) == b"1";
+            Some(())
+        }
         (CLIENT, 5) if connection.is_tunnelled() => set_client(connection, args, context.now),
         (SESSION, 7 | 9) if connection.is_tunnelled() => set_session(context, connection, args),
         (SESSION, _) if connection.replays_own() => Some(()),
@@ -109,6 +119,17 @@ pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
         // The command is unknown, perhaps from another version, or its user was deleted.
         connection.closing = true;
     }
+}
+
+/// A follower that knows another term is asked to try again. None of its commands is running.
+fn set_origin(context: &Context, connection: &mut Connection, args: Args<'_>) -> Option<()> {
+    let number = |index| parse_i64(args.at(index)).and_then(|it| u64::try_from(it).ok());
+    let (first_id, term) = (number(1)?, Term(number(2)?));
+    connection.replies.origin = Origin { binding: Some((first_id, term)), ..Origin::default() };
+    if term != context.first_shard_term {
+        (connection.farewell, connection.closing) = (Some(GO_ON), true);
+    }
+    Some(())
 }
 
 fn set_client(connection: &mut Connection, args: Args<'_>, now: Now) -> Option<()> {

@@ -1,6 +1,6 @@
 //! The tunnels of a core. Each client's own state is in `connection::tunnel`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
 
 use base::machine::io::ConnId;
@@ -28,6 +28,10 @@ pub struct Tunnels {
     pub(super) drain_deadline_ns: Option<u64>,
     pub(super) handshakes: super::handshakes::HandshakeLimiter,
     pub(crate) follower_liveness: super::silence::FollowerLiveness,
+    /// The clients whose commands are numbered, by the tag in their ids.
+    pub(super) client_by_tag: BTreeMap<u32, ConnId>,
+    pub(super) last_serial: u32,
+    pub(super) fence: super::fence::Fence,
 }
 
 /// Attempts to connect are numbered from here on, apart from those of links.

@@ -1,10 +1,9 @@
 //! A tunnel (a proxied client's connection to the leader): connecting, sending and reconnecting.
 //!
-//! Commands are sent after the leader's hello. If the connection then breaks, their outcome is
-//! unknown and the client is disconnected, unless all that were in flight can be repeated. A costly
-//! read gets an error instead, since a command that crashed one leader must not crash the next. A
-//! leader that hands over reports that the rest did not run, and the rest is resent to its
-//! successor.
+//! Commands are sent after the leader's hello. If the connection then breaks, reads are repeated,
+//! and writes wait for the log to show their outcome (`doubt`). A costly read gets an error
+//! instead, since a command that crashed one leader must not crash the next. A leader that hands
+//! over reports that the rest did not run, and the rest is resent to its successor.
 //!
 //! While the leader is unknown or silent, nothing is sent to it, and every command has a deadline.
 
@@ -23,6 +22,7 @@ use super::state::ATTEMPTS_FROM;
 use super::state::Tunnels;
 use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
+use crate::connection::tunnel::queue::settlement::Unknowable;
 use crate::connection::tunnel::words::write_command;
 use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
@@ -35,7 +35,7 @@ use crate::replica::lead::Serving;
 const NO_LEADER_ERROR: &str = "CLUSTERDOWN No primary was found in time. The command did not run; \
                           use READONLY to read this node's copy";
 
-const LEADER_LOST_ERROR: &str = "CLUSTERDOWN The primary was lost while this command read from it. \
+pub(super) const LEADER_LOST_ERROR: &str = "CLUSTERDOWN The primary was lost while this command read from it. \
                             It was not retried";
 
 impl Tunnels {
@@ -77,6 +77,9 @@ impl Tunnels {
             self.pending_dials.remove(&attempt);
             tunnel.upstream = Upstream::None;
         }
+        if connection.tunnel.as_ref().is_some_and(|it| it.in_doubt_since_ns().is_some()) {
+            return self.limit_doubt(context, waiting, connection);
+        }
         let is_in_doubt = replication.leadership.is_in_doubt(leader);
         self.check_leader_timeout(context, waiting, connection, (leader, is_in_doubt));
         let Some(tunnel) = &mut connection.tunnel else { return };
@@ -112,7 +115,9 @@ impl Tunnels {
             Upstream::Open { conn, .. }
                 if !context.lifecycle.is_draining() || tunnel.queue.is_under_way() =>
             {
-                send_upstream(context, tunnel, conn, true);
+                if self.prepare_commands((context, replication), connection.id, tunnel) {
+                    send_upstream(context, tunnel, conn, true);
+                }
             }
             Upstream::None | Upstream::Connecting { .. } | Upstream::Open { .. } => {}
         }
@@ -166,6 +171,10 @@ impl Tunnels {
         silent: Option<SilentLeader>,
     ) -> bool {
         let now_ns = context.now.mono_ns;
+        if connection.tunnel.as_ref().is_some_and(|it| it.in_doubt_since_ns().is_some()) {
+            self.limit_doubt(context, waiting, connection);
+            return connection.tunnel.is_some();
+        }
         if !awaits_old_leader(connection) {
             self.disconnect_upstream(context, waiting, connection, true);
             return true;
@@ -188,7 +197,7 @@ impl Tunnels {
             self.wake_by(deadline_ns);
             return true;
         }
-        self.disconnect_upstream(context, waiting, connection, false);
+        self.lose_upstream(context, waiting, connection);
         connection.tunnel.is_some()
     }
 
@@ -309,6 +318,7 @@ impl Tunnels {
         let is_outcome_known = known_not_run || !has_in_flight || is_injected(Fault::TunnelRepeats);
         let had_pushes = tunnel.observer.any() && tunnel.node().is_some();
         tunnel.reset_upstream();
+        self.end_ledger(tunnel);
         let has_lost_subscriptions =
             connection.subscribed_upstream && tunnel.resubscription.is_empty();
         if has_lost_subscriptions || had_pushes && !is_injected(Fault::CacheOutlivesLeader) {
@@ -320,12 +330,7 @@ impl Tunnels {
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
         if !is_outcome_known && !tunnel.queue.may_repeat() {
-            tracing::warn!(
-                client = %connection.peer,
-                "client disconnected: the leader was lost, and the outcome of its commands is \
-                 unknown"
-            );
-            return self.close_after_replies(context, waiting, connection);
+            return self.give_up(context, waiting, connection, Unknowable::Overdue);
         }
         if !is_outcome_known {
             tunnel.queue.give_up_reads(LEADER_LOST_ERROR);
@@ -346,7 +351,8 @@ impl Tunnels {
     }
 
     pub(crate) fn end_tunnel(&mut self, context: &mut Context, connection: &mut Connection) {
-        let Some(tunnel) = connection.tunnel.take() else { return };
+        let Some(mut tunnel) = connection.tunnel.take() else { return };
+        self.end_ledger(&mut tunnel);
         self.clients.remove(&connection.id);
         self.close_upstream(&tunnel.upstream, &mut context.outputs);
     }

@@ -63,6 +63,7 @@ pub(super) struct Session {
     is_watching: bool,
     /// [`World::leader_changes`] when the connection was made.
     leader_changes: u64,
+    doubt_disconnects: [u64; 5],
     expected: VecDeque<Expected>,
     received: Vec<u8>,
 }
@@ -165,10 +166,41 @@ impl World {
         }
         // A deposed leader cannot tell whether a read has shown a write that will be lost.
         let has_changed = self.leader_changes(machine) != session.leader_changes;
+        let acts_outside_log = |it: &Expected| {
+            ["ACL ", "PUBLISH", "EXEC"].iter().any(|start| it.line.starts_with(start))
+        };
+        let has_unlogged = session.expected.iter().any(acts_outside_log);
+        let is_unknowable = self.has_given_up(machine, session.doubt_disconnects, has_unlogged);
         let is_in_doubt = |it: &Expected| {
-            script::may_write(&it.line) || has_changed || self.plan.spreads || it.was_watching
+            script::may_write(&it.line) && is_unknowable
+                || has_changed
+                || self.plan.spreads
+                || it.was_watching
         };
         !self.has_only_hand_overs() && session.expected.iter().any(is_in_doubt)
+    }
+
+    /// A node's counts of the clients that it has disconnected in doubt, by cause.
+    pub(super) fn doubt_disconnects(&self, machine: usize) -> [u64; 5] {
+        let Some(node) = self.machines[machine].node() else { return [u64::MAX; 5] };
+        let counts = (0..node.cores()).map(|core| node.core(core).see().doubt_disconnects());
+        counts.fold([0; 5], |sums, counts| std::array::from_fn(|at| sums[at] + counts[at]))
+    }
+
+    /// Whether a follower has counted a disconnect since `before`, for a cause that this run has.
+    pub(super) fn has_given_up(
+        &self,
+        machine: usize,
+        before: [u64; 5],
+        has_unlogged: bool,
+    ) -> bool {
+        let now = self.doubt_disconnects(machine);
+        let [version, unlogged, _oversized, skipped, overdue] =
+            std::array::from_fn(|at| now[at] != before[at]);
+        version && (self.plan.upgrades || self.plan.grows)
+            || unlogged && has_unlogged
+            || skipped
+            || overdue
     }
 
     fn sees_spread_leaders(&self, machine: usize) -> bool {
@@ -266,6 +298,7 @@ impl World {
             },
             reference_conn,
             leader_changes: self.leader_changes(state.machine),
+            doubt_disconnects: self.doubt_disconnects(state.machine),
             pipelines_left: 2 + self.rng.below(PIPELINES_MAX),
             may_listen: self.rng.below(3) == 0,
             has_listened: false,

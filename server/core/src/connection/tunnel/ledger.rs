@@ -1,0 +1,176 @@
+//! What a follower knows from its log about the commands in flight on one connection to the leader
+//! (ADR 112).
+
+use std::collections::VecDeque;
+
+use base::limits::TUNNEL_OUTCOME_BYTES_MAX;
+use engine::number::parse_i64;
+use engine::reply::{Protocol, Reply};
+use replication::ids::Term;
+
+use super::outcome::{Combination, NUMBER_COUNT, Outcome};
+use super::scanner::{ScanResult, Scanner};
+
+#[derive(Debug)]
+pub(crate) struct Ledger {
+    pub first_id: u64,
+    /// The commands that the tunnel's queue had answered before the one with that id.
+    pub first_count: u64,
+    /// The only term of shard 0 in which the commands can run.
+    pub term: Term,
+    /// The leader logs the replies of commands that change nothing.
+    pub keeps_replies: bool,
+    /// The outcomes of the commands before this id may be in entries that this node has skipped.
+    pub skipped_before: u64,
+    /// The connection was lost at this time, and its commands are in doubt.
+    pub lost_ns: Option<u64>,
+    /// Those that have come before their replies, roughly in order.
+    outcomes: VecDeque<Outcome<Box<[u8]>>>,
+    reply_bytes: usize,
+}
+
+/// What the log says about a command or a transaction.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Finding {
+    pub has_changed: bool,
+    pub reply: Option<Vec<u8>>,
+}
+
+impl Ledger {
+    pub fn new(first_id: u64, first_count: u64, term: Term) -> Ledger {
+        Ledger {
+            first_id,
+            first_count,
+            term,
+            keeps_replies: false,
+            skipped_before: 0,
+            lost_ns: None,
+            outcomes: VecDeque::new(),
+            reply_bytes: 0,
+        }
+    }
+
+    /// The id of the command that follows this many of the tunnel's queue.
+    #[inline]
+    pub fn id_after(&self, count: u64) -> u64 {
+        self.first_id + (count - self.first_count)
+    }
+
+    /// Whether the commands before this id have all been numbered.
+    pub fn has_numbered(&self, end_id: u64) -> bool {
+        end_id - self.first_id <= NUMBER_COUNT
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.reply_bytes + self.outcomes.capacity() * size_of::<Outcome<Box<[u8]>>>()
+    }
+
+    /// Keeps an outcome, unless its command precedes `unanswered_id`.
+    #[inline]
+    pub fn add(&mut self, outcome: Outcome<&[u8]>, unanswered_id: u64) {
+        if outcome.id < unanswered_id {
+            return;
+        }
+        self.forget_before(unanswered_id);
+        let Outcome { id, has_changed, part, reply } = outcome;
+        let reply = reply.filter(|it| self.reply_bytes + it.len() <= TUNNEL_OUTCOME_BYTES_MAX);
+        self.reply_bytes += reply.map_or(0, <[u8]>::len);
+        self.outcomes.push_back(Outcome { id, has_changed, part, reply: reply.map(Into::into) });
+    }
+
+    #[inline]
+    pub fn forget_before(&mut self, id: u64) {
+        while let Some(first) = self.outcomes.pop_front_if(|first| first.id < id) {
+            self.reply_bytes -= first.reply.map_or(0, |reply| reply.len());
+        }
+    }
+
+    /// Call before [`Ledger::find`].
+    pub(super) fn sort(&mut self) {
+        self.outcomes.make_contiguous().sort_by_key(|outcome| (outcome.id, outcome.part));
+    }
+
+    /// The operation whose commands have the ids from `first` through `last`. Several commands are
+    /// a transaction, which is logged whole with its EXEC, or command by command.
+    pub(super) fn find(&self, first: u64, last: u64) -> Finding {
+        let has_changed = self.of(first, last).any(|outcome| outcome.has_changed);
+        let reply = self.reply_of(last).or_else(|| {
+            let queued = (first + 1..last).map(|id| self.reply_of(id));
+            let replies = queued.collect::<Option<Vec<_>>>().filter(|it| !it.is_empty())?;
+            Some([format!("*{}\r\n", replies.len()).into_bytes(), replies.concat()].concat())
+        });
+        Finding { has_changed, reply: reply.filter(|reply| is_whole(reply)) }
+    }
+
+    fn of(&self, first: u64, last: u64) -> impl Iterator<Item = &Outcome<Box<[u8]>>> {
+        let start = self.outcomes.partition_point(|outcome| outcome.id < first);
+        self.outcomes.range(start..).take_while(move |outcome| outcome.id <= last)
+    }
+
+    fn reply_of(&self, id: u64) -> Option<Vec<u8>> {
+        let replies = self.of(id, id).map(|outcome| outcome.reply.as_deref());
+        let replies = replies.collect::<Option<Vec<_>>>()?;
+        let Some((combination, count)) = Combination::of_part(self.of(id, id).next()?.part) else {
+            return replies.last().map(|reply| reply.to_vec());
+        };
+        (replies.len() == count).then_some(())?;
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, Protocol::Resp2);
+        match (replies.iter().rfind(|it| it.starts_with(b"-")), combination) {
+            (Some(error), _) => reply.raw(error),
+            (None, Combination::Ok) => reply.ok(),
+            (None, Combination::Sum) => {
+                let integer = |it: &&[u8]| parse_i64(it.strip_prefix(b":")?.trim_ascii_end());
+                reply.integer(replies.iter().map(integer).sum::<Option<i64>>()?);
+            }
+            (None, Combination::Array) => {
+                reply.array(count);
+                for part in replies {
+                    reply.raw(part.strip_prefix(b"*1\r\n")?);
+                }
+            }
+        }
+        Some(out)
+    }
+}
+
+/// A transaction's logged reply lacks the answers that other cores had yet to give.
+fn is_whole(reply: &[u8]) -> bool {
+    !reply.is_empty()
+        && matches!(Scanner::default().scan(reply), (len, ScanResult::Reply { .. }) if len == reply.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ledger(outcomes: &[(u64, u32, Option<&str>)]) -> Ledger {
+        let mut ledger = Ledger::new(0, 0, Term(1));
+        for &(id, part, reply) in outcomes {
+            let reply = reply.map(str::as_bytes);
+            ledger.add(Outcome { id, has_changed: id == 2, part, reply }, 0);
+        }
+        ledger.sort();
+        ledger
+    }
+
+    #[test]
+    fn transaction_is_assembled_from_its_parts_in_any_order() {
+        let part = |combination: Combination, position| combination.part(position, 2);
+        let mut outcomes = vec![
+            (3, part(Combination::Array, 2), Some("*1\r\n$-1\r\n")),
+            (2, part(Combination::Sum, 1), Some(":1\r\n")),
+            (1, 0, Some("+OK\r\n")),
+            (3, part(Combination::Array, 1), Some("*1\r\n$1\r\nv\r\n")),
+            (2, part(Combination::Sum, 2), Some(":1\r\n")),
+        ];
+        let reply = b"*3\r\n+OK\r\n:2\r\n*2\r\n$1\r\nv\r\n$-1\r\n".to_vec();
+        assert_eq!(ledger(&outcomes).find(0, 4), Finding { has_changed: true, reply: Some(reply) });
+        assert_eq!(ledger(&outcomes).find(5, 5), Finding::default());
+        let unknown = Finding { has_changed: true, reply: None };
+        assert_eq!(ledger(&outcomes[1..]).find(0, 4), unknown, "a part is missing");
+        outcomes[2].2 = None;
+        assert_eq!(ledger(&outcomes).find(0, 4), unknown, "a reply was too large");
+        assert_eq!(ledger(&[(2, 0, Some("*2\r\n+OK\r\n"))]).find(0, 2), unknown);
+    }
+}

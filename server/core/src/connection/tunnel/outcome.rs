@@ -1,0 +1,166 @@
+//! The outcome of a forwarded command, which the leader logs beside the command's effects (ADR 112).
+//!
+//! ```text
+//! outcome := id:u64  flags:u8  [part:u32]  reply
+//! id      := node:10  incarnation:8  tag:24  number:20      bits, from the highest; two more are 0
+//! part    := key position:14  key count:16  merge:2
+//! ```
+//!
+//! The flags are 1 if the command has changed data, 2 if `part` is present, and 4 if the reply is
+//! left out. A follower gives each connection to the leader a new tag, and both sides number the
+//! commands on that connection. `part` is present for one key's share of a command like DEL.
+
+use engine::keyspace::Shard;
+use replication::ids::Term;
+
+const NUMBER_BITS: u32 = 20;
+const TAG_BITS: u32 = 24;
+const INCARNATION_BITS: u32 = 8;
+const ID_BITS: u32 = 62;
+
+/// The commands that one tag can number.
+pub(crate) const NUMBER_COUNT: u64 = 1 << NUMBER_BITS;
+pub(crate) const TAG_COUNT: u32 = 1 << TAG_BITS;
+/// Nodes whose ids differ by a multiple of this number cannot be told apart.
+pub(crate) const NODE_COUNT: u64 = 1 << (ID_BITS - INCARNATION_BITS - TAG_BITS - NUMBER_BITS);
+
+const HAS_CHANGED: u8 = 1;
+const HAS_PART: u8 = 2;
+const LACKS_REPLY: u8 = 4;
+
+/// The part of an id that names one start of a node.
+pub(crate) fn sender_of(id: u64) -> u64 {
+    id >> (TAG_BITS + NUMBER_BITS)
+}
+
+pub(crate) fn tag_of(id: u64) -> u32 {
+    (id >> NUMBER_BITS) as u32 % TAG_COUNT
+}
+
+/// The id of the first command with this tag.
+pub(crate) fn first_id(node: u64, incarnation: u64, tag: u32) -> u64 {
+    let sender = (node % NODE_COUNT) << INCARNATION_BITS | incarnation % (1 << INCARNATION_BITS);
+    (sender << TAG_BITS | u64::from(tag)) << NUMBER_BITS
+}
+
+/// When a command's outcome is logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Logged {
+    IfChanged = 1,
+    /// Also if it changes nothing, since a later write of its connection might survive.
+    IfSmall = 2,
+    /// It is part of an operation that writes.
+    Always = 3,
+}
+
+/// A command's id, and when its outcome is logged. It is never a ticket that a core has counted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Label(pub u64);
+
+impl Label {
+    /// The label that a forwarded command carries as its ticket.
+    #[inline]
+    pub fn of_ticket(ticket: u64) -> Option<Label> {
+        (ticket >> ID_BITS != 0).then_some(Label(ticket))
+    }
+
+    pub fn id(self) -> u64 {
+        self.0 % (1 << ID_BITS)
+    }
+
+    pub fn is_logged(self, level: Logged) -> bool {
+        self.0 >> ID_BITS >= level as u64
+    }
+
+    pub fn always(self) -> Label {
+        Label(self.id() | (Logged::Always as u64) << ID_BITS)
+    }
+}
+
+/// At the leader: the numbering of a tunnel's commands.
+#[derive(Debug, Default)]
+pub(crate) struct Origin {
+    /// The id of the first command, and the only term of shard 0 in which commands may run.
+    pub binding: Option<(u64, Term)>,
+    /// The commands since that one, including it and the present one.
+    pub count: u64,
+    pub keeps_replies: bool,
+}
+
+impl Origin {
+    /// The label of the present command, or of one at some distance from it.
+    #[inline]
+    pub fn label(&self, distance: i64) -> Option<Label> {
+        let (first_id, _) = self.binding?;
+        let number = self.count.checked_add_signed(distance - 1).filter(|it| *it < NUMBER_COUNT)?;
+        let level = if self.keeps_replies { Logged::IfSmall } else { Logged::IfChanged };
+        Some(Label((first_id + number) | (level as u64) << ID_BITS))
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Outcome<R> {
+    pub id: u64,
+    pub has_changed: bool,
+    /// 0 for a whole command.
+    pub part: u32,
+    /// `None` if it is too large.
+    pub reply: Option<R>,
+}
+
+impl Outcome<[&[u8]; 3]> {
+    #[inline]
+    pub fn log(&self, shard: &mut Shard, counts_as_write: bool) {
+        let flags = u8::from(self.has_changed) * HAS_CHANGED
+            | u8::from(self.part != 0) * HAS_PART
+            | u8::from(self.reply.is_none()) * LACKS_REPLY;
+        let mut head = [flags; 13];
+        head[..8].copy_from_slice(&self.id.to_le_bytes());
+        head[9..].copy_from_slice(&self.part.to_le_bytes());
+        let head = &head[..if self.part != 0 { 13 } else { 9 }];
+        match self.reply.unwrap_or_default() {
+            [whole, [], []] => shard.log_outcome(&[head, whole], counts_as_write),
+            [start, body, end] => shard.log_outcome(&[head, start, body, end], counts_as_write),
+        }
+    }
+}
+
+impl<'a> Outcome<&'a [u8]> {
+    #[inline]
+    pub fn decode(contents: &'a [u8]) -> Option<Self> {
+        let (id, rest) = contents.split_first_chunk()?;
+        let (flags, rest) = rest.split_first()?;
+        let (part, reply) = match flags & HAS_PART {
+            0 => (&[0; 4], rest),
+            _ => rest.split_first_chunk()?,
+        };
+        Some(Outcome {
+            id: u64::from_le_bytes(*id),
+            has_changed: flags & HAS_CHANGED != 0,
+            part: u32::from_le_bytes(*part),
+            reply: (flags & LACKS_REPLY == 0).then_some(reply),
+        })
+    }
+}
+
+/// How the replies of a command's parts make its reply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Combination {
+    Array = 1,
+    Sum = 2,
+    Ok = 3,
+}
+
+impl Combination {
+    /// Parts sort by the position of their key.
+    pub fn part(self, key_position: u16, key_count: usize) -> u32 {
+        assert!(key_position < 1 << 14 && key_count < 1 << 16, "a scatter has fewer parts");
+        u32::from(key_position) << 18 | (key_count as u32) << 2 | self as u32
+    }
+
+    /// The combination and the number of a command's parts.
+    pub fn of_part(part: u32) -> Option<(Combination, usize)> {
+        let all = [Combination::Array, Combination::Sum, Combination::Ok];
+        Some((all.into_iter().find(|it| *it as u32 == part % 4)?, usize::from((part >> 2) as u16)))
+    }
+}

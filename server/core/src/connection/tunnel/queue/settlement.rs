@@ -1,0 +1,143 @@
+//! Answers the commands of a lost connection to the leader from the log (ADR 112).
+
+use engine::args::OwnedArgs;
+use engine::reply::Reply;
+use replication::fault::ExtraFault;
+
+use super::{Kind, ProxiedCommand, Queue};
+use crate::connection::tunnel::ledger::{Finding, Ledger};
+
+/// For a command without a logged reply, before a write that has survived. Running it again would
+/// put it after that write.
+const OVERTAKEN: &str = "CLUSTERDOWN The primary was lost before it replied. The command has \
+                         changed nothing";
+
+/// Why the log cannot tell what became of a connection's commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unknowable {
+    /// The cluster's version has no outcomes.
+    OldVersion,
+    /// A command acts outside the log, as PUBLISH and CONFIG SET do.
+    Unlogged,
+    Oversized,
+    /// This node has received a checkpoint instead of the entries.
+    Skipped,
+    /// No later leader has served in time.
+    Overdue,
+}
+
+#[derive(Default)]
+pub(crate) struct Settlement {
+    pub recovered_count: u64,
+    pub overtaken_count: u64,
+    pub resent_count: u64,
+    pub session_changes: Vec<OwnedArgs>,
+    /// The client must be disconnected after the replies so far.
+    pub failure: Option<Unknowable>,
+}
+
+impl ProxiedCommand {
+    /// The commands that the leader receives for it.
+    pub(super) fn command_count(&self) -> u64 {
+        if self.bytes == 0 { 0 } else { 1 + self.hidden as u64 }
+    }
+}
+
+impl Queue {
+    /// The commands that have been answered since the queue was created.
+    #[inline]
+    pub(crate) fn answered_count(&self) -> u64 {
+        self.answered_count
+    }
+
+    /// The commands in flight, and all before them.
+    pub(crate) fn sent_count(&self) -> u64 {
+        self.answered_count + self.in_flight().map(ProxiedCommand::command_count).sum::<u64>()
+    }
+
+    /// Whether a command might be overtaken by a write, and so need its logged reply.
+    #[inline]
+    pub(crate) fn has_pipelined_write(&self) -> bool {
+        self.logged_count > 0 && self.commands.len() > 1
+    }
+
+    /// Whether there are bytes to send, and they begin with a command.
+    #[inline]
+    pub(crate) fn begins_command(&self) -> bool {
+        !self.is_sent() && !self.has_sent_part
+    }
+
+    /// The items of which the leader may have received a part.
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &ProxiedCommand> {
+        let mut end = self.answered;
+        self.commands.iter().take_while(move |item| {
+            let is_sent = end < self.sent;
+            end += item.bytes;
+            is_sent
+        })
+    }
+
+    /// Fails unless the log will show which of the commands in flight have run.
+    pub(crate) fn check_knowable(&self, ledger: &Ledger) -> Result<(), Unknowable> {
+        if self.in_flight().any(|item| item.bytes > 0 && !item.harmless && !item.is_logged) {
+            Err(Unknowable::Unlogged)
+        } else if self.has_partial_reply || !ledger.has_numbered(ledger.id_after(self.sent_count()))
+        {
+            Err(Unknowable::Oversized)
+        } else if ledger.id_after(self.answered_count) < ledger.skipped_before
+            && !ExtraFault::SkippedOutcomesIgnored.is_injected()
+        {
+            Err(Unknowable::Skipped)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Answers the commands up to the last write that has survived. The others have changed
+    /// nothing, and stay. The ledger must have all outcomes that will ever be applied.
+    pub(crate) fn settle(&mut self, ledger: &mut Ledger, out: &mut Vec<u8>) -> Settlement {
+        let mut settlement =
+            Settlement { failure: self.check_knowable(ledger).err(), ..Settlement::default() };
+        if settlement.failure.is_some() {
+            return settlement;
+        }
+        ledger.sort();
+        let mut next_id = ledger.id_after(self.answered_count);
+        next_id -= u64::from(ExtraFault::OutcomeMisnumbered.is_injected());
+        let find = |item: &ProxiedCommand| {
+            let first_id = next_id;
+            next_id += item.command_count();
+            let found = ledger.find(first_id, next_id - 1);
+            if item.is_logged && !found.has_changed && ExtraFault::WriteTakenAsRun.is_injected() {
+                return Finding { has_changed: true, reply: Some(b"+OK\r\n".into()) };
+            }
+            // A read may have deleted an expired key.
+            Finding { has_changed: found.has_changed && item.is_logged, ..found }
+        };
+        let mut findings = Vec::from_iter(self.in_flight().filter(|it| it.bytes > 0).map(find));
+        findings.truncate(findings.iter().rposition(|it| it.has_changed).map_or(0, |at| at + 1));
+        for Finding { has_changed, reply } in findings {
+            let Some(first) = self.commands.front_mut() else { break };
+            let reply = match reply {
+                Some(reply) => reply,
+                None if has_changed => {
+                    return Settlement { failure: Some(Unknowable::Oversized), ..settlement };
+                }
+                None if matches!(first.kind, Kind::Watch | Kind::Unwatch) => b"+OK\r\n".into(),
+                None => {
+                    settlement.overtaken_count += u64::from(first.local_reply.is_none());
+                    let mut error = Vec::new();
+                    Reply::new(&mut error, first.protocol).error(OVERTAKEN);
+                    error
+                }
+            };
+            settlement.recovered_count += u64::from(has_changed);
+            first.replies_to_skip = 0;
+            self.on_piece(&reply, out);
+            let is_array = reply.starts_with(b"*") && !reply.starts_with(b"*-");
+            settlement.session_changes.append(&mut self.on_reply_end(is_array, out));
+        }
+        settlement.resent_count = self.in_flight().filter(|item| item.is_logged).count() as u64;
+        settlement
+    }
+}

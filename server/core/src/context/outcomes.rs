@@ -1,0 +1,49 @@
+//! Collects the outcomes of this node's forwarded commands from the entries that a core applies
+//! (ADR 112). Nearly all come after their replies, so they are passed on lazily.
+
+use base::limits::OUTCOME_BATCH_BYTES;
+use engine::effect::outcome::for_each_outcome;
+use replication::ids::Incarnation;
+
+use crate::connection::tunnel::outcome::{first_id, sender_of, tag_of};
+
+#[derive(Default)]
+pub(crate) struct AppliedOutcomes {
+    /// The number of this start of the node.
+    pub incarnation: u64,
+    /// By the core that has forwarded the command. Each outcome follows its length, a `u32`.
+    by_core: Vec<Vec<u8>>,
+    pub has_full_batch: bool,
+}
+
+impl AppliedOutcomes {
+    pub fn new(Incarnation(incarnation): Incarnation, core_count: usize) -> AppliedOutcomes {
+        AppliedOutcomes {
+            incarnation,
+            by_core: vec![Vec::new(); core_count],
+            has_full_batch: false,
+        }
+    }
+
+    #[inline]
+    pub fn collect(&mut self, node: u64, effects: &[u8]) {
+        for_each_outcome(effects, |contents| {
+            let id = contents.first_chunk().map(|id| u64::from_le_bytes(*id));
+            let sender = sender_of(first_id(node, self.incarnation, 0));
+            if let Some(id) = id.filter(|id| sender_of(*id) == sender) {
+                let core = (tag_of(id) % self.by_core.len() as u32) as usize;
+                let batch = &mut self.by_core[core];
+                batch.extend_from_slice(&(contents.len() as u32).to_le_bytes());
+                batch.extend_from_slice(contents);
+                self.has_full_batch |= batch.len() >= OUTCOME_BATCH_BYTES;
+            }
+        });
+    }
+
+    /// Takes the batches that have at least this size, each with its core.
+    pub fn take(&mut self, bytes_min: usize) -> Vec<(u16, Vec<u8>)> {
+        self.has_full_batch = false;
+        let due = (0..).zip(&mut self.by_core).filter(move |(_, batch)| batch.len() >= bytes_min);
+        due.map(|(core, batch)| (core, std::mem::take(batch))).collect()
+    }
+}

@@ -1,0 +1,127 @@
+//! Logs the outcome of a command that a follower has forwarded, in the entry with its effects (ADR
+//! 112).
+//!
+//! Invariant: such a command changes data only together with an outcome. The follower resends a
+//! command whose outcome it does not find.
+
+use base::limits::{OUTCOME_READ_BYTES_MAX, OUTCOME_REPLY_BYTES_MAX};
+use base::placement::add_shard;
+use engine::keyspace::Shard;
+use engine::shared::SharedBytes;
+
+use super::completion::HeldReply;
+use crate::connection::tunnel::outcome::{Combination, Label, Logged, Outcome};
+use crate::core::Core;
+use crate::mesh::routing::scatter::Part;
+use crate::routes::scatter::split::Merge;
+
+impl HeldReply<'_> {
+    #[inline(always)]
+    pub(super) fn label(&self) -> Option<Label> {
+        match self {
+            HeldReply::Client { connection, .. } | HeldReply::Group { connection, .. } => {
+                connection.replies.origin.label(0)
+            }
+            HeldReply::Remote { head, .. } | HeldReply::Pooled { head, .. } => {
+                Label::of_ticket(head.ticket)
+            }
+        }
+    }
+
+    /// A shared string belongs before the last line end.
+    fn pieces(&self) -> [&[u8]; 3] {
+        let (frame, body): (_, Option<&SharedBytes>) = match self {
+            HeldReply::Client { connection, start, body } => {
+                (connection.replies.bytes_from(*start), *body)
+            }
+            HeldReply::Group { connection, part } => (connection.replies.part_bytes(*part), None),
+            HeldReply::Remote { answer, .. } | HeldReply::Pooled { answer, .. } => *answer,
+        };
+        let Some(body) = body else { return [frame, &[], &[]] };
+        let (start, end) = frame.split_at(frame.len() - b"\r\n".len());
+        [start, body, end]
+    }
+}
+
+impl Core {
+    /// Call before the reply is held.
+    #[inline(never)]
+    pub(super) fn log_outcome(&mut self, label: Label, reply: &mut HeldReply<'_>, shards: &[u16]) {
+        let pieces = reply.pieces();
+        let len = pieces.iter().map(|piece| piece.len()).sum();
+        let wrote = |it: &&u16| self.store.shards.get((**it).into()).is_some_and(Shard::wrote);
+        // A command that has blocked has no reply yet.
+        if let Some(&shard) = shards.iter().find(wrote).filter(|_| len > 0) {
+            return self.append_outcome(shard, (label, 0, true), pieces, true);
+        }
+        // A reply from several shards must not outlast any write that it shows. If its outcome
+        // counts as a write, holding the reply links their entries.
+        let may_link = !matches!(reply, HeldReply::Remote { .. })
+            && shards.iter().all(|shard| !self.store.transactions.is_open(*shard));
+        let Some(&shard) = shards.first().filter(|_| shards.len() == 1 || may_link) else { return };
+        if !label.is_logged(Logged::IfSmall)
+            || !(1..=OUTCOME_READ_BYTES_MAX).contains(&len)
+            || !self.may_log_reads()
+            || !shards.iter().all(|it| self.store.is_available(*it) && !self.store.is_frozen(*it))
+        {
+            return;
+        }
+        let counts_as_write = shards.len() > 1 || !self.context.owns_shard(shard.into());
+        self.append_outcome(shard, (label, 0, false), pieces, counts_as_write);
+        if let HeldReply::Client { connection, .. } | HeldReply::Group { connection, .. } = reply
+            && self.orders_writes()
+        {
+            add_shard(&mut connection.replies.order.written_shards, shard);
+        }
+    }
+
+    /// As [`Core::log_outcome`] for a part of a round, whose shards are linked already.
+    #[inline(never)]
+    pub(crate) fn log_part_outcome(
+        &mut self,
+        (label, part): (Label, &Part),
+        merge: Option<(Merge, usize)>,
+        has_changed: bool,
+        reply: &[u8],
+    ) {
+        let is_kept = label.is_logged(Logged::IfSmall) && reply.len() <= OUTCOME_READ_BYTES_MAX;
+        if !(has_changed || label.is_logged(Logged::Always) || is_kept && self.may_log_reads()) {
+            return;
+        }
+        let share = merge.map_or(0, |(merge, args_per_key)| {
+            let combination = match merge {
+                Merge::Array => Combination::Array,
+                Merge::Sum => Combination::Sum,
+                _ => Combination::Ok,
+            };
+            combination.part(part.key_index, (part.args_ref.1 as usize - 1) / args_per_key)
+        });
+        let shard = part.key_location.shard;
+        self.append_outcome(shard, (label, share, has_changed), [reply, &[], &[]], true);
+    }
+
+    /// Whether a command that changes nothing may add to the log, as a read of an expired key may.
+    fn may_log_reads(&self) -> bool {
+        self.replication.may_expire_and_evict(&self.context)
+            && !self.context.pause.is_data_frozen()
+            && self.store.log_full_error().is_none()
+    }
+
+    #[inline(always)]
+    fn append_outcome(
+        &mut self,
+        shard: u16,
+        (label, part, has_changed): (Label, u32, bool),
+        pieces: [&[u8]; 3],
+        counts_as_write: bool,
+    ) {
+        let shard = self.store.shards.get_mut(shard.into()).expect("an operation holds its shards");
+        // The replies of many commands must not take an entry past the log's limit.
+        let entry_bytes_max = self.context.config.entry.closed_bytes;
+        let excess_bytes = shard.effects.len().saturating_sub(entry_bytes_max);
+        let len: usize = pieces.iter().map(|piece| piece.len()).sum();
+        let fits = len <= OUTCOME_READ_BYTES_MAX || len + excess_bytes <= OUTCOME_REPLY_BYTES_MAX;
+        Outcome { id: label.id(), has_changed, part, reply: fits.then_some(pieces) }
+            .log(shard, counts_as_write);
+    }
+}

@@ -1,0 +1,22 @@
+//! Messages between a follower's cores about the outcomes of forwarded commands (ADR 112).
+
+use replication::ids::Term;
+
+use super::follower_read::ReadPoint;
+
+#[derive(Clone)]
+pub(crate) enum OutcomeMessage {
+    /// To the core whose tunnels they concern. Each outcome follows its length, a `u32`.
+    Applied(Vec<u8>),
+    /// To all cores: a shard has skipped entries, whose outcomes are therefore unknown.
+    Skipped,
+    /// From the coordinator: the term of shard 0 has changed.
+    Term(Term),
+    /// From the coordinator: the entries of all leaders before this term end before the point.
+    /// Without a point, this node leads and has applied them.
+    Fence(Term, Option<ReadPoint>),
+    /// To the coordinator: the sender has applied those entries, and passed their outcomes on.
+    Reached(Term),
+    /// From the coordinator: all cores have.
+    Settled(Term),
+}

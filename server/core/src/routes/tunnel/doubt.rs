@@ -1,0 +1,192 @@
+//! Numbers a tunnel's commands, and keeps its client waiting if the leader is lost with writes in
+//! flight. The log then shows which of them have run, and the others are resent (ADR 112).
+
+use base::limits::TUNNEL_PRIMARY_NS_MAX;
+use base::machine::io::ConnId;
+use replication::fault::{ExtraFault, Fault, is_injected};
+use replication::version::Version;
+
+use super::state::Tunnels;
+use crate::clients::waiting_room::WaitingRoom;
+use crate::connection::Connection;
+use crate::connection::tunnel::Tunnel;
+use crate::connection::tunnel::ledger::Ledger;
+use crate::connection::tunnel::outcome::{NODE_COUNT, NUMBER_COUNT, TAG_COUNT, first_id, tag_of};
+use crate::connection::tunnel::queue::settlement::Unknowable;
+use crate::connection::tunnel::words::{KEEP, ORIGIN, write_command};
+use crate::context::Context;
+use crate::core::Core;
+use crate::metrics::counters::Counter;
+use crate::replica::Replication;
+use crate::replica::leadership::Mode;
+
+/// In election timeouts: longer than a failover with a second election.
+const FAILOVER_TIMEOUTS: u64 = 5;
+
+impl Tunnels {
+    /// Tells the leader how to log the next commands. Returns false if they must wait for the
+    /// replies to earlier ones, since the tunnel's tag is running out of numbers.
+    #[inline]
+    pub(super) fn prepare_commands(
+        &mut self,
+        (context, replication): (&Context, &Replication),
+        client: ConnId,
+        tunnel: &mut Tunnel,
+    ) -> bool {
+        if !tunnel.queue.begins_command() || tunnel.is_sending {
+            return true;
+        }
+        let answered_count = tunnel.queue.answered_count();
+        let has_numbers = |it: &Ledger| answered_count - it.first_count < NUMBER_COUNT / 2;
+        if !tunnel.ledger.as_ref().is_some_and(has_numbers) {
+            if tunnel.queue.is_under_way() {
+                return tunnel.ledger.is_none();
+            }
+            self.begin_ledger((context, replication), client, tunnel);
+        }
+        let Some(ledger) = &mut tunnel.ledger else { return true };
+        ledger.forget_before(ledger.id_after(answered_count));
+        let keeps_replies = tunnel.queue.has_pipelined_write();
+        if std::mem::replace(&mut ledger.keeps_replies, keeps_replies) != keeps_replies {
+            let flag: &[u8] = if keeps_replies { b"1" } else { b"0" };
+            write_command(&mut tunnel.preface, [KEEP, flag].into_iter());
+        }
+        true
+    }
+
+    /// No command is in flight.
+    #[cold]
+    fn begin_ledger(
+        &mut self,
+        (context, replication): (&Context, &Replication),
+        client: ConnId,
+        tunnel: &mut Tunnel,
+    ) {
+        let (roster, node) = (replication.roster(), context.node.node);
+        let is_namesake = |other: u64| other != node && other % NODE_COUNT == node % NODE_COUNT;
+        let can_number = roster.version >= Version::OUTCOMES
+            && replication.leadership.mode() == Mode::Single
+            && !replication.membership.other_nodes().any(|(other, _)| is_namesake(other.0));
+        if !can_number && tunnel.ledger.is_none() {
+            return;
+        }
+        self.end_ledger(tunnel);
+        // A tag modulo the number of cores is the core that has given it.
+        let cores = context.config.cores as u32;
+        let tag = loop {
+            self.last_serial = (self.last_serial + 1) % (TAG_COUNT / cores);
+            let tag = self.last_serial * cores + u32::from(context.id);
+            if !self.client_by_tag.contains_key(&tag) {
+                break tag;
+            }
+        };
+        self.client_by_tag.insert(tag, client);
+        let (id, term) =
+            (first_id(node, context.outcomes.incarnation, tag), context.first_shard_term);
+        tunnel.ledger = Some(Ledger::new(id, tunnel.queue.answered_count(), term));
+        let numbers = [id, term.0].map(|number| number.to_string());
+        let words = [ORIGIN, numbers[0].as_bytes(), numbers[1].as_bytes()];
+        write_command(&mut tunnel.preface, words.into_iter());
+    }
+
+    pub(super) fn end_ledger(&mut self, tunnel: &mut Tunnel) {
+        if let Some(ledger) = tunnel.ledger.take() {
+            self.client_by_tag.remove(&tag_of(ledger.first_id));
+        }
+    }
+
+    /// Handles a connection to the leader that is lost without a last message.
+    pub(super) fn lose_upstream(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        let is_listening = connection.subscribed_upstream || connection.listens_upstream();
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        let has_writes = tunnel.queue.is_under_way() && !tunnel.queue.may_repeat();
+        if !has_writes || is_listening || tunnel.observer.any() || is_injected(Fault::TunnelRepeats)
+        {
+            return self.disconnect_upstream(context, waiting, connection, false);
+        }
+        let knowable = tunnel.ledger.as_mut().ok_or(Unknowable::OldVersion).and_then(|ledger| {
+            tunnel.queue.check_knowable(ledger).map(|()| ledger.lost_ns = Some(context.now.mono_ns))
+        });
+        if let Err(cause) = knowable {
+            return self.give_up(context, waiting, connection, cause);
+        }
+        self.close_upstream(&tunnel.upstream, &mut context.outputs);
+        tunnel.reset_upstream();
+        self.dirty.push(connection.id);
+    }
+
+    /// Disconnects a client in doubt once it has waited too long.
+    pub(super) fn limit_doubt(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        let ledger = connection.tunnel.as_ref().and_then(|tunnel| tunnel.ledger.as_ref());
+        let Some((since_ns, term)) = ledger.and_then(|it| Some((it.lost_ns?, it.term))) else {
+            return;
+        };
+        // Without an election, the leader may still be there, and the log will never tell.
+        let timeouts = if context.first_shard_term > term { FAILOVER_TIMEOUTS } else { 3 };
+        let wait_ns = TUNNEL_PRIMARY_NS_MAX.max(timeouts * context.config.election_timeout_ns());
+        match context.now.mono_ns < since_ns + wait_ns {
+            true => self.wake_by(since_ns + wait_ns),
+            false => self.give_up(context, waiting, connection, Unknowable::Overdue),
+        }
+    }
+
+    pub(super) fn give_up(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        cause: Unknowable,
+    ) {
+        let (counter, reason) = match cause {
+            Unknowable::OldVersion => (Counter::DoubtOfOldVersion, "the cluster's version is old"),
+            Unknowable::Unlogged => (Counter::DoubtOfUnlogged, "a command acts outside the log"),
+            Unknowable::Oversized => (Counter::DoubtOfOversized, "a reply is too large"),
+            Unknowable::Skipped => (Counter::DoubtOfSkipped, "this node has skipped entries"),
+            Unknowable::Overdue => (Counter::DoubtOverdue, "no new leader has served in time"),
+        };
+        context.measures.counters.add(counter, 1);
+        tracing::warn!(
+            client = %connection.peer,
+            "client disconnected: the leader was lost, and the outcome of its commands is \
+             unknown, because {reason}"
+        );
+        self.close_after_replies(context, waiting, connection);
+    }
+}
+
+impl Core {
+    /// Answers a client in doubt from the log, once its leader's term is settled.
+    #[cold]
+    pub(super) fn settle_doubt(&mut self, connection: &mut Connection) {
+        let Core { context, waiting, tunnels, .. } = self;
+        let Some(tunnel) = &mut connection.tunnel else { return };
+        let is_settled = |ledger: &&mut Ledger| {
+            tunnels.fence.settled_term > Some(ledger.term)
+                || ExtraFault::OutcomesUnawaited.is_injected()
+        };
+        let Some(ledger) = tunnel.ledger.as_mut().filter(is_settled) else { return };
+        let settlement = tunnel.queue.settle(ledger, connection.replies.begin().0);
+        context.measures.counters.add(Counter::RecoveredWrites, settlement.recovered_count);
+        context.measures.counters.add(Counter::ResentWrites, settlement.resent_count);
+        context.measures.counters.add(Counter::OvertakenCommands, settlement.overtaken_count);
+        connection.replies.order.has_read_ahead |= connection.reads_replica;
+        if let Some(cause) = settlement.failure {
+            return tunnels.give_up(context, waiting, connection, cause);
+        }
+        tunnel.queue.give_up_reads(super::upstream::LEADER_LOST_ERROR);
+        tunnels.disconnect_upstream(context, waiting, connection, true);
+        if !settlement.session_changes.is_empty() {
+            self.apply_session_changes(connection, settlement.session_changes);
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Clients at surviving followers keep their connections through a failover, and each of their
+//! commands gets the reply that one run of it gives (ADR 112).
+
+use std::collections::VecDeque;
+
+use engine::rng::Rng;
+use replication::fault::ExtraFault;
+
+use super::bounds::{MS, leader, others};
+use super::plan::Plan;
+use super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
+use super::world::World;
+use crate::sim::client::Reply;
+
+/// Round `#` of a client whose keys begin with `@`. `$` is twice that number.
+const ROUND: [(&str, &str); 22] = [
+    ("INCR @a", "#"),
+    ("GET @a", "#"),
+    ("SET @a 0 NX", "nil"),
+    ("INCRBY @b 2", "$"),
+    ("MSET @x # @y #", "OK"),
+    ("MULTI", "OK"),
+    ("INCR @t", "QUEUED"),
+    ("DEL @x @y @none", "QUEUED"),
+    ("MGET @a @b", "QUEUED"),
+    ("EXEC", "[# 2 [# $]]"),
+    ("EVAL return(redis.call('incr',KEYS[1])) 1 @s", "#"),
+    ("RPUSH @l # $", "2"),
+    ("RPOPLPUSH @none @other", "nil"),
+    ("BLPOP @l 0", "[@l #]"),
+    ("LMOVE @l @m LEFT LEFT", "$"),
+    ("EVAL return(redis.call('get',KEYS[1])) 1 @b", "$"),
+    ("GET @s", "#"),
+    ("MULTI", "OK"),
+    ("SELECT 0", "QUEUED"),
+    ("LPOP @m", "QUEUED"),
+    ("EXEC", "[OK $]"),
+    ("INCR @c", "#"),
+];
+
+struct Writer {
+    client: usize,
+    /// The most commands in flight.
+    depth: usize,
+    sent_count: usize,
+    expected: VecDeque<(String, String)>,
+}
+
+fn flat(reply: &Reply) -> String {
+    match reply {
+        Reply::Simple(text) | Reply::Error(text) => text.clone(),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into(),
+        Reply::Null => "nil".into(),
+        Reply::Many(parts) => format!("[{}]", Vec::from_iter(parts.iter().map(flat)).join(" ")),
+    }
+}
+
+impl Writer {
+    fn send(&mut self, world: &mut World, rng: &mut Rng) -> Result<(), String> {
+        let room = (self.depth - self.expected.len()) as u64;
+        let mut commands = Vec::new();
+        for _ in 0..rng.below(room + 1) {
+            let round = 1 + self.sent_count / ROUND.len();
+            let fill = |text: &str| {
+                let text = text.replace('@', &format!("{}:", self.client));
+                text.replace('#', &round.to_string()).replace('$', &(2 * round).to_string())
+            };
+            let (command, reply) = ROUND[self.sent_count % ROUND.len()];
+            commands.push(fill(command));
+            self.expected.push_back((fill(command), fill(reply)));
+            self.sent_count += 1;
+        }
+        match commands.is_empty() {
+            true => Ok(()),
+            false => world.send_commands(self.client, &commands.join("; ")),
+        }
+    }
+
+    /// Returns the number of reads whose reply was lost.
+    fn receive(&mut self, world: &mut World) -> Result<usize, String> {
+        let mut lost_count = 0;
+        while let Some(reply) = world.take_reply(self.client)?.as_ref().map(flat) {
+            let (command, expected) = self.expected.pop_front().ok_or("a reply too many")?;
+            let changes_nothing = expected == "nil" || command.to_lowercase().contains("get");
+            if changes_nothing && reply.ends_with("The command has changed nothing") {
+                lost_count += 1;
+            } else if reply != expected {
+                return Err(format!("a wrong reply: {command} gets {reply}, not {expected}"));
+            }
+        }
+        match world.clients[self.client].wire {
+            Some(_) => Ok(lost_count),
+            None => Err(format!("client {} is disconnected", self.client)),
+        }
+    }
+}
+
+/// Runs the writers for `ns`, and then until `is_done`. Returns the number of lost replies.
+fn run(
+    world: &mut World,
+    writers: &mut [Writer],
+    (rng, ns): (&mut Rng, u64),
+    is_done: impl Fn(&World, &[Writer]) -> bool,
+) -> Result<usize, String> {
+    let (end_ns, mut lost_count) = (world.now_ns + ns, 0);
+    while world.now_ns < end_ns || !is_done(world, writers) {
+        for writer in writers.iter_mut() {
+            lost_count += writer.receive(world)?;
+            if world.now_ns < end_ns {
+                writer.send(world, rng)?;
+            }
+        }
+        if world.now_ns > end_ns + TIMEOUT_NS {
+            return Err("a writer gets no reply".into());
+        }
+        world.pass_time(rng.below(MS / 2))?;
+    }
+    Ok(lost_count)
+}
+
+fn start(seed: u64, nodes: u64) -> Result<World, String> {
+    let (shards, cores) = [(1, 1), (4, 1), (4, 2), (6, 3)][seed as usize % 4];
+    let plan = Plan { nodes, shards, cores, election_timeout_ms: 300, ..quiet_plan(seed) };
+    World::with_leader(Plan { forgetful: false, ..plan })
+}
+
+/// The leader of five nodes is lost twice. Its clients at three nodes remain.
+fn lose_leaders(seed: u64) -> Result<(), String> {
+    let (mut world, rng) = (start(seed, 5)?, &mut Rng::new(seed));
+    let mut writers = Vec::new();
+    for machine in 0..5 {
+        for depth in [1, 4, 40] {
+            let (client, expected) = (world.open_client(machine), VecDeque::new());
+            writers.push(Writer { client, depth, sent_count: 0, expected });
+        }
+    }
+    let mut lost_count = 0;
+    for _ in 0..2 {
+        let ns = 5 * MS + rng.below(10 * MS);
+        lost_count += run(&mut world, &mut writers, (rng, ns), |_, _| true)?;
+        let lost = leader(&world);
+        writers.retain(|writer| world.clients[writer.client].machine != lost);
+        world.stop(lost, rng.below(2) == 0, 3_600_000 * MS);
+        let is_answered = |_: &World, all: &[Writer]| all.iter().all(|it| it.expected.is_empty());
+        lost_count += run(&mut world, &mut writers, (rng, 2 * MS), is_answered)?;
+    }
+    // The next round shows any write that has run twice.
+    let goal = writers.iter().map(|writer| writer.sent_count + ROUND.len()).collect::<Vec<_>>();
+    while writers.iter().zip(&goal).any(|(writer, goal)| writer.sent_count < *goal) {
+        run(&mut world, &mut writers, (rng, 5 * MS), |_, _| true)?;
+        for (writer, _) in
+            writers.iter_mut().zip(&goal).filter(|(it, goal)| it.sent_count >= **goal)
+        {
+            writer.depth = writer.expected.len();
+        }
+    }
+    eprintln!("LOST {seed} {lost_count}");
+    Ok(())
+}
+
+#[test]
+fn writers_at_survivors_get_exact_replies_through_two_failovers() {
+    on_seeds(16, lose_leaders).unwrap();
+}
+
+#[test]
+fn doubled_dropped_and_misnumbered_writes_are_found() {
+    use ExtraFault::{OutcomeMisnumbered, OutcomesUnawaited, WriteTakenAsRun};
+    for fault in [OutcomesUnawaited, WriteTakenAsRun, OutcomeMisnumbered] {
+        let result = fault.plant_in(|| on_seeds(16, lose_leaders));
+        assert!(
+            result.as_ref().is_err_and(|it| it.contains("a wrong reply")),
+            "{fault:?}: {result:?}"
+        );
+    }
+}
+
+/// The follower hears nothing of a write that commits. The other two nodes then have its entry only
+/// in a checkpoint.
+#[test]
+fn follower_that_skips_entries_disconnects_its_writer() {
+    let scene = |seed| {
+        let plan = Plan { forgetful: true, election_timeout_ms: 500, ..quiet_plan(seed) };
+        let mut world = World::with_leader(plan)?;
+        let first = leader(&world);
+        let [deaf, second] = others(first)[..] else { unreachable!("there are three nodes") };
+        let [writer, filler] = [deaf, second].map(|machine| world.open_client(machine));
+        world.run_ok(writer, "SET n 0")?;
+        world.wires.cut = [(first, deaf)].into_iter().collect();
+        world.send_commands(writer, "INCR n")?;
+        for _ in 0..3 {
+            for _ in 0..12 {
+                world.run_ok(filler, &format!("SET filler {}", "v".repeat(8_000)))?;
+            }
+            let local = [first, second].map(|machine| world.open_client(machine));
+            local.into_iter().try_for_each(|client| world.run_ok(client, "SAVE"))?;
+        }
+        world.stop(first, false, 3_600_000 * MS);
+        match world.next_reply(writer) {
+            Err(error) if error.contains("disconnected") => {}
+            Ok(Reply::Integer(1)) => {}
+            other => return Err(format!("a wrong reply: {other:?}")),
+        }
+        Ok(())
+    };
+    check_scene(6, scene, ExtraFault::SkippedOutcomesIgnored, "a wrong reply");
+}
