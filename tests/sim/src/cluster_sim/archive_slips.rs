@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn start_that_logs_nothing_leaves_no_gap() {
-        check_scene(3, cut_power_during_start, ExtraFault::SilentStartDropsEntries, "a gap");
+        check_scene(8, cut_power_during_start, ExtraFault::SilentStartDropsEntries, "a gap");
     }
 
     #[test]

@@ -43,6 +43,7 @@ struct Writer {
     /// The most commands in flight.
     depth: usize,
     sent_count: usize,
+    has_lost_reply: bool,
     expected: VecDeque<(String, String)>,
 }
 
@@ -77,36 +78,36 @@ impl Writer {
         }
     }
 
-    /// Returns the number of reads whose reply was lost.
-    fn receive(&mut self, world: &mut World) -> Result<usize, String> {
-        let mut lost_count = 0;
+    fn receive(&mut self, world: &mut World) -> Result<(), String> {
         while let Some(reply) = world.take_reply(self.client)?.as_ref().map(flat) {
             let (command, expected) = self.expected.pop_front().ok_or("a reply too many")?;
-            let changes_nothing = expected == "nil" || command.to_lowercase().contains("get");
-            if changes_nothing && reply.ends_with("The command has changed nothing") {
-                lost_count += 1;
-            } else if reply != expected {
+            // A read that was forwarded while no write was pending has no logged reply. That is
+            // rare here, so it may happen to each client once.
+            let is_lost = command.starts_with("GET")
+                && reply.ends_with("The command has changed nothing")
+                && !std::mem::replace(&mut self.has_lost_reply, true);
+            if reply != expected && !is_lost {
                 return Err(format!("a wrong reply: {command} gets {reply}, not {expected}"));
             }
         }
         match world.clients[self.client].wire {
-            Some(_) => Ok(lost_count),
+            Some(_) => Ok(()),
             None => Err(format!("client {} is disconnected", self.client)),
         }
     }
 }
 
-/// Runs the writers for `ns`, and then until `is_done`. Returns the number of lost replies.
+/// Runs the writers for `ns`, and then until `is_done`.
 fn run(
     world: &mut World,
     writers: &mut [Writer],
     (rng, ns): (&mut Rng, u64),
     is_done: impl Fn(&World, &[Writer]) -> bool,
-) -> Result<usize, String> {
-    let (end_ns, mut lost_count) = (world.now_ns + ns, 0);
+) -> Result<(), String> {
+    let end_ns = world.now_ns + ns;
     while world.now_ns < end_ns || !is_done(world, writers) {
         for writer in writers.iter_mut() {
-            lost_count += writer.receive(world)?;
+            writer.receive(world)?;
             if world.now_ns < end_ns {
                 writer.send(world, rng)?;
             }
@@ -116,7 +117,7 @@ fn run(
         }
         world.pass_time(rng.below(MS / 2))?;
     }
-    Ok(lost_count)
+    Ok(())
 }
 
 fn start(seed: u64, nodes: u64) -> Result<World, String> {
@@ -132,18 +133,17 @@ fn lose_leaders(seed: u64) -> Result<(), String> {
     for machine in 0..5 {
         for depth in [1, 4, 40] {
             let (client, expected) = (world.open_client(machine), VecDeque::new());
-            writers.push(Writer { client, depth, sent_count: 0, expected });
+            writers.push(Writer { client, depth, sent_count: 0, has_lost_reply: false, expected });
         }
     }
-    let mut lost_count = 0;
     for _ in 0..2 {
         let ns = 5 * MS + rng.below(10 * MS);
-        lost_count += run(&mut world, &mut writers, (rng, ns), |_, _| true)?;
+        run(&mut world, &mut writers, (rng, ns), |_, _| true)?;
         let lost = leader(&world);
         writers.retain(|writer| world.clients[writer.client].machine != lost);
         world.stop(lost, rng.below(2) == 0, 3_600_000 * MS);
         let is_answered = |_: &World, all: &[Writer]| all.iter().all(|it| it.expected.is_empty());
-        lost_count += run(&mut world, &mut writers, (rng, 2 * MS), is_answered)?;
+        run(&mut world, &mut writers, (rng, 2 * MS), is_answered)?;
     }
     // The next round shows any write that has run twice.
     let goal = writers.iter().map(|writer| writer.sent_count + ROUND.len()).collect::<Vec<_>>();
@@ -155,19 +155,19 @@ fn lose_leaders(seed: u64) -> Result<(), String> {
             writer.depth = writer.expected.len();
         }
     }
-    eprintln!("LOST {seed} {lost_count}");
     Ok(())
 }
 
 #[test]
 fn writers_at_survivors_get_exact_replies_through_two_failovers() {
-    on_seeds(16, lose_leaders).unwrap();
+    on_seeds(48, lose_leaders).unwrap();
 }
 
 #[test]
 fn doubled_dropped_and_misnumbered_writes_are_found() {
-    use ExtraFault::{OutcomeMisnumbered, OutcomesUnawaited, WriteTakenAsRun};
-    for fault in [OutcomesUnawaited, WriteTakenAsRun, OutcomeMisnumbered] {
+    for fault in
+        [ExtraFault::OutcomesUnawaited, ExtraFault::WriteTakenAsRun, ExtraFault::OutcomeMisnumbered]
+    {
         let result = fault.plant_in(|| on_seeds(16, lose_leaders));
         assert!(
             result.as_ref().is_err_and(|it| it.contains("a wrong reply")),

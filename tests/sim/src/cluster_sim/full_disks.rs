@@ -62,7 +62,7 @@ fn refusals_name_the_full_nodes() {
         write_for(&mut world, 1_500 * MS, |_| false).unwrap();
         let first = leader(&world);
         others(first).iter().for_each(|it| world.machines[*it].disk_full_until_ns = u64::MAX);
-        write_for(&mut world, 10_000 * MS, |_| false).unwrap();
+        write_for(&mut world, 30_000 * MS, |_| false).unwrap();
         world.drop_client(0);
         connect(&mut world, 0, first);
         ask(&mut world, 0, args, 1);

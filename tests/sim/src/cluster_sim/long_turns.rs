@@ -141,9 +141,11 @@ mod tests {
             world.run_ok(client, "SET a 1")?;
             pause(&mut world, first, seed as u16, 3_000, true);
             world.pass_time(700 * MS)?;
-            world.send_commands(client, "MSET a 1 b 2 c 3 d 4")?;
+            // The log would not tell what became of PUBLISH, so only a hand-over keeps this client.
+            world.send_commands(client, "MSET a 1 b 2 c 3 d 4; PUBLISH channel 1")?;
             world.add_to_all(first, || QueuedInput::Shutdown);
             world.await_ok(client)?;
+            world.next_reply(client)?;
             let clients = others(first).into_iter().map(|it| world.open_client(it));
             Vec::from_iter(clients).into_iter().try_for_each(|it| {
                 (0..100).try_for_each(|_| world.run_ok(it, "MSET a 1 b 2 c 3 d 4"))

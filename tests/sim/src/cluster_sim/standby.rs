@@ -382,11 +382,15 @@ impl Pair {
             .filter(|it| it.stage == Stage::Follow && it.epoch >= role.since);
         // A parent that awaits its split has its last data, and the position of its children.
         let split = self.primary.machines.iter().find_map(|it| it.metadata.split_history().last);
+        // A standby that has split without its primary has other keys in shard 0.
+        let primary_shards =
+            split.as_ref().map_or(0, |it| it.point.shards).max(self.primary.plan.shards.into());
         let source_index = |index| match split.filter(|it| core.shard_count() < it.point.shards) {
             Some(split) if index == split.point.index => split.point.parents[0].0,
             _ => index,
         };
         if let Some((progress, (_, digest))) = follows.zip(core.memory(0))
+            && core.shard_count() <= primary_shards
             && let Some(expected) = self.primary.digests.get(&(0, source_index(progress.index)))
             && *expected != digest
         {

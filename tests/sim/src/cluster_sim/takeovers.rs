@@ -147,5 +147,7 @@ fn takeover_keeps_transactions_that_follow_an_empty_entry() {
     let run = || on_seeds(SEEDS, power_fails_after_empty_entry);
     run().unwrap();
     let result = ExtraFault::EmptyEntryEnds.plant_in(run);
-    assert!(result.as_ref().is_err_and(|it| it.contains("is lost")), "{result:?}");
+    // A node that knows the transaction as decided refuses the void instead.
+    let is_found = |it: &String| it.contains("is lost") || it.contains("entry is malformed");
+    assert!(result.as_ref().is_err_and(is_found), "{result:?}");
 }

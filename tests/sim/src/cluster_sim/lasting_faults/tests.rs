@@ -1,9 +1,10 @@
 //! Scenes in which a lasting fault once stopped a cluster, or left a command without an end.
 
 use replication::fault::ExtraFault;
+use server::limits::LOG_PER_CHECKPOINT;
 
 use super::super::bounds::{leader, others};
-use super::super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
+use super::super::scripted::{check_scene, on_seeds, quiet_plan};
 use super::*;
 
 fn both_ways(pairs: &[(usize, usize)]) -> Vec<(usize, usize)> {
@@ -102,11 +103,12 @@ fn write_during_the_election_after_a_vanished_leader_succeeds() {
         let began_ns = world.now_ns;
         world.send_commands(early, "SET a 2")?;
         world.pass_time(250 * MS)?;
-        world.run_ok(late, "SET a 3")?;
-        world.run_until(TIMEOUT_NS, "a disconnect", |it| it.clients[early].wire.is_none())?;
+        // Its outcome would not be in the log, so it must not go to the silent leader.
+        assert_eq!(world.run_command(late, "PUBLISH channel 1")?, Reply::Integer(0));
+        world.await_ok(early)?;
         limit_ms("the failover", world.now_ns - began_ns, 600)
     };
-    check_scene(8, scene, ExtraFault::SilentLeaderTrusted, "is disconnected");
+    check_scene(8, scene, ExtraFault::SilentLeaderTrusted, "the failover takes");
 }
 
 #[test]
@@ -200,9 +202,10 @@ fn directories_stay_within_their_plan_while_a_follower_is_cut_off() {
         world.cut_off(others(first)[0]);
         let used_bytes =
             |world: &World, at: usize| Some(world.machines[at].node()?.disk.used_bytes());
-        // The writes fill 100 segments. Checkpoints are paced, so the plan has room for the log of
-        // several seconds.
-        let log_bytes_max = 30 * segment_bytes;
+        // The writes fill over 100 segments. At a follower, an idle shard pins the log for up to
+        // three rounds of checkpoints, one of which asks the leader for an entry. With one core, a
+        // round is a multiple of all four shards' thresholds. Pacing adds the log of two seconds.
+        let log_bytes_max = (3 * LOG_PER_CHECKPOINT * 4 + 10) * segment_bytes;
         let limits = [0, 1, 2].map(|at| used_bytes(&world, at).map(|it| it + log_bytes_max));
         let write = format!("SET a {}", "v".repeat(segment_bytes as usize / 8));
         for _ in 0..800 {

@@ -62,7 +62,8 @@ fn run_until_checkpoints(
     let ready = |world: &World| {
         let Some(node) = world.machines[machine].node() else { return false };
         let first = node.disk.first_segment(0);
-        node.disk.files.list().len() == 2 && (keeps_logs || first.is_some_and(|first| first > 2))
+        node.disk.files.list().iter().filter_map(|(name, _)| parse_name(name)).count() == 2
+            && (keeps_logs || first.is_some_and(|first| first > 2))
     };
     while !ready(world) {
         if world.now_ns > until_ns {
