@@ -13,6 +13,7 @@ mod delete_keys;
 mod discovery;
 mod encryption;
 mod events;
+mod exactly_once;
 mod exports;
 mod extensions;
 mod failover;

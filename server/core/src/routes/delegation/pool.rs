@@ -1,6 +1,6 @@
 //! Pooled trips: core 0 borrows shards once for the delegated operations of all cores' clients.
 //!
-//! Gain: in the model, 64 cores run 1.2 times as many such scripts, with a third of the messages.
+//! Gain: in the model, many cores run more such scripts, with fewer messages (ADR 89).
 
 use base::placement::{ShardSet, add_shard};
 

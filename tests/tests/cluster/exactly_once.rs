@@ -1,0 +1,69 @@
+//! Tests that writers at the followers of a killed leader only pause.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use tests::harness::client::encode;
+use tests::harness::cluster::run_when_led;
+use tests::harness::{Client, Cluster};
+
+/// Sends pipelines of increments, reads and transactions, and checks every reply.
+fn write(mut client: Client, name: usize, rounds: &AtomicU64, should_stop: &AtomicBool) {
+    let [a, b] = ["a", "b"].map(|key| format!("{key}{name}"));
+    run_when_led(&mut client, &format!("MSET {a} 0 {b} 0")).unwrap();
+    let script = "return redis.call('incr', KEYS[1])";
+    let commands: [&[&str]; 6] = [
+        &["INCR", &a],
+        &["GET", &a],
+        &["MULTI"],
+        &["INCR", &a],
+        &["EXEC"],
+        &["EVAL", script, "1", &b],
+    ];
+    let pipeline = Vec::from_iter(commands.into_iter().flat_map(encode));
+    for round in (1_u64..).take_while(|_| !should_stop.load(Relaxed)) {
+        client.send_raw(&pipeline).unwrap();
+        let replies = Vec::from_iter(commands.map(|_| client.read().unwrap().flat())).join(" ");
+        let odd = 2 * round - 1;
+        assert_eq!(replies, format!("{odd} {odd} OK QUEUED {} {round}", odd + 1));
+        rounds.store(round, Relaxed);
+    }
+}
+
+#[test]
+fn writers_at_followers_get_exact_replies_when_the_leader_is_killed() {
+    let mut cluster = Cluster::start_with(3, &["--cores", "2", "--shards", "4"]).unwrap();
+    let leader = cluster.leader().unwrap();
+    let followers = [1, 2].map(|offset| (leader + offset) % 3);
+    let (rounds, should_stop) = ([0; 8].map(AtomicU64::new), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(rounds.iter().enumerate().map(|(name, rounds)| {
+            let client = Client::connect(cluster.addresses()[followers[name % 2]]).unwrap();
+            let should_stop = &should_stop;
+            scope.spawn(move || write(client, name, rounds, should_stop))
+        }));
+        let await_rounds = || {
+            let (goals, began) =
+                (rounds.each_ref().map(|it| it.load(Relaxed) + 10), Instant::now());
+            let is_behind = || rounds.iter().zip(goals).any(|(it, goal)| it.load(Relaxed) < goal);
+            let may_go_on =
+                || began.elapsed().as_secs() < 60 && threads.iter().all(|it| !it.is_finished());
+            while is_behind() && may_go_on() {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            !is_behind()
+        };
+        let have_advanced = await_rounds() && cluster.kill(leader).is_ok() && await_rounds();
+        should_stop.store(true, Relaxed);
+        assert!(have_advanced);
+    });
+    let count = |node: usize| -> u64 {
+        let info = cluster.ask_at(node, "INFO stats").unwrap().flat();
+        let fields = info.lines().filter_map(|line| line.trim().split_once("_writes:"));
+        fields
+            .filter(|it| it.0.starts_with("quoring_failover"))
+            .map(|it| it.1.parse::<u64>().unwrap())
+            .sum()
+    };
+    assert!(followers.into_iter().map(count).sum::<u64>() > 0, "writes were in flight");
+}
