@@ -32,7 +32,7 @@ fn write(mut client: Client, name: usize, rounds: &AtomicU64, should_stop: &Atom
 
 #[test]
 fn writers_at_followers_get_exact_replies_when_the_leader_is_killed() {
-    let mut cluster = Cluster::start_with(3, &["--cores", "2", "--shards", "4"]).unwrap();
+    let mut cluster = Cluster::start(3).unwrap();
     let leader = cluster.leader().unwrap();
     let followers = [1, 2].map(|offset| (leader + offset) % 3);
     let (rounds, should_stop) = ([0; 8].map(AtomicU64::new), AtomicBool::new(false));

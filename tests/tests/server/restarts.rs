@@ -79,7 +79,7 @@ fn replay_frees_replaced_collections() {
     assert_restart_fits(copy, "CONFIG SET maxmemory 20mb => OK");
 }
 
-/// A client's large value is shared by its request, its log entry and its key. So it is in a replay.
+/// A client's large value is shared by its request, its log entry and its key.
 #[test]
 fn replay_copies_no_large_string() {
     let command = format!("SET k {}", "v".repeat(24 << 20));

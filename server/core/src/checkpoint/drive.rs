@@ -314,6 +314,31 @@ impl Checkpoints {
         self.complete_requests(shard);
     }
 
+    /// Whether the summary is due, and no other file of this core is being written.
+    #[inline]
+    pub(crate) fn may_summarize(&self) -> bool {
+        self.summary.is_due && !self.uses_directory() && self.all_started()
+    }
+
+    /// Begins to write the summary, unless it would let a start skip no more than the last one.
+    #[cold]
+    pub(crate) fn summarize<'g>(
+        &mut self,
+        context: &mut Context,
+        log: &LogWriter,
+        groups: impl Iterator<Item = (u16, &'g Group)>,
+    ) {
+        let terms = groups.map(|(shard, group)| {
+            (ShardId(shard), group.terms_through(self.files[usize::from(shard)].newest()))
+        });
+        let is_covered = |shard, index| self.is_saved(shard, index);
+        let summary = log.summarize(&is_covered, self.summary.written_lsn, terms);
+        self.summary.is_due = false;
+        if let Some(summary) = summary.filter(|_| !self.space.is_low) {
+            self.summary.begin_write(context, &summary);
+        }
+    }
+
     fn complete_requests(&mut self, shard: u16) {
         if !std::mem::take(&mut self.needs_rerun) {
             self.requested.retain(|requested| *requested != shard);

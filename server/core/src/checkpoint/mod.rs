@@ -35,6 +35,7 @@ use replication::ids::{Incarnation, Index, ShardId};
 use space::DiskSpace;
 
 use crate::mesh::routing::fan_out::Requester;
+use crate::metrics::counters::Counters;
 use crate::metrics::stats::CheckpointStats;
 
 /// A core's share of the node's checkpoints.
@@ -233,6 +234,10 @@ impl Checkpoints {
     /// Whether an operation on a file of checkpoints may be in progress.
     pub fn uses_directory(&self) -> bool {
         self.active.is_some() || self.is_removing || self.summary.is_being_written
+    }
+
+    pub(crate) fn report_timing(&self, counters: &mut Counters, now_ns: u64) {
+        self.timing.report(counters, !self.requested.is_empty(), now_ns);
     }
 
     /// A request whose checkpoints have ended, and whether any failed. It waits for the summary.

@@ -4,12 +4,10 @@
 use base::directory::orders::StorageOperation;
 use base::machine::io::{OsError, Output};
 use replication::checkpoint::FileOperation;
-use replication::group::Group;
-use replication::ids::{Lsn, ShardId};
-use replication::log::summary::file_name;
-use replication::log::{BlockBuffer, LogWriter};
+use replication::ids::Lsn;
+use replication::log::BlockBuffer;
+use replication::log::summary::{LogSummary, file_name};
 
-use super::Checkpoints;
 use crate::context::Context;
 
 #[derive(Default)]
@@ -20,39 +18,17 @@ pub(super) struct SummaryFile {
     /// The contents, while the file is being created.
     unwritten: Option<BlockBuffer>,
     /// The position of the last summary.
-    written_lsn: Lsn,
-}
-
-impl Checkpoints {
-    /// Whether the summary is due, and no other file of this core is being written.
-    #[inline]
-    pub(crate) fn may_summarize(&self) -> bool {
-        self.summary.is_due && !self.uses_directory() && self.all_started()
-    }
-
-    /// Begins to write the summary, unless it would let a start skip no more than the last one.
-    #[cold]
-    pub(crate) fn summarize<'g>(
-        &mut self,
-        context: &mut Context,
-        log: &LogWriter,
-        groups: impl Iterator<Item = (u16, &'g Group)>,
-    ) {
-        let terms = groups.map(|(shard, group)| {
-            (ShardId(shard), group.terms_through(self.files[usize::from(shard)].newest()))
-        });
-        let is_covered = |shard, index| self.is_saved(shard, index);
-        let summary = log.summarize(&is_covered, self.summary.written_lsn, terms);
-        self.summary.is_due = false;
-        let Some(summary) = summary.filter(|_| !self.space.is_low) else { return };
-        self.summary.written_lsn = summary.position().lsn;
-        (self.summary.unwritten, self.summary.is_being_written) = (Some(summary.encode()), true);
-        let create = FileOperation::Create { name: file_name(context.id) };
-        context.outputs.push(Output::Log(StorageOperation::Checkpoint(create)));
-    }
+    pub written_lsn: Lsn,
 }
 
 impl SummaryFile {
+    pub fn begin_write(&mut self, context: &mut Context, summary: &LogSummary) {
+        self.written_lsn = summary.position().lsn;
+        (self.unwritten, self.is_being_written) = (Some(summary.encode()), true);
+        let create = FileOperation::Create { name: file_name(context.id) };
+        context.outputs.push(Output::Log(StorageOperation::Checkpoint(create)));
+    }
+
     pub fn on_operation_done(&mut self, context: &mut Context, result: Result<(), OsError>) {
         match (self.unwritten.take(), result) {
             (Some(buffer), Ok(())) => {

@@ -1,7 +1,6 @@
 //! The duration of a core's saves, for INFO. A save is one checkpoint, or all that were requested
 //! together.
 
-use super::Checkpoints;
 use crate::metrics::counters::{Counter, Counters};
 
 #[derive(Default)]
@@ -16,16 +15,12 @@ impl Timing {
     pub fn end(&mut self, now_ns: u64) {
         self.last_duration_ns = self.began_ns.take().map(|ns| now_ns.saturating_sub(ns));
     }
-}
 
-impl Checkpoints {
     /// BGSAVE and BGREWRITEAOF do the same, so their fields have the same values.
-    pub(crate) fn report_timing(&self, counters: &mut Counters, now_ns: u64) {
-        let Timing { began_ns, last_duration_ns, failures_in_row } = self.timing;
+    pub fn report(&self, counters: &mut Counters, is_requested: bool, now_ns: u64) {
+        let Timing { began_ns, last_duration_ns, failures_in_row } = *self;
         // A requested save may still wait for its first checkpoint.
-        let current_ns = began_ns
-            .map(|ns| now_ns.saturating_sub(ns))
-            .or((!self.requested.is_empty()).then_some(0));
+        let current_ns = began_ns.map(|ns| now_ns.saturating_sub(ns)).or(is_requested.then_some(0));
         counters.set_seconds(Counter::CurrentSave, current_ns);
         counters.set_seconds(Counter::CurrentRewrite, current_ns);
         counters.set_seconds(Counter::LastSave, last_duration_ns);

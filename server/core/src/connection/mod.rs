@@ -244,6 +244,18 @@ impl Connection {
         }
     }
 
+    /// Counts commands that are taken from the input.
+    #[inline(always)]
+    pub(crate) fn count_commands(&mut self, count: u64) {
+        self.commands_total += count;
+        self.replies.origin.count += count;
+    }
+
+    pub(crate) fn uncount_internal_command(&mut self) {
+        self.commands_total -= 1;
+        self.replies.origin.count -= 1;
+    }
+
     /// The database of its next command, which may follow a SELECT in its transaction.
     pub fn queued_db(&self) -> u16 {
         self.transaction.as_ref().and_then(|transaction| transaction.db).unwrap_or(self.db)

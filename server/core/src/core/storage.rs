@@ -21,7 +21,6 @@ use crate::checkpoint::drive::GroupsView;
 use crate::completion::LogDone;
 use crate::mesh::routing::fan_out::CoreResponse;
 use crate::mesh::spread::LocalLeadState;
-use crate::metrics::counters::Counter;
 use crate::replica::shard::Replica;
 use crate::store::shortage::log_shortage;
 
@@ -403,9 +402,8 @@ impl Core {
         let began_ns = self.context.host.monotonic_ns();
         self.context.budget.more_expired = self.expire_slice();
         let ns = self.context.host.monotonic_ns().saturating_sub(began_ns);
-        let measures = &mut self.context.measures;
-        measures.counters.add(Counter::ExpiryTime, ns);
-        measures.counters.add(Counter::FullExpirySlices, self.context.budget.more_expired.into());
+        let (measures, is_full) = (&mut self.context.measures, self.context.budget.more_expired);
+        measures.counters.add_expiry_slice(ns, is_full);
         measures.note_event("expire-cycle", ns, self.context.now.unix_us / 1_000_000);
     }
 

@@ -51,8 +51,7 @@ pub(crate) fn resubscribe(core: &mut Core, connection: &mut Connection, args: Ar
     let number = |at| args.get(at).and_then(parse_i64).and_then(|it| u64::try_from(it).ok());
     let is_awaited = number(1).is_some_and(|term| replication.awaits_subscribers_of(Term(term)));
     let kind = number(2).and_then(|it| Kind::ALL.get(it as usize));
-    connection.commands_total -= 1;
-    connection.replies.origin.count -= 1;
+    connection.uncount_internal_command();
     let Some(&kind) = kind.filter(|_| is_awaited && args.len() > 4) else {
         return connection.closing = true;
     };

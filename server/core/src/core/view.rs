@@ -189,9 +189,7 @@ impl<'a> Inspection<'a> {
     /// The clients that this core has disconnected in doubt: for the cluster's version, a command
     /// outside the log, a large reply, skipped entries, and the lack of a new leader.
     pub fn doubt_disconnects(self) -> [u64; 5] {
-        use crate::metrics::counters::Counter::*;
-        [DoubtOfOldVersion, DoubtOfUnlogged, DoubtOfOversized, DoubtOfSkipped, DoubtOverdue]
-            .map(|counter| self.0.context.measures.counters.get(counter))
+        self.0.context.measures.counters.doubt_disconnects()
     }
 
     /// Commands that this core has sent to others.

@@ -48,8 +48,7 @@ impl Core {
             ReplyMode::Skipping => connection.reply_mode = ReplyMode::On,
             ReplyMode::On | ReplyMode::Off => {}
         }
-        connection.commands_total += 1;
-        connection.replies.origin.count += 1;
+        connection.count_commands(1);
         if !connection.replays_own() {
             connection.replies.check.on_command(args);
         }

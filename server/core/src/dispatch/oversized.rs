@@ -34,7 +34,7 @@ impl Core {
             return false;
         }
         connection.skipper = Some(Box::new(connection.parser.abandon()));
-        connection.commands_total += 1;
+        connection.count_commands(1);
         connection.replies.check.adjust(1);
         connection.fail_queueing(&text);
         self.context.count_rejected(spec, &text);

@@ -69,8 +69,15 @@ impl Counters {
         self.0[counter as usize] += amount;
     }
 
-    pub fn get(&self, counter: Counter) -> u64 {
-        self.0[counter as usize]
+    pub fn add_expiry_slice(&mut self, ns: u64, is_full: bool) {
+        self.add(Counter::ExpiryTime, ns);
+        self.add(Counter::FullExpirySlices, is_full.into());
+    }
+
+    pub fn doubt_disconnects(&self) -> [u64; 5] {
+        use Counter::*;
+        [DoubtOfOldVersion, DoubtOfUnlogged, DoubtOfOversized, DoubtOfSkipped, DoubtOverdue]
+            .map(|counter| self.0[counter as usize])
     }
 
     pub fn set(&mut self, counter: Counter, value: u64) {

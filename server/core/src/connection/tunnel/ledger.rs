@@ -136,8 +136,8 @@ impl Ledger {
 
 /// A transaction's logged reply lacks the answers that other cores had yet to give.
 fn is_whole(reply: &[u8]) -> bool {
-    !reply.is_empty()
-        && matches!(Scanner::default().scan(reply), (len, ScanResult::Reply { .. }) if len == reply.len())
+    let scanned = (!reply.is_empty()).then(|| Scanner::default().scan(reply));
+    matches!(scanned, Some((len, ScanResult::Reply { .. })) if len == reply.len())
 }
 
 #[cfg(test)]

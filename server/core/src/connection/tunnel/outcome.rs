@@ -1,4 +1,4 @@
-//! The outcome of a forwarded command, which the leader logs beside the command's effects (ADR 112).
+//! The outcome of a forwarded command, which the leader logs beside its effects (ADR 112).
 //!
 //! ```text
 //! outcome := id:u64  flags:u8  [part:u32]  reply
@@ -39,7 +39,7 @@ pub(crate) fn tag_of(id: u64) -> u32 {
 
 /// The id of the first command with this tag.
 pub(crate) fn first_id(node: u64, incarnation: u64, tag: u32) -> u64 {
-    let sender = (node % NODE_COUNT) << INCARNATION_BITS | incarnation % (1 << INCARNATION_BITS);
+    let sender = ((node % NODE_COUNT) << INCARNATION_BITS) + incarnation % (1 << INCARNATION_BITS);
     (sender << TAG_BITS | u64::from(tag)) << NUMBER_BITS
 }
 
@@ -112,8 +112,8 @@ impl Outcome<[&[u8]; 3]> {
     #[inline]
     pub fn log(&self, shard: &mut Shard, counts_as_write: bool) {
         let flags = u8::from(self.has_changed) * HAS_CHANGED
-            | u8::from(self.part != 0) * HAS_PART
-            | u8::from(self.reply.is_none()) * LACKS_REPLY;
+            + u8::from(self.part != 0) * HAS_PART
+            + u8::from(self.reply.is_none()) * LACKS_REPLY;
         let mut head = [flags; 13];
         head[..8].copy_from_slice(&self.id.to_le_bytes());
         head[9..].copy_from_slice(&self.part.to_le_bytes());

@@ -5,9 +5,11 @@
 //! | --- | --- |
 //! | `\0client id peer local age_ms` | identifies the client; sent once, first |
 //! | `\0session db protocol name lib-name lib-ver flags` | session state for the next commands |
-//! | `\0origin id term` | numbers the next commands from `id` on, and lets them run only in this term of shard 0; cluster version 11 |
-//! | `\0keep 1` or `0` | whether the next commands' replies are logged even if they change nothing |
+//! | `\0origin id term` | numbers the next commands, and binds them to a term of shard 0 |
+//! | `\0keep 1` or `0` | whether to log the replies of commands that change nothing |
 //! | `\0resubscribe term kind more name…` | restores subscriptions that left the leader of `term` |
+//!
+//! `\0origin` and `\0keep` need cluster version 11 (ADR 112).
 //!
 //! `kind` is 0 for channels, 1 for patterns and 2 for shard channels. `more` is 0 in a client's
 //! last such command, and 1 in the others.

@@ -118,8 +118,7 @@ fn resume_client(connection: &mut Connection, sent: &SentScatter, batch: &Batch)
     (connection.waiting, connection.transaction) = (Waiting::Nothing, None);
     if batch.input_commands > 0 && !connection.closing {
         connection.query.consume(batch.input_bytes);
-        connection.commands_total += batch.input_commands as u64;
-        connection.replies.origin.count += batch.input_commands as u64;
+        connection.count_commands(batch.input_commands as u64);
         connection.replies.check.adjust(batch.input_commands as i64);
         connection.replies.affinity.record_batch(connection.commands_total);
         let steps = sent.layout.steps[batch.steps.clone()].iter().rev();

@@ -1,12 +1,12 @@
-//! Brings the outcomes that a follower applies to its tunnels, and finds out when no further one can
-//! come (ADR 112).
+//! Brings the outcomes that a follower applies to its tunnels, and finds out when no further one
+//! can come (ADR 112).
 //!
 //! A tunnel's commands run only in one term of shard 0. A leader that serves in a later term has
 //! every entry of theirs that will ever take effect. So the coordinator asks each new leader for a
 //! read point. The earlier terms are settled once all cores have applied that point.
 
 use base::limits::OUTCOME_BATCH_BYTES;
-use replication::ids::{ShardId, Term};
+use replication::ids::ShardId;
 use replication::version::Version;
 
 use crate::connection::tunnel::outcome::{Outcome, tag_of};
@@ -21,18 +21,6 @@ use crate::replica::leadership::Mode;
 
 /// Distinguishes a fence's queries from those of readers, which a time identifies.
 const QUERY_FLAG: u64 = 1 << 63;
-
-#[derive(Default)]
-pub(crate) struct Fence {
-    /// The outcomes of all terms before this one are known.
-    pub settled_term: Option<Term>,
-    /// The point that this core has yet to apply.
-    awaited: Option<(Term, Option<ReadPoint>)>,
-    /// At the coordinator, from here on. The id of this term's query, and when it is repeated.
-    query: Option<(u64, u64)>,
-    pending_cores: usize,
-    shard_count: usize,
-}
 
 impl Core {
     /// At the coordinator: announces a new term of shard 0, before this node can serve in it.

@@ -81,7 +81,7 @@ pub fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
 
 /// Executes an internal command.
 pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
-    connection.replies.origin.count -= 1;
+    connection.uncount_internal_command();
     let result = match (args.at(0), args.len()) {
         (ORIGIN, 3) if connection.is_tunnelled() => set_origin(context, connection, args),
         (KEEP, 2) if connection.is_tunnelled() => {
@@ -114,7 +114,6 @@ pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
         }
         _ => None,
     };
-    connection.commands_total -= 1;
     if result.is_none() {
         // The command is unknown, perhaps from another version, or its user was deleted.
         connection.closing = true;

@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering;
 
 use base::machine::io::ConnId;
 use replication::group::NodeId;
+use replication::ids::Term;
 
 use crate::context::Context;
+use crate::mesh::routing::follower_read::ReadPoint;
 
 /// The tunnels of a core.
 #[derive(Default)]
@@ -31,7 +33,20 @@ pub struct Tunnels {
     /// The clients whose commands are numbered, by the tag in their ids.
     pub(super) client_by_tag: BTreeMap<u32, ConnId>,
     pub(super) last_serial: u32,
-    pub(super) fence: super::fence::Fence,
+    pub(super) fence: Fence,
+}
+
+/// The progress towards settling the terms of former leaders: see `fence`.
+#[derive(Default)]
+pub(super) struct Fence {
+    /// The outcomes of all terms before this one are known.
+    pub settled_term: Option<Term>,
+    /// The point that this core has yet to apply.
+    pub awaited: Option<(Term, Option<ReadPoint>)>,
+    /// At the coordinator, from here on. The id of this term's query, and when it is repeated.
+    pub query: Option<(u64, u64)>,
+    pub pending_cores: usize,
+    pub shard_count: usize,
 }
 
 /// Attempts to connect are numbered from here on, apart from those of links.

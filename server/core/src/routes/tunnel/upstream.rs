@@ -35,8 +35,8 @@ use crate::replica::lead::Serving;
 const NO_LEADER_ERROR: &str = "CLUSTERDOWN No primary was found in time. The command did not run; \
                           use READONLY to read this node's copy";
 
-pub(super) const LEADER_LOST_ERROR: &str = "CLUSTERDOWN The primary was lost while this command read from it. \
-                            It was not retried";
+pub(super) const LEADER_LOST_ERROR: &str =
+    "CLUSTERDOWN The primary was lost while this command read from it. It was not retried";
 
 impl Tunnels {
     /// Advances a tunnel's state machine.
