@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use super::decode::{Change, Decoder, Effect};
 use super::removal::{self, Removal};
-use super::{Kind, SAME_KEY};
+use super::{Kind, SAME_KEY, outcome};
 use crate::codec::{DecodeError, Reader};
 use crate::image;
 use crate::keyspace::key::{flush, swap};
@@ -86,6 +86,27 @@ pub fn apply_batch(
     };
     payloads.iter().for_each(|(shard_index, _)| set_muted(shards, *shard_index, false));
     result
+}
+
+/// As [`apply`], and passes the payload's [outcomes](super::outcome) to `visit`.
+#[inline]
+pub fn apply_with_outcomes(
+    shards: &mut Shards,
+    shard_index: usize,
+    settings: &Settings,
+    payload: &[u8],
+    mut visit: impl FnMut(&[u8]),
+) -> Result<(), ApplyError> {
+    if payload.first() != Some(&outcome::PAYLOAD_VERSION) || uses_value_files(shards, settings) {
+        outcome::for_each_outcome(payload, visit);
+        return apply(shards, shard_index, settings, payload);
+    }
+    let mut decoder = Decoder::new(payload);
+    let effects = std::iter::from_fn(|| decoder.next_effect(&mut visit).transpose());
+    set_muted(shards, shard_index, true);
+    let result = apply_all(shards, settings, effects.map(|effect| (0, shard_index, effect)));
+    set_muted(shards, shard_index, false);
+    result.map_err(|(_, error)| error)
 }
 
 /// As [`apply_batch`], for a thread that is no core: it also frees what the effects discard.

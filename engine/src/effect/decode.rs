@@ -164,11 +164,16 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    fn next_effect(&mut self) -> Result<Option<Effect<'a>>, DecodeError> {
+    /// Passes the outcomes before the next effect to `visit`.
+    #[inline(always)]
+    pub(super) fn next_effect(
+        &mut self,
+        mut visit: impl FnMut(&'a [u8]),
+    ) -> Result<Option<Effect<'a>>, DecodeError> {
         loop {
             match self.next_head()? {
                 None => return Ok(None),
-                Some((_, outcome::CODE)) => _ = self.reader.bytes()?,
+                Some((_, outcome::CODE)) => visit(self.reader.bytes()?),
                 Some((offset, head)) => return self.effect(offset, head).map(Some),
             }
         }
@@ -264,7 +269,7 @@ impl<'a> Iterator for Decoder<'a> {
     type Item = Result<Effect<'a>, DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let next = self.next_effect().transpose();
+        let next = self.next_effect(|_| ()).transpose();
         if matches!(next, Some(Err(_))) {
             self.reader = Reader::new(&[]);
         }

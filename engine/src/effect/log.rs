@@ -117,11 +117,18 @@ impl EffectLog {
     }
 
     /// Appends an outcome whose contents are the concatenated parts.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn append_outcome(&mut self, parts: &[&[u8]]) {
-        self.append(&[outcome::CODE]);
-        self.bytes.buffer[0] = outcome::PAYLOAD_VERSION;
-        Arguments(&mut self.bytes).joined(parts);
+        let (buffer, len) = (&mut self.bytes.buffer, parts.iter().map(|it| it.len() as u64).sum());
+        match buffer.first_mut() {
+            Some(version) => *version = outcome::PAYLOAD_VERSION,
+            None => buffer.push(outcome::PAYLOAD_VERSION),
+        }
+        buffer.push(outcome::CODE);
+        put_varint(buffer, len);
+        for part in parts {
+            buffer.extend_from_slice(part);
+        }
         // Retracting that effect would remove the outcome too.
         self.last_put = None;
     }

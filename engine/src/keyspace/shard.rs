@@ -234,7 +234,7 @@ impl Shard {
 
     /// Logs the [outcome](crate::effect::outcome) of the running operation. The outcome makes
     /// [`Shard::wrote`] true only if it `counts_as_write`.
-    #[inline]
+    #[inline(always)]
     pub fn log_outcome(&mut self, parts: &[&[u8]], counts_as_write: bool) {
         let counts_as_write = counts_as_write || self.wrote();
         self.effects.append_outcome(parts);

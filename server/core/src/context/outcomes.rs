@@ -2,7 +2,6 @@
 //! (ADR 112). Nearly all come after their replies, so they are passed on lazily.
 
 use base::limits::OUTCOME_BATCH_BYTES;
-use engine::effect::outcome::for_each_outcome;
 use replication::ids::Incarnation;
 
 use crate::connection::tunnel::outcome::{first_id, sender_of, tag_of};
@@ -26,18 +25,16 @@ impl AppliedOutcomes {
     }
 
     #[inline]
-    pub fn collect(&mut self, node: u64, effects: &[u8]) {
-        for_each_outcome(effects, |contents| {
-            let id = contents.first_chunk().map(|id| u64::from_le_bytes(*id));
-            let sender = sender_of(first_id(node, self.incarnation, 0));
-            if let Some(id) = id.filter(|id| sender_of(*id) == sender) {
-                let core = (tag_of(id) % self.by_core.len() as u32) as usize;
-                let batch = &mut self.by_core[core];
-                batch.extend_from_slice(&(contents.len() as u32).to_le_bytes());
-                batch.extend_from_slice(contents);
-                self.has_full_batch |= batch.len() >= OUTCOME_BATCH_BYTES;
-            }
-        });
+    pub fn collect(&mut self, node: u64, outcome: &[u8]) {
+        let id = outcome.first_chunk().map(|id| u64::from_le_bytes(*id));
+        let sender = sender_of(first_id(node, self.incarnation, 0));
+        if let Some(id) = id.filter(|id| sender_of(*id) == sender) {
+            let core = (tag_of(id) % self.by_core.len() as u32) as usize;
+            let batch = &mut self.by_core[core];
+            batch.extend_from_slice(&(outcome.len() as u32).to_le_bytes());
+            batch.extend_from_slice(outcome);
+            self.has_full_batch |= batch.len() >= OUTCOME_BATCH_BYTES;
+        }
     }
 
     /// Takes the batches that have at least this size, each with its core.

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use base::limits::APPLIED_BYTES_PER_TURN_MAX;
 use bytes::Bytes;
-use engine::effect::apply::apply_batch;
+use engine::effect::apply::apply_with_outcomes;
 use engine::effect::apply::implied_elements;
+use engine::effect::outcome::for_each_outcome;
 use engine::keyspace::Shard;
 use engine::tier::Residency;
 use replication::buggify::{self, Point};
@@ -245,7 +246,7 @@ impl Replicas {
         let entry = replica.pending.front().filter(|entry| entry.index == index);
         let entry = entry.expect("the thread has applied the first pending entry");
         let effects = effects_of(entry, ShardId(shard.id())).unwrap_or_default();
-        context.outcomes.collect(context.node.node, effects);
+        for_each_outcome(effects, |outcome| context.outcomes.collect(context.node.node, outcome));
         replica.drop_pending_through(index);
         replica.applied = index;
         shard.resume_after(index.0);
@@ -354,10 +355,10 @@ fn apply_entry(
     let Index(index) = entry.index;
     match content(entry, shard) {
         Some(Content::Entry { payload, .. }) => {
-            context.outcomes.collect(context.node.node, payload);
-            let batch = [(usize::from(shard.0), payload)];
-            let applied = apply_batch(&mut store.shards, &context.settings, &batch);
-            applied.map_err(|(_, error)| format!("entry {index}: {error}"))
+            let Context { settings, outcomes, node, .. } = context;
+            let collect = |outcome: &[u8]| outcomes.collect(node.node, outcome);
+            apply_with_outcomes(&mut store.shards, shard.0.into(), settings, payload, collect)
+                .map_err(|error| format!("entry {index}: {error}"))
         }
         Some(
             Content::Change { .. }

@@ -114,13 +114,14 @@ impl Outcome<[&[u8]; 3]> {
         let flags = u8::from(self.has_changed) * HAS_CHANGED
             + u8::from(self.part != 0) * HAS_PART
             + u8::from(self.reply.is_none()) * LACKS_REPLY;
-        let mut head = [flags; 13];
+        let (mut head, part) = ([flags; 9], self.part.to_le_bytes());
         head[..8].copy_from_slice(&self.id.to_le_bytes());
-        head[9..].copy_from_slice(&self.part.to_le_bytes());
-        let head = &head[..if self.part != 0 { 13 } else { 9 }];
-        match self.reply.unwrap_or_default() {
-            [whole, [], []] => shard.log_outcome(&[head, whole], counts_as_write),
-            [start, body, end] => shard.log_outcome(&[head, start, body, end], counts_as_write),
+        let part = if self.part == 0 { &[][..] } else { &part };
+        match (part, self.reply.unwrap_or_default()) {
+            ([], [whole, [], []]) => shard.log_outcome(&[&head, whole], counts_as_write),
+            (_, [start, body, end]) => {
+                shard.log_outcome(&[&head, part, start, body, end], counts_as_write)
+            }
         }
     }
 }
