@@ -41,6 +41,13 @@ impl EffectLog {
         self.bytes.len()
     }
 
+    /// Keeps all effects so far from being removed, and returns their size. [`EffectLog::len`] then
+    /// exceeds that size as soon as anything changes.
+    pub fn pin(&mut self) -> usize {
+        self.last_put = None;
+        self.len()
+    }
+
     pub fn memory_bytes(&self) -> usize {
         crate::table::alloc_size(self.bytes.buffer.capacity())
     }

@@ -87,6 +87,15 @@ fn a_value_that_ends_within_its_entry_is_not_logged() {
     }
 }
 
+#[test]
+fn replacing_a_pinned_value_makes_the_entry_longer() {
+    let mut fixture = Fixture::new(1);
+    run_open(&mut fixture, &["SET a x", "SET b y", "COPY a t"]);
+    let pinned = fixture.shards_mut().get_mut(0).unwrap().effects.pin();
+    run_open(&mut fixture, &["COPY b t REPLACE"]);
+    assert!(fixture.shards().get(0).unwrap().effects.len() > pinned);
+}
+
 /// The fixture compares the replayed entry with the data.
 #[test]
 fn entries_with_retracted_values_replay_also_after_a_rollback() {

@@ -152,9 +152,10 @@ impl Core {
         }
     }
 
-    fn logged_bytes(&self, part: &Part) -> usize {
-        let shard = self.store.shards.get(part.key_location.shard.into());
-        shard.map_or(0, |shard| shard.effects.len())
+    /// The size of the open entry of the part's shard. Any later change increases it.
+    fn pin_effects(&mut self, part: &Part) -> usize {
+        let shard = self.store.shards.get_mut(part.key_location.shard.into());
+        shard.map_or(0, |shard| shard.effects.pin())
     }
 
     /// Returns false if the scatter only reads, and is too much work.
@@ -201,7 +202,7 @@ impl Core {
                 let from_ns = is_timed.then(|| self.context.host.monotonic_ns());
                 let caller = Caller { large_elements, ..Caller::from_scatter_part(part) };
                 let label = scatter.args.label(part.args_ref.0).map(Label);
-                let logged_before = label.map(|_| self.logged_bytes(part));
+                let logged_before = label.map(|_| self.pin_effects(part));
                 let outcome = if start - operation_start > REPLY_BYTES_MAX && !spec.has(WRITE) {
                     Reply::new(out, caller.protocol)
                         .error(reply_too_long(start - operation_start).0);
@@ -215,7 +216,7 @@ impl Core {
                 if let Some(label) = label {
                     let whole = scatter.args.get(part.args_ref.0, part.args_ref.1);
                     let (merge, reply) = (Merge::for_splittable(spec, whole), &out[start..]);
-                    let has_changed = logged_before != Some(self.logged_bytes(part));
+                    let has_changed = logged_before != Some(self.pin_effects(part));
                     self.log_part_outcome((label, part), merge, has_changed, reply);
                 }
                 if let Some(from_ns) = from_ns {
