@@ -342,7 +342,9 @@ def measure_cluster(binary: Path) -> dict[str, Profile]:
         # A split vote takes another round.
         for _ in range(10):
             for _ in range(ELECTION_STEPS):
-                time.sleep(0.02)
+                # Timers fire up to 20 ms after a step (see preload.c). If their work spanned the
+                # next step, the nodes would take the network or the disk for a slow one.
+                time.sleep(0.06)
                 pass_time(100 * STEP_NS)
             *followers, leader = sorted(nodes, key=Server.leads)
             if leader.leads():

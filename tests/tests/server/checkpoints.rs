@@ -34,9 +34,11 @@ fn read(client: &mut Client, numbers: std::ops::Range<u64>) {
     }
 }
 
+/// The checkpoints or segments in a folder, without the logs' summaries.
 fn files(directory: &Path, name: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory.join(name)).unwrap();
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
+    files.retain(|path| path.extension().is_none_or(|it| it != "summary"));
     files.sort();
     files
 }
