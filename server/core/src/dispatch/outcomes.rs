@@ -57,12 +57,16 @@ impl Core {
         // A reply from several shards must not outlast any write that it shows. If its outcome
         // counts as a write, holding the reply links their entries.
         let may_link = !matches!(reply, HeldReply::Remote { .. })
-            && shards.iter().all(|shard| !self.store.transactions.is_open(*shard));
+            && shards
+                .iter()
+                .all(|it| !self.store.transactions.is_open(*it) && !self.store.is_reserved(*it));
         let Some(&shard) = shards.first().filter(|_| shards.len() == 1 || may_link) else { return };
         if !label.is_logged(Logged::IfSmall)
             || !(1..=OUTCOME_READ_BYTES_MAX).contains(&len)
             || !self.may_log_reads()
-            || !shards.iter().all(|it| self.store.is_available(*it) && !self.store.is_frozen(*it))
+            || shards
+                .iter()
+                .any(|it| !self.store.shards.holds((*it).into()) || self.store.is_frozen(*it))
         {
             return;
         }

@@ -43,7 +43,6 @@ struct Writer {
     /// The most commands in flight.
     depth: usize,
     sent_count: usize,
-    has_lost_reply: bool,
     expected: VecDeque<(String, String)>,
 }
 
@@ -81,12 +80,7 @@ impl Writer {
     fn receive(&mut self, world: &mut World) -> Result<(), String> {
         while let Some(reply) = world.take_reply(self.client)?.as_ref().map(flat) {
             let (command, expected) = self.expected.pop_front().ok_or("a reply too many")?;
-            // A read that was forwarded while no write was pending has no logged reply. That is
-            // rare here, so it may happen to each client once.
-            let is_lost = command.starts_with("GET")
-                && reply.ends_with("The command has changed nothing")
-                && !std::mem::replace(&mut self.has_lost_reply, true);
-            if reply != expected && !is_lost {
+            if reply != expected {
                 return Err(format!("a wrong reply: {command} gets {reply}, not {expected}"));
             }
         }
@@ -133,7 +127,7 @@ fn lose_leaders(seed: u64) -> Result<(), String> {
     for machine in 0..5 {
         for depth in [1, 4, 40] {
             let (client, expected) = (world.open_client(machine), VecDeque::new());
-            writers.push(Writer { client, depth, sent_count: 0, has_lost_reply: false, expected });
+            writers.push(Writer { client, depth, sent_count: 0, expected });
         }
     }
     for _ in 0..2 {
@@ -205,4 +199,27 @@ fn follower_that_skips_entries_disconnects_its_writer() {
         Ok(())
     };
     check_scene(6, scene, ExtraFault::SkippedOutcomesIgnored, "a wrong reply");
+}
+
+/// A command that changes nothing is forwarded alone, and its reply is lost. A write follows it.
+#[test]
+fn write_does_not_overtake_a_command_whose_reply_is_not_logged() {
+    let scene = |seed| {
+        let mut world = start(seed, 3)?;
+        let first = leader(&world);
+        let deaf = others(first)[0];
+        let writer = world.open_client(deaf);
+        world.run_ok(writer, "SET other 0")?;
+        world.wires.cut = [(first, deaf)].into_iter().collect();
+        for command in [["GET n", "GETDEL n"][seed as usize / 4], "INCR n"] {
+            world.send_commands(writer, command)?;
+            world.pass_time(20 * MS)?;
+        }
+        world.stop(first, false, 3_600_000 * MS);
+        match [world.next_reply(writer)?, world.next_reply(writer)?] {
+            [Reply::Null, Reply::Integer(1)] => Ok(()),
+            other => Err(format!("wrong replies: {other:?}")),
+        }
+    };
+    on_seeds(8, scene).unwrap();
 }

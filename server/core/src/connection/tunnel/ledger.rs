@@ -20,6 +20,9 @@ pub(crate) struct Ledger {
     pub term: Term,
     /// The leader logs the replies of commands that change nothing.
     pub keeps_replies: bool,
+    /// A write has had to wait for replies that were not logged. From then on, the reply of a lone
+    /// write is logged too, so that the next write does not wait for its commit.
+    pub has_waited: bool,
     /// The outcomes of the commands before this id may be in entries that this node has skipped.
     pub skipped_before: u64,
     /// The connection was lost at this time, and its commands are in doubt.
@@ -43,6 +46,7 @@ impl Ledger {
             first_count,
             term,
             keeps_replies: false,
+            has_waited: false,
             skipped_before: 0,
             lost_ns: None,
             outcomes: VecDeque::new(),

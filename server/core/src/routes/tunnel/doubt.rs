@@ -25,7 +25,8 @@ const FAILOVER_TIMEOUTS: u64 = 5;
 
 impl Tunnels {
     /// Tells the leader how to log the next commands. Returns false if they must wait for the
-    /// replies to earlier ones, since the tunnel's tag is running out of numbers.
+    /// replies to earlier ones: either the tunnel's tag is running out of numbers, or a write would
+    /// overtake a command whose reply is not logged.
     #[inline]
     pub(super) fn prepare_commands(
         &mut self,
@@ -46,7 +47,16 @@ impl Tunnels {
         }
         let Some(ledger) = &mut tunnel.ledger else { return true };
         ledger.forget_before(ledger.id_after(answered_count));
-        let keeps_replies = tunnel.queue.has_pipelined_write();
+        let keeps_replies = tunnel.queue.needs_logged_replies(ledger.has_waited);
+        // A blocked command may never be answered, and the leader must see the client's close.
+        if keeps_replies
+            && !ledger.keeps_replies
+            && tunnel.queue.is_under_way()
+            && !tunnel.queue.is_blocked()
+        {
+            ledger.has_waited = true;
+            return false;
+        }
         if std::mem::replace(&mut ledger.keeps_replies, keeps_replies) != keeps_replies {
             let flag: &[u8] = if keeps_replies { b"1" } else { b"0" };
             write_command(&mut tunnel.preface, [KEEP, flag].into_iter());

@@ -56,9 +56,10 @@ impl Queue {
     }
 
     /// Whether a command might be overtaken by a write, and so need its logged reply.
+    /// `expects_more`: a lone write may be followed by another before its reply.
     #[inline]
-    pub(crate) fn has_pipelined_write(&self) -> bool {
-        self.logged_count > 0 && self.commands.len() > 1
+    pub(crate) fn needs_logged_replies(&self, expects_more: bool) -> bool {
+        self.logged_count > 0 && (self.commands.len() > 1 || expects_more)
     }
 
     /// Whether there are bytes to send, and they begin with a command.
