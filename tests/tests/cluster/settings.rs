@@ -209,3 +209,23 @@ fn machine_that_cannot_read_the_archive_is_refused() {
     join_until(&cluster, &wrong, "cannot read the cluster's archive");
     let _joiner = join_until(&cluster, &right, "joined the cluster");
 }
+
+#[test]
+fn peers_that_connect_during_config_set_get_the_text_of_the_password() {
+    let mut cluster = start([""; 3]);
+    await_everywhere(&cluster, "INFO replication", "quoring_settings_shared:1");
+    (1..3).for_each(|place| cluster.kill(place).unwrap());
+    cluster.await_reply(0, "INFO server", "quoring_ready:0").unwrap();
+    let mut admin = client(&cluster, 0);
+    admin.send_raw(b"CONFIG SET requirepass new\r\n").unwrap();
+    (1..3).for_each(|place| cluster.start_node(place).unwrap());
+    // On a busy machine, the request may have timed out.
+    if admin.read().unwrap().flat() != "OK" {
+        admin.await_reply("CONFIG SET requirepass new", "OK").unwrap();
+    }
+    for place in 1..3 {
+        let mut admin = client(&cluster, place);
+        admin.await_reply("AUTH new", "OK").unwrap();
+        admin.await_reply("CONFIG GET requirepass", "new").unwrap();
+    }
+}

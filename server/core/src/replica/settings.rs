@@ -59,12 +59,9 @@ impl Replication {
         let unverified_users = (!self.has_current_users(context)).then(|| users.clone());
         // Allow for an election and for the old leader's lease to expire.
         let wait_ns_max = TUNNEL_PRIMARY_NS_MAX + 4 * context.config.election_timeout_ns();
-        if let Some((_, password)) = change.local.iter().find(|(name, _)| name == PASSWORD)
-            && change.cluster.contains_key(PASSWORD)
-            && !password.is_empty()
-        {
+        if let Some(password) = new_password(&change) {
             self.membership
-                .send_to_all(&mut self.links, &encode(&Message::Password(password.clone())));
+                .send_to_all(&mut self.links, &encode(&Message::Password(password.into())));
         }
         let (id, deadline_ns) = (context.rng.next_u64() | 1, context.now.mono_ns + wait_ns_max);
         self.settings.requests.push_back(Request {
@@ -78,9 +75,12 @@ impl Replication {
         self.system.wake_by(0);
     }
 
-    /// Gives a newly connected peer the text of the cluster's password.
+    /// Gives a newly connected peer the text of the cluster's password, and of those that this node
+    /// is about to give the cluster.
     pub(crate) fn offer_password(&mut self, context: &Context, to: NodeId) {
-        if let Some(password) = context.system.settings.ordered_password(&context.config) {
+        let current = context.system.settings.ordered_password(&context.config);
+        let pending = self.settings.requests.iter().filter_map(|it| new_password(&it.change));
+        for password in current.into_iter().chain(pending) {
             self.links.send(
                 to,
                 ShardId(SYSTEM_SHARD),
@@ -251,6 +251,12 @@ impl SettingsExchange {
         }
         links.send(to, ShardId(SYSTEM_SHARD), &bytes);
     }
+}
+
+/// The password that a change gives the cluster.
+fn new_password(change: &SettingsChange) -> Option<&[u8]> {
+    let (_, password) = change.local.iter().find(|(name, _)| name == PASSWORD)?;
+    (change.cluster.contains_key(PASSWORD) && !password.is_empty()).then_some(password)
 }
 
 fn encode(message: &Message) -> Vec<u8> {
