@@ -97,8 +97,9 @@ fn lose_transaction_parts(seed: u64) -> Result<bool, String> {
     world.live().map(|()| saved && is_in_time)
 }
 
+/// Few seeds reach the scenario, and which ones do changes with the timing of the code.
 fn run_all_seeds() -> Result<usize, String> {
-    (0..SEEDS).try_fold(0, |times, seed| {
+    (0..PLANTED_SEEDS.start).try_fold(0, |times, seed| {
         let was_reached =
             lose_transaction_parts(seed).map_err(|error| format!("seed {seed}: {error}"))?;
         Ok(times + usize::from(was_reached))
@@ -110,6 +111,7 @@ fn run_all_seeds() -> Result<usize, String> {
 fn checkpoints_say_where_their_shards_have_ended() {
     let times = run_all_seeds().unwrap();
     assert!(times > 0, "it never came to be");
+    println!("{times} seeds have reached the scenario");
     assert_detects(Fault::EndUnsaid, WRONG_DATA, || {
         crate::ordering::disabled(|| {
             PLANTED_SEEDS.clone().try_for_each(|seed| lose_transaction_parts(seed).map(drop))

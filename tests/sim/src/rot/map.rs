@@ -8,9 +8,10 @@ use replication::log::LogIdentity;
 use replication::log::limits::BLOCK_BYTES;
 use replication::log::record::{HEADER_BYTES, RecordHeader, RecordKind};
 use replication::log::segment::file_name;
+use replication::log::summary;
 
 use super::image::{Ending, Image};
-use crate::sim::disk::Disk;
+use crate::sim::disk::{Bit, Disk};
 use crate::sim::node::IDENTITY;
 
 /// The checksummed part of a segment header.
@@ -66,6 +67,12 @@ pub struct Flip {
 }
 
 impl Flip {
+    /// Whether a start may skip the byte, since checkpoints and the log's summary stand for it.
+    pub fn is_summarized(&self, disk: &Disk) -> bool {
+        let File::Segment { core, number } = self.file else { return false };
+        disk.is_summarized(Bit { core, segment: number, at: 8 * self.at })
+    }
+
     pub fn apply(&self, disk: &mut Disk) {
         self.bytes_of_file(disk)[self.at] ^= 1 << self.bit;
     }
@@ -126,11 +133,15 @@ fn flips_of_checkpoints(image: &Image, step: usize) -> Vec<Flip> {
     let mut flips = Vec::new();
     let names = disk.files.list();
     for (name, _) in &names {
-        let (shard, index) = parse_name(name).expect("nothing else is there");
-        let checkpoints = names.iter().filter_map(|(name, _)| parse_name(name));
-        let newest = checkpoints.filter(|(other, _)| *other == shard).map(|(_, index)| index).max();
+        let place = parse_name(name);
+        let is_summary = (0..disk.log_count()).any(|core| *name == summary::file_name(core));
+        assert!(place.is_some() || is_summary, "nothing else is there: {name}");
+        let kind = place.map_or(Kind::Unused, |(shard, index)| {
+            let mut checkpoints = names.iter().filter_map(|(name, _)| parse_name(name));
+            let has_newer = checkpoints.any(|other| other.0 == shard && other.1 > index);
+            if has_newer { Kind::Older } else { Kind::Newest }
+        });
         let bytes = disk.files.bytes_mut(name);
-        let kind = if Some(index) == newest { Kind::Newest } else { Kind::Older };
         let file = File::Checkpoint(name.clone());
         add(&mut flips, &file, (0..bytes.len()).step_by(step), |_| kind.clone());
     }

@@ -57,6 +57,10 @@ fn check_one(image: &Image, flip: &Flip) -> &'static str {
             assert!(text.contains(&expected), "{flip:?}: {text}");
             "refused"
         }
+        (Kind::Needed { .. }, Ok((state, _))) if flip.is_summarized(&image.disk) => {
+            assert_eq!(state, image.whole, "{flip:?}");
+            "skipped"
+        }
         (Kind::Needed { .. }, Ok(_)) => panic!("{flip:?} went unnoticed"),
         (_, Err(text)) => panic!("{flip:?} was refused: {text}"),
         (Kind::Last { core }, Ok((state, _))) => {

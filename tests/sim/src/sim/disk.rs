@@ -137,9 +137,9 @@ pub struct LostSegment {
 /// A bit of a core's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bit {
-    core: u16,
-    segment: u64,
-    at: usize,
+    pub(crate) core: u16,
+    pub(crate) segment: u64,
+    pub(crate) at: usize,
 }
 
 impl Disk {
@@ -428,7 +428,7 @@ impl Disk {
     }
 
     /// Whether a start may skip the bit, because of the summary of its log.
-    pub(super) fn is_summarized(&self, Bit { core, segment, at }: Bit) -> bool {
+    pub(crate) fn is_summarized(&self, Bit { core, segment, at }: Bit) -> bool {
         let start = self.files.summary(core).map(|summary| summary.position());
         start.is_some_and(|start| (segment, at as u64 / 8) < (start.segment, start.offset))
             && self.logs[usize::from(core)].contains_key(&segment)
