@@ -334,7 +334,8 @@ impl Checkpoints {
         let is_covered = |shard, index| self.is_saved(shard, index);
         let summary = log.summarize(&is_covered, self.summary.written_lsn, terms);
         self.summary.is_due = false;
-        if let Some(summary) = summary.filter(|_| !self.space.is_low) {
+        let may_write = !self.space.is_low && context.now.mono_ns >= self.summary.retry_ns;
+        if let Some(summary) = summary.filter(|_| may_write) {
             self.summary.begin_write(context, &summary);
         }
     }

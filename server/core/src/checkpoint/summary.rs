@@ -2,6 +2,7 @@
 //! that they cover. The file is only a cache, so it is neither synced nor replaced atomically.
 
 use base::directory::orders::StorageOperation;
+use base::limits::CHECKPOINT_RETRY_NS;
 use base::machine::io::{OsError, Output};
 use replication::checkpoint::FileOperation;
 use replication::ids::Lsn;
@@ -19,6 +20,8 @@ pub(super) struct SummaryFile {
     unwritten: Option<BlockBuffer>,
     /// The position of the last summary.
     pub written_lsn: Lsn,
+    /// After a failure, no summary is written before this time.
+    pub retry_ns: u64,
 }
 
 impl SummaryFile {
@@ -38,6 +41,7 @@ impl SummaryFile {
             (None, Ok(())) => {}
             (_, Err(error)) => {
                 self.written_lsn = Lsn(0);
+                self.retry_ns = context.now.mono_ns + CHECKPOINT_RETRY_NS;
                 let core = context.id;
                 tracing::warn!(
                     core,
