@@ -4,9 +4,12 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -94,7 +97,7 @@ impl ThinVolume {
     /// Empties the page cache, as a reboot does, and returns the blocks of zeros to the pool.
     pub fn remount(&self) -> Result<()> {
         let (image, mounted) = (self.pool.mounted.join("image"), &self.volume.mounted);
-        run(Command::new("umount").arg(mounted))?;
+        unmount(mounted)?;
         run(Command::new("fallocate").arg("--dig-holes").arg(&image))?;
         run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(mounted))
     }
@@ -118,6 +121,19 @@ fn mount_at(folder: TempDir, mounted: PathBuf, kind: Kind, mebibytes: u64) -> Re
     }
     run(mount.arg(&mounted)).context("this test mounts a file system, and needs root")?;
     Ok(Volume { mounted, _image: folder })
+}
+
+/// The kernel frees a dead process's io_uring in the background, and its files stay open until then.
+fn unmount(mounted: &Path) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        match run(Command::new("umount").arg(mounted).env("LC_ALL", "C")) {
+            Err(error) if error.to_string().contains("busy") && began.elapsed() < WAIT_TIMEOUT => {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            result => return result,
+        }
+    }
 }
 
 fn run(command: &mut Command) -> Result<()> {
