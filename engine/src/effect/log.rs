@@ -123,6 +123,18 @@ impl EffectLog {
         self.bytes.buffer.extend_from_slice(effects);
     }
 
+    /// As [`EffectLog::append`], without a copy.
+    pub(crate) fn append_shared(&mut self, effects: crate::shared::SharedBytes) {
+        self.append(&[]);
+        self.last_put = None;
+        self.bytes.insert(self.bytes.buffer.len(), effects);
+    }
+
+    /// Makes room for exactly this many further bytes, so that a large payload never moves.
+    pub fn reserve_exact(&mut self, bytes: usize) {
+        self.bytes.buffer.reserve_exact(bytes);
+    }
+
     /// Appends an outcome whose contents are the concatenated parts.
     #[inline(always)]
     pub(crate) fn append_outcome(&mut self, parts: &[&[u8]]) {

@@ -19,7 +19,8 @@ use crate::{image, types};
 pub const UPSTREAM: u16 = 15;
 
 /// Applies a payload, and adds it to the open entry. After an error the shard's keys differ from
-/// its log, so the caller must relay [`EffectLog::flush_all`].
+/// its log, so the caller must relay [`EffectLog::flush_all`]. If the payload is the shards'
+/// received block, neither the entry nor a string that fills it is a copy.
 pub fn relay(
     shards: &mut Shards,
     shard_index: usize,
@@ -28,6 +29,7 @@ pub fn relay(
 ) -> Result<(), ApplyError> {
     let before = shards.get(shard_index).expect("the shard is held").system.records.clone();
     let result = apply(shards, shard_index, settings, payload);
+    let shared = shards.received.as_ref().and_then(|block| block.take_over(payload.get(1..)?));
     let shard = shards.get_mut(shard_index).expect("the shard is held");
     if result.is_err() {
         shard.system.records = before;
@@ -39,7 +41,11 @@ pub fn relay(
     if shard.notices.is_on {
         invalidate(shard, payload);
     }
-    shard.effects.append(payload.get(1..).unwrap_or_default());
+    let effects = payload.get(1..).unwrap_or_default();
+    match shared {
+        Some(block) => shard.effects.append_shared(block),
+        None => shard.effects.append(effects),
+    }
     Ok(())
 }
 

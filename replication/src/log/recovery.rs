@@ -200,8 +200,18 @@ pub fn read_chain<S: SegmentSource>(
     keyring: &Keyring,
     visit: &mut dyn FnMut(Entry<'_>) -> Result<(), String>,
 ) -> Result<Tail, RecoveryError> {
+    read_chain_with_blocks(source, identity, keyring, &mut |entry, _| visit(entry))
+}
+
+/// As [`read_chain`], for a visitor that keeps long entries.
+pub fn read_chain_with_blocks<S: SegmentSource>(
+    source: &mut S,
+    identity: LogIdentity,
+    keyring: &Keyring,
+    visit: Visitor<'_>,
+) -> Result<Tail, RecoveryError> {
     let Some(mut scan) = Scan::new(source, identity)? else { return Ok(Tail::default()) };
-    scan.run(BLOCK_BYTES as u64, keyring, &|_, _| false, &mut |entry, _| visit(entry))?;
+    scan.run(BLOCK_BYTES as u64, keyring, &|_, _| false, visit)?;
     Ok(scan.tail)
 }
 

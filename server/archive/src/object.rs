@@ -77,6 +77,11 @@ pub fn body(name: &str, bytes: &[u8]) -> Result<Vec<u8>> {
     open(name, bytes).map(|(IgnoredAny, body)| body)
 }
 
+/// The size that the body claims to have, without expanding it.
+pub fn body_len(name: &str, bytes: &[u8]) -> Result<usize> {
+    Reader::begin(name, bytes).map(|(IgnoredAny, reader)| section_len(reader.rest))
+}
+
 /// The head and the body.
 pub fn open<H: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<(H, Vec<u8>)> {
     let (head, mut reader) = Reader::begin(name, bytes)?;
@@ -106,6 +111,7 @@ pub fn create(store: &dyn ObjectStore, name: &str, bytes: &[u8]) -> Result<bool>
     Ok(store.create(name, bytes)? || store.require(name)? == bytes)
 }
 
+#[derive(Clone)]
 struct Reader<'a> {
     name: &'a str,
     len: usize,
@@ -127,21 +133,36 @@ impl<'a> Reader<'a> {
     }
 
     fn section(&mut self) -> Result<Vec<u8>> {
-        let mut out = Vec::with_capacity(section_len(self.rest).min(2 * OBJECT_BYTES));
+        // Growing would copy a large entry, but a corrupt length must not reserve that much.
+        let len = section_len(self.rest);
+        let is_trusted = len <= 2 * OBJECT_BYTES || self.clone().has_whole_section();
+        let mut out = Vec::with_capacity(if is_trusted { len } else { 0 });
         while self.frame(&mut out).ok_or_else(|| self.corruption_error())? > 0 {}
         Ok(out)
     }
 
-    fn frame(&mut self, out: &mut Vec<u8>) -> Option<usize> {
+    fn has_whole_section(mut self) -> bool {
+        while let Some((len, _, rest)) = self.check_frame() {
+            if len == 0 {
+                return true;
+            }
+            self.rest = rest;
+        }
+        false
+    }
+
+    /// Checks the next frame. Returns its plain length, its stored bytes and what follows it.
+    fn check_frame(&mut self) -> Option<(usize, &'a [u8], &'a [u8])> {
         let mut rest = self.rest;
         let [len, stored_len, stored_checksum] =
             [take(&mut rest)?, take(&mut rest)?, take(&mut rest)?].map(u32::from_le_bytes);
-        let (len, stored, start) =
-            (len as usize, rest.split_off(..stored_len as usize)?, out.len());
+        let (len, stored) = (len as usize, rest.split_off(..stored_len as usize)?);
         self.checksum = crc32c_append(crc32c_append(self.checksum, &self.rest[..8]), stored);
-        if self.checksum != stored_checksum || len > FRAME_BYTES_MAX {
-            return None;
-        }
+        (self.checksum == stored_checksum && len <= FRAME_BYTES_MAX).then_some((len, stored, rest))
+    }
+
+    fn frame(&mut self, out: &mut Vec<u8>) -> Option<usize> {
+        let ((len, stored, rest), start) = (self.check_frame()?, out.len());
         if stored.len() == len {
             out.extend_from_slice(stored);
         } else {

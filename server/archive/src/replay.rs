@@ -7,6 +7,7 @@ use engine::effect::apply::replay_batch;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::settings::Settings;
+use engine::shared::SharedBytes;
 
 use crate::Result;
 use crate::object::{self, Kind, Record};
@@ -54,9 +55,17 @@ impl<'a> Replay<'a> {
         let parts = self.plan.images[usize::from(self.shard)].parts.iter().cloned();
         for name in parts.chain(self.plan.log_objects()) {
             let body = object::body(&name, &store.require(&name)?)?;
-            self.take(&body).map_err(|error| format!("{name}: {error}"))?;
+            self.take_shared(&body.into()).map_err(|error| format!("{name}: {error}"))?;
         }
         self.finish_split()
+    }
+
+    /// As [`Replay::take`]. A string that fills most of the body keeps it instead of a copy.
+    pub fn take_shared(&mut self, body: &SharedBytes) -> Result<()> {
+        self.shards.received = Some(body.clone());
+        let result = self.take(body);
+        self.shards.received = None;
+        result
     }
 
     /// Applies the body of the next object: the shard's parts, then the log objects.

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use engine::shared::SharedBytes;
 use replication::ids::Incarnation;
-use replication::log::recovery::{Entry, read_chain, recover_uncovered};
+use replication::log::recovery::{Entry, read_chain_with_blocks, recover_uncovered};
 use replication::log::summary::LogSummary;
 use replication::log::{SegmentSource, Tail};
 use replication::release::resolve::{Content, PositionedRecord};
@@ -166,7 +166,7 @@ fn read_log(
         Reading::ToRecover => {
             recover_uncovered(&mut source, log, keyring, (&is_covered, summary), &mut visit)
         }
-        Reading::WhileWritten => read_chain(&mut source, log, keyring, &mut |it| visit(it, None)),
+        Reading::WhileWritten => read_chain_with_blocks(&mut source, log, keyring, &mut visit),
     };
     match tail {
         _ if !has_receiver => Ok(None),

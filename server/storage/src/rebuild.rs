@@ -5,6 +5,7 @@
 //! outcome of any cross-shard transaction that it belongs to is known.
 
 use engine::keyspace::{Shard, Shards};
+use engine::shared::SharedBytes;
 use replication::checkpoint::catalogue::parse_name;
 use replication::fault::{Fault, is_injected};
 use replication::group::SnapshotMeta;
@@ -56,8 +57,18 @@ pub fn load_or_inherit<D: CheckpointDirectory>(
 /// and the number of entries.
 pub fn apply_logs<L: EntryStream>(
     request: &RebuildOrder,
+    loaded: (Box<Shard>, SnapshotMeta),
+    logs: &mut [L],
+) -> Result<(Rebuilt, u64), StartError> {
+    apply_logs_sharing(request, loaded, logs, |_| None)
+}
+
+/// As [`apply_logs`]. A large string keeps the block that `block_of` gives for its entry.
+pub(crate) fn apply_logs_sharing<L: EntryStream>(
+    request: &RebuildOrder,
     (shard, base): (Box<Shard>, SnapshotMeta),
     logs: &mut [L],
+    block_of: fn(&L::Payload) -> Option<SharedBytes>,
 ) -> Result<(Rebuilt, u64), StartError> {
     let RebuildOrder { shard: id, through, identity, settings, hasher, .. } = request;
     let shard_index = usize::from(id.0);
@@ -70,7 +81,8 @@ pub fn apply_logs<L: EntryStream>(
     let mut entry_count = 0;
     let mut apply = |shard, index: Index, payload: L::Payload| {
         entry_count += 1;
-        applier.apply(&[Decided { order: entry_count, shard, index, payload }]);
+        let block = block_of(&payload);
+        applier.apply_sharing(&[Decided { order: entry_count, shard, index, payload }], block);
         Ok::<(), StartError>(())
     };
     let mut is_in_range = true;

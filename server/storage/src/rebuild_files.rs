@@ -5,8 +5,8 @@ use replication::group::SnapshotMeta;
 use super::checkpoint_files::with_checkpoints;
 use super::error::StartError;
 use super::orders::{RebuildOrder, Rebuilt};
-use super::readers::{Reading, read_logs};
-use super::rebuild::{apply_logs, load_or_inherit};
+use super::readers::{Payload, Reading, read_logs};
+use super::rebuild::{apply_logs_sharing, load_or_inherit};
 use super::replay::{Bases, Replayed};
 use super::segments::core_directories;
 
@@ -41,7 +41,7 @@ fn try_rebuild(request: &RebuildOrder) -> Result<Rebuilt, StartError> {
     let bases = Bases::Grouped(empty_bases, request.applied);
     let mut shard = None;
     read_logs(&directories, &request.identity, &bases, Reading::WhileWritten, |logs| {
-        let (rebuilt, entries) = apply_logs(request, loaded, logs)?;
+        let (rebuilt, entries) = apply_logs_sharing(request, loaded, logs, Payload::own_block)?;
         shard = Some(rebuilt);
         Ok(Replayed { entries, ..Replayed::default() })
     })?;

@@ -8,6 +8,7 @@ use engine::effect::decode::{Change, Decoder};
 use engine::effect::relay::{UPSTREAM, relay};
 use engine::keyspace::Shards;
 use engine::settings::Settings;
+use engine::shared::SharedBytes;
 use engine::system::{SYSTEM_SHARD, Section};
 
 use super::progress::{NOT_JOINED, Progress, Stage};
@@ -24,6 +25,9 @@ pub(super) const SOURCE_IS_STANDBY: &str =
     "the source has become a standby. Give its primary's archive to quoring-ctl follow";
 pub(super) const UPGRADE: &str = "Upgrade the standby before its primary";
 
+/// Room for the position that ends a batch.
+const PROGRESS_BYTES: usize = 1 << 10;
+
 pub struct Batch {
     pub shard: u16,
     /// The stamp that the shard must have, or 0 for none.
@@ -37,8 +41,26 @@ pub struct Batch {
 impl Batch {
     /// A shard that turns out to differ from the source is emptied, and then loaded again.
     pub fn apply(&self, shards: &mut Shards, settings: &Settings) -> Result<()> {
+        self.apply_payload(&self.payload, shards, settings)
+    }
+
+    /// As [`Batch::apply`], for a large batch. The log and a large string keep its payload.
+    pub fn apply_sharing(&mut self, shards: &mut Shards, settings: &Settings) -> Result<()> {
+        let payload = SharedBytes::from(std::mem::take(&mut self.payload));
+        shards.received = Some(payload.clone());
+        let result = self.apply_payload(&payload, shards, settings);
+        shards.received = None;
+        result
+    }
+
+    fn apply_payload(
+        &self,
+        payload: &[u8],
+        shards: &mut Shards,
+        settings: &Settings,
+    ) -> Result<()> {
         let shard_id = usize::from(self.shard);
-        let applied = relay(shards, shard_id, settings, &self.payload);
+        let applied = relay(shards, shard_id, settings, payload);
         let error = match (applied, self.keys.zip(shards.get(shard_id).map(|it| it.key_count()))) {
             (Err(error), _) => error.to_string(),
             (_, Some((expected, actual))) if expected != actual => {
@@ -101,6 +123,9 @@ impl Lane {
         let payload = &*engine::effect::outcome::without_outcomes(payload);
         if self.open_batch.len() + payload.len() > BATCH_BYTES {
             self.close_batch(None);
+        }
+        if payload.len() > BATCH_BYTES {
+            self.open_batch.reserve_exact(payload.len() + PROGRESS_BYTES);
         }
         let (mut effects, mut start, progress) = (Decoder::new(payload), 1, &mut self.progress);
         let mut had_token = false;

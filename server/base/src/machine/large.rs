@@ -37,7 +37,9 @@ impl LargeWork {
         match self {
             LargeWork::Command(command) => command.run(),
             LargeWork::Entry(entry) => entry.run(),
-            LargeWork::Batch(it) => it.result = it.batch.apply(&mut it.shards, &it.settings),
+            LargeWork::Batch(it) => {
+                it.result = it.batch.apply_sharing(&mut it.shards, &it.settings)
+            }
             LargeWork::Undo(undo) => undo.run(),
             LargeWork::Merge(merge) => {
                 _ = merge.run_within(merge.request.timeout_ms as usize * 1_000_000)

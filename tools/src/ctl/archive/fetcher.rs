@@ -1,5 +1,6 @@
 //! Downloads archive objects concurrently, and rebuilds shards from them.
 
+use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use archive::replay::Replay;
 use archive::store::ObjectStore;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
+use engine::shared::SharedBytes;
 use indicatif::{ProgressBar, ProgressStyle};
 use storage::archive::random_hasher;
 
@@ -55,10 +57,14 @@ impl Fetcher {
             plan.images.iter().flat_map(|image| image.parts.iter().enumerate()).collect();
         parts.sort_unstable();
         let names = parts.into_iter().map(|(_, name)| name.clone()).chain(plan.log_objects());
-        self.read_within(space, "restoring", names, |objects| {
-            let bodies = objects.into_iter().collect::<Result<Vec<_>, _>>()?;
+        // A restore must fit the memory that the server had, which is more than its data.
+        let data_bytes: u64 = plan.images.iter().map(|image| image.payload_bytes).sum();
+        let budget = budget_of(space).min(data_bytes as usize / 4);
+        self.read_in_batches((space, budget), "restoring", names, |objects| {
+            let bodies = objects.into_iter().map(|body| body.map(SharedBytes::from));
+            let bodies = bodies.collect::<Result<Vec<_>, _>>()?;
             let apply =
-                |replay: &mut Replay<'_>| bodies.iter().try_for_each(|body| replay.take(body));
+                |replay: &mut Replay<'_>| bodies.iter().try_for_each(|it| replay.take_shared(it));
             parallel::map(replays.iter_mut(), parallel::processors(), apply).collect()
         })?;
         let shards: Result<Vec<_>, _> = replays.into_iter().map(Replay::finish_split).collect();
@@ -80,51 +86,89 @@ impl Fetcher {
         &self,
         space: &Space,
         activity: &'static str,
+        names: impl Iterator<Item = String>,
+        on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
+    ) -> Result<()> {
+        self.read_in_batches((space, budget_of(space)), activity, names, on_batch)
+    }
+
+    /// The concurrent requests share `budget` bytes. An object that exceeds its share is requested
+    /// again among fewer, and at last alone.
+    fn read_in_batches(
+        &self,
+        (space, budget): (&Space, usize),
+        activity: &'static str,
         mut names: impl Iterator<Item = String>,
         mut on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
     ) -> Result<()> {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} objects {eta}")?;
         let count = names.size_hint().0 as u64;
         let bar = ProgressBar::new(count).with_style(style).with_message(activity);
-        let concurrency = match space.settings.maxmemory_bytes as usize {
-            _ if self.megabytes_per_second.is_some() => 1,
-            0 => REQUESTS_MAX,
-            bytes => (bytes / REQUEST_BYTES).clamp(1, REQUESTS_MAX),
-        };
+        let concurrency_max = if self.megabytes_per_second.is_some() { 1 } else { REQUESTS_MAX };
+        let mut concurrency = (budget / REQUEST_BYTES).clamp(1, concurrency_max);
+        // An ordinary object ends with the record that crosses its nominal size.
+        let share_of = |concurrency: usize| budget.max(REQUEST_BYTES) / 2 / concurrency;
+        let mut queue: VecDeque<(String, Option<archive::Result<Vec<u8>>>)> = VecDeque::new();
         loop {
-            let next: Vec<String> = names.by_ref().take(concurrency).collect();
-            if next.is_empty() {
+            let room = concurrency.saturating_sub(queue.len());
+            queue.extend(names.by_ref().take(room).map(|name| (name, None)));
+            if queue.is_empty() {
                 return Ok(());
             }
-            on_batch(
-                parallel::map(next.iter(), next.len(), |name| self.fetch_body(name)).collect(),
-            )
-            .map_err(Error::msg)?;
-            bar.inc(next.len() as u64);
+            let bytes_max = (concurrency > 1).then(|| share_of(concurrency));
+            let missing = queue.iter_mut().take(concurrency).filter(|(_, body)| body.is_none());
+            parallel::map(missing, concurrency, |(name, body)| {
+                *body = self.fetch_body(name, bytes_max).transpose();
+            })
+            .for_each(drop);
+            let fetched_count = queue.iter().take_while(|(_, body)| body.is_some()).count();
+            let bodies = Vec::from_iter(queue.drain(..fetched_count).filter_map(|(_, body)| body));
+            let largest = bodies.iter().flatten().map(Vec::len).max().unwrap_or(0);
+            if bodies.len() < concurrency && !queue.is_empty() {
+                concurrency /= 2;
+            } else if largest < share_of(2 * concurrency) {
+                concurrency = concurrency_max.min(2 * concurrency);
+            }
+            bar.inc(bodies.len() as u64);
+            on_batch(bodies).map_err(Error::msg)?;
             let position = || format!("after {} of {count} objects", bar.position());
             space.check_not_full().with_context(position)?;
         }
     }
 
-    fn fetch_body(&self, name: &str) -> archive::Result<Vec<u8>> {
-        let cached = self.cache.as_ref().and_then(|cache| cache.get(name, None).ok()?);
-        if let Some(Ok(body)) = cached.map(|bytes| object::body(name, &bytes)) {
+    /// `None` if the object or its body has `bytes_max` or more.
+    fn fetch_body(&self, name: &str, bytes_max: Option<usize>) -> archive::Result<Option<Vec<u8>>> {
+        let get = |store: &dyn ObjectStore| store.get(name, bytes_max.map(|bytes| bytes as u64));
+        let expand = |bytes: &[u8]| match bytes_max {
+            Some(max) if bytes.len() >= max || object::body_len(name, bytes)? >= max => Ok(None),
+            _ => object::body(name, bytes).map(Some),
+        };
+        let cached = self.cache.as_ref().and_then(|cache| get(&**cache).ok()?);
+        if let Some(Ok(body)) = cached.map(|bytes| expand(&bytes)) {
             return Ok(body);
         }
-        let (began, mut response) = (Instant::now(), self.store.get(name, None));
+        let (began, mut response) = (Instant::now(), get(&*self.store));
         for attempt in 1..ATTEMPTS {
             if response.is_err() {
                 std::thread::sleep(Duration::from_millis(100 << attempt));
-                response = self.store.get(name, None);
+                response = get(&*self.store);
             }
         }
         let bytes = response?.ok_or_else(|| Loss::Missing.of_object(name))?;
-        let body = object::body(name, &bytes)?;
+        let Some(body) = expand(&bytes)? else { return Ok(None) };
         self.cache.iter().try_for_each(|cache| cache.create(name, &bytes).map(drop))?;
         if let Some(rate) = self.megabytes_per_second {
             let due = Duration::from_micros(bytes.len() as u64) / rate.get();
             std::thread::sleep(due.saturating_sub(began.elapsed()));
         }
-        Ok(body)
+        Ok(Some(body))
+    }
+}
+
+/// The memory for concurrent requests.
+fn budget_of(space: &Space) -> usize {
+    match space.settings.maxmemory_bytes as usize {
+        0 => REQUESTS_MAX * REQUEST_BYTES,
+        bytes => bytes.min(REQUESTS_MAX * REQUEST_BYTES),
     }
 }

@@ -95,7 +95,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         // No node is removed before the archive has proved readable.
         let parts = plan.images[usize::from(shard / children)].parts.iter().cloned();
         fetcher.read_within(&space, "restoring", parts.chain(plan.log_objects()), |objects| {
-            objects.into_iter().try_for_each(|body| replay.take(&body?))
+            objects.into_iter().try_for_each(|body| replay.take_shared(&body?.into()))
         })?;
         let data =
             replay.finish_split().map_err(Error::msg)?.swap_remove((shard % children).into());
