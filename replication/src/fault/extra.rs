@@ -93,6 +93,14 @@ open_list! {
         OutcomeMisnumbered,
         /// A follower resends a write whose entry it has skipped through a checkpoint.
         SkippedOutcomesIgnored,
+        /// A deposed leader acknowledges a write whose transaction the next leader has aborted.
+        AbortedEntriesSurvive,
+        /// A deposed leader runs the commands of a scatter again, although they have survived.
+        SurvivingScatterRepeated,
+        /// A deposed leader runs a write again whose record it has dropped.
+        ForgottenAuthorsIgnored,
+        /// A shard that is set aside acknowledges no entry while it has a backlog.
+        AsideDelaysLeader,
     }
 }
 

@@ -45,3 +45,12 @@ pub const TUNNEL_OUTCOME_BYTES_MAX: usize = 8 << 20;
 /// A follower's core passes the outcomes that it has applied to another core in batches of this
 /// size: hundreds of commands for one wake-up.
 pub const OUTCOME_BATCH_BYTES: usize = 8 << 10;
+
+/// The input that a leader keeps of one of its own clients, in case it is deposed: a pipeline of
+/// several thousand ordinary commands.
+pub const KEPT_INPUT_BYTES_MAX: usize = 256 << 10;
+
+/// A leader's core remembers the authors of at least this many writes. It remembers more while their
+/// entries are unreleased, up to twice the second number.
+pub const AUTHOR_RECORDS_MIN: usize = 1 << 10;
+pub const AUTHOR_RECORDS_MAX: usize = 1 << 16;

@@ -12,10 +12,10 @@ use base::limits::{
 };
 use engine::table::alloc_size;
 
-use super::tunnel::scanner::{ScanResult, Scanner};
 use std::ops::Range;
 
 mod shared;
+mod unsent;
 
 pub use shared::take_long_body;
 
@@ -142,6 +142,7 @@ pub struct Replies {
     pub(crate) scattered_unsized: usize,
     pub(crate) order: super::order::Order,
     pub(crate) origin: super::tunnel::outcome::Origin,
+    pub(crate) kept: super::kept::KeptInput,
     /// Which core sends most of them.
     pub(crate) affinity: super::affinity::Affinity,
     pub(crate) check: super::reply_check::ReplyCheck,
@@ -376,28 +377,6 @@ impl Replies {
         }
     }
 
-    /// Replaces each reply that has not left by an error. Returns how many there were.
-    pub fn replace_all(&mut self, error: &str) -> usize {
-        let mut count =
-            self.held.iter().filter(|held| held.is_forwarded && !held.is_silent).count();
-        let unanswered = self.held.iter().filter(|held| matches!(held.hold, Hold::Answer { .. }));
-        count += unanswered.map(|held| usize::from(held.batch_replies)).sum::<usize>();
-        while !self.held.is_empty() {
-            self.pop_segment();
-        }
-        let (mut scanner, ready) = (Scanner::default(), std::mem::take(&mut self.ready));
-        for mut rest in self.splice(ready).parts() {
-            while !rest.is_empty() {
-                let (used, kind) = scanner.scan(rest);
-                count += usize::from(matches!(kind, ScanResult::Reply { .. }));
-                rest = &rest[used..];
-            }
-        }
-        let ready = format!("-{error}\r\n").repeat(count).into_bytes();
-        *self = Replies { ready, sending_bytes: self.sending_bytes, ..Replies::default() };
-        count
-    }
-
     /// Appends a segment that begins at `start` of `held_buffer`.
     fn push_segment(&mut self, hold: Hold, start: usize) {
         let position = self.held_base_offset + start as u64;
@@ -553,6 +532,7 @@ impl Replies {
             + self.early_buffer.capacity()
             + self.early_bytes
             + self.shared_bytes
+            + self.kept.memory_bytes()
             + alloc_size(self.sending_bytes)
     }
 

@@ -54,7 +54,7 @@ impl Connection {
             "the session changes before the leader has answered the earlier commands"
         );
         match change {
-            Database(db) => self.db = db,
+            Database(db) => self.select(db),
             Protocol(protocol) => self.protocol = protocol,
             Login(mut login) => {
                 login.set_barred(self.login.is_barred());

@@ -7,6 +7,7 @@
 
 mod audit;
 pub mod auth;
+pub(crate) mod authors;
 pub mod budget;
 pub mod counting;
 mod lifecycle;
@@ -79,6 +80,7 @@ pub struct Context {
     /// The term of shard 0, as the coordinator has announced it.
     pub(crate) first_shard_term: replication::ids::Term,
     pub(crate) outcomes: outcomes::AppliedOutcomes,
+    pub(crate) authors: authors::Authors,
     pub stats: CoreStats,
     pub measures: CommandMetrics,
     pub turn_meter: TurnMeter,
@@ -184,6 +186,7 @@ impl Context {
             bars_logins: false,
             first_shard_term: replication::ids::Term(0),
             outcomes: Default::default(),
+            authors: Default::default(),
             backpressure: Backpressure::default(),
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),

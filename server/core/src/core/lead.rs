@@ -50,6 +50,13 @@ impl Core {
         self.replication.drive_catch_up(&mut self.context, &mut self.store);
         self.refresh_serving();
         self.drive_fence();
+        if self.deposition.is_some() {
+            self.drive_deposition();
+        }
+        if self.context.authors.has_full_generation() {
+            let (now_ns, gate) = (self.context.host.monotonic_ns(), &self.store.gate);
+            self.context.authors.begin_generation(now_ns, gate.unreleased_numbers());
+        }
     }
 
     /// Takes the next leadership transition for all of this core's shards. Returns whether there
@@ -89,13 +96,17 @@ impl Core {
         }
     }
 
-    /// Ends the leader epoch. A client with a command in flight is disconnected, since its write is
-    /// in doubt and its read may show uncommitted data. After a planned hand-over there is none.
+    /// Ends the leader epoch. A client with a command in flight is frozen, since its write is in
+    /// doubt and its read may show uncommitted data. After a planned hand-over there is none.
     pub(super) fn end_leader_epoch(&mut self, notify_cores: bool) {
         self.end_reservations();
-        if !self.replication.leave_epoch(&mut self.context, &self.store, notify_cores) {
+        let epoch = self.replication.leadership.epoch();
+        let is_drained = self.replication.leave_epoch(&mut self.context, &self.store, notify_cores);
+        if !is_drained {
             self.replication.cancel_subscriber_moves();
-            self.close_unsettled_clients();
+        }
+        self.begin_deposition(epoch, is_drained);
+        if !is_drained {
             self.close_inbound_tunnels(|_| true);
         }
         self.disconnect_subscribers();
@@ -117,21 +128,6 @@ impl Core {
         self.expire_final_cut(u64::MAX);
         self.replication.on_deposed_in_handover(&mut self.context);
         self.refresh_serving();
-    }
-
-    fn close_unsettled_clients(&mut self) {
-        let mut unsettled = Vec::new();
-        for connection in self.clients.connections.iter_mut() {
-            if !connection.is_sentinel && !connection.is_settled(&self.store.released) {
-                unsettled.push(connection.id);
-            }
-        }
-        tracing::warn!(
-            core = self.context.id,
-            clients = unsettled.len(),
-            "lost leadership; disconnecting clients with commands in flight"
-        );
-        unsettled.into_iter().for_each(|conn| self.close_in_doubt(conn));
     }
 
     /// Closes a connection whose pending commands have an unknown outcome. In cluster mode they get

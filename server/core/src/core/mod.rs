@@ -6,6 +6,7 @@
 //! - [`turn`]: inputs, cross-core messages, and the stages that end a turn. `wake`: the next one.
 //! - `light`: messages for which a sleeping core need not be woken.
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, shutdown.
+//! - `deposition`: the clients of a leader that is deposed with commands in flight.
 //! - [`system`]: users and libraries. `settings`: CONFIG SET, and cluster settings.
 //! - [`archive`]: backups. `cuts`: consistent points with per-shard leaders. `final_cut`: archiving
 //!   the last writes at shutdown.
@@ -17,6 +18,7 @@
 pub mod archive;
 mod barrier;
 mod cuts;
+mod deposition;
 pub(crate) mod final_cut;
 mod growth;
 pub mod lead;
@@ -104,6 +106,7 @@ pub struct Core {
     pub(crate) standby: Standby,
     /// Requests to all cores that await responses.
     pub(crate) fan_outs: FanOuts,
+    deposition: Option<Box<deposition::Deposition>>,
 }
 
 /// What a core starts with, after recovery.
@@ -180,6 +183,7 @@ impl Core {
             cold: ColdValues::new(),
             standby,
             fan_outs: FanOuts::default(),
+            deposition: None,
         }
         .initialize(start.system)
     }

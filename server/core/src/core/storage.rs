@@ -297,12 +297,18 @@ impl Core {
         replication.check_disk_progress(context, store);
         checkpoints.track_disk_full(context, store);
         replication.report_disk(context, store);
-        let Some(log) = store.log.as_mut().filter(|log| log.lack().is_some()) else { return };
-        if context.now.mono_ns >= store.next_segment_retry_ns {
+        let stuck_log = store.log.as_mut().filter(|log| log.lack().is_some());
+        let is_stuck = stuck_log.is_some();
+        // Writes cause the other checks, so an idle core would never notice freed space.
+        if (is_stuck || checkpoints.space.is_low)
+            && context.now.mono_ns >= store.next_segment_retry_ns
+        {
             store.next_segment_retry_ns = context.now.mono_ns + SEGMENT_RETRY_NS;
-            log.retry();
+            stuck_log.into_iter().for_each(|log| log.retry());
             checkpoints.check_space(context, store);
-            replication.release_segments(context, store, checkpoints);
+            if is_stuck {
+                replication.release_segments(context, store, checkpoints);
+            }
         }
     }
 

@@ -101,6 +101,7 @@ impl Machine for Core {
         // The idle timeout and the query buffer limit both need to see partial reads.
         let needs_progress = config.timeout_s > 0 || wanted_bytes > config.query_bytes_max();
         let awaited_bytes = if needs_progress { 0 } else { wanted_bytes - connection.query.len() };
+        connection.replies.kept.stop();
         Some((connection.query.lend(wanted_bytes), awaited_bytes))
     }
 
@@ -508,6 +509,7 @@ impl Core {
                 self.advance_all_tunnels();
             }
             InternalMessage::Outcomes(message) => self.on_outcome_message(message),
+            InternalMessage::Deposition(epoch, report) => self.on_deposition_report(epoch, report),
             InternalMessage::JournalDue => self.store.scheduler.request_journal_write(),
             InternalMessage::ForLink(request) => self.scatters.enqueue_link(request),
             InternalMessage::Linked(request, index) => self.on_linked(request, index),

@@ -187,8 +187,8 @@ impl<'a> Inspection<'a> {
     }
 
     /// The clients that this core has disconnected in doubt: for the cluster's version, a command
-    /// outside the log, a large reply, skipped entries, and the lack of a new leader.
-    pub fn doubt_disconnects(self) -> [u64; 5] {
+    /// outside the log, a large reply, skipped entries, the lack of a new leader, and a lost reply.
+    pub fn doubt_disconnects(self) -> [u64; 6] {
         self.0.context.measures.counters.doubt_disconnects()
     }
 

@@ -549,6 +549,7 @@ impl Core {
         args: Args<'_>,
         error: Cow<'static, [u8]>,
     ) -> Cow<'static, [u8]> {
+        connection.replies.kept.last_rejected = connection.replies.origin.count;
         if !find_command(args)
             .is_ok_and(|spec| matches!(spec.run, Run::Server(ServerCommand::Exec)))
         {

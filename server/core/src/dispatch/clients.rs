@@ -40,6 +40,9 @@ impl Core {
         if connection.closing || connection.sync.is_running {
             return self.clients.connections.put_back(connection);
         }
+        if self.replication.leadership.is_single_leader() && !connection.is_tunnelled() {
+            connection.keep_for_deposition(bytes, self.context.now.mono_ns);
+        }
         if connection.replies.affinity.has_reached(self.context.config.client_move_threshold()) {
             crate::routes::client_move::offer(self, &mut connection);
         }

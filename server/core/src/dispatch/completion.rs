@@ -32,6 +32,8 @@ impl Core {
     pub(crate) fn complete_operation(&mut self, mut reply: HeldReply<'_>, shards: &[u16]) {
         if let Some(label) = reply.label() {
             self.log_outcome(label, &mut reply, shards);
+        } else if self.replication.leadership.is_single_leader() {
+            self.record_author(reply.author(self.context.id), shards);
         }
         match reply {
             HeldReply::Client { connection, start, body } => {

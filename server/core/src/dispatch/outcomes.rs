@@ -1,5 +1,5 @@
 //! Logs the outcome of a command that a follower has forwarded, in the entry with its effects (ADR
-//! 112).
+//! 112). For the leader's own clients, only the author of a write is recorded, in memory (ADR 113).
 //!
 //! Invariant: such a command changes data only together with an outcome. The follower resends a
 //! command whose outcome it does not find.
@@ -10,8 +10,10 @@ use engine::keyspace::Shard;
 use engine::shared::SharedBytes;
 
 use super::completion::HeldReply;
-use crate::connection::tunnel::outcome::{Combination, Label, Logged, Outcome};
+use crate::connection::tunnel::outcome::{Combination, Label, Logged, Outcome, number_of_ticket};
+use crate::context::authors::Record;
 use crate::core::Core;
+use crate::mesh::deposition::Author;
 use crate::mesh::routing::scatter::Part;
 use crate::routes::scatter::split::Merge;
 
@@ -26,6 +28,20 @@ impl HeldReply<'_> {
                 Label::of_ticket(head.ticket)
             }
         }
+    }
+
+    /// The client's core, and its command. The reply must have no label.
+    #[inline(always)]
+    pub(super) fn author(&self, local_core: u16) -> (u16, Author) {
+        let (core, conn, number) = match self {
+            HeldReply::Client { connection, .. } | HeldReply::Group { connection, .. } => {
+                (local_core, connection.id, connection.replies.origin.count)
+            }
+            HeldReply::Remote { core, head, .. } | HeldReply::Pooled { core, head, .. } => {
+                (*core, head.conn, number_of_ticket(head.ticket))
+            }
+        };
+        (core, Author::Command { conn, number })
     }
 
     /// A shared string belongs before the last line end.
@@ -44,6 +60,17 @@ impl HeldReply<'_> {
 }
 
 impl Core {
+    /// Records an operation if it has changed one of these shards. Its changes are atomic, so one
+    /// entry stands for all.
+    #[inline(never)]
+    pub(crate) fn record_author(&mut self, (origin, author): (u16, Author), shards: &[u16]) {
+        let mut held = shards.iter().filter_map(|shard| self.store.shards.get((*shard).into()));
+        if let Some(written) = held.find(|it| it.wrote()) {
+            let (shard, index) = (written.id(), written.open_index());
+            self.context.authors.push(Record::Wrote { origin, author, shard, index });
+        }
+    }
+
     /// Call before the reply is held.
     #[inline(never)]
     pub(super) fn log_outcome(&mut self, label: Label, reply: &mut HeldReply<'_>, shards: &[u16]) {

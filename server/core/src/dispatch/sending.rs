@@ -26,6 +26,9 @@ impl Core {
         let released = &self.store.released;
         let Some(connection) = self.clients.connections.get_mut(conn) else { return };
         connection.dirty = false;
+        if connection.replies.kept.is_frozen {
+            return;
+        }
         connection.replies.open(|shard| released[usize::from(shard)]);
         if connection.sync.is_running {
             return super::sync::intercept_replies(self, conn);

@@ -5,6 +5,7 @@ use engine::tier::Read;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
+use crate::mesh::deposition::DepositionReport;
 use crate::mesh::lead::{LeaderEpoch, SilentLeader, SubscriberStep};
 use crate::mesh::routing::delegation::LinkRequest;
 use crate::mesh::routing::fan_out::Requester;
@@ -41,6 +42,8 @@ pub(crate) enum InternalMessage {
     /// From the coordinator: the leader that has fallen silent, or `None` once it is heard again.
     LeaderSilent(Option<SilentLeader>),
     Outcomes(crate::mesh::routing::outcomes::OutcomeMessage),
+    /// To all cores, after the end of this epoch.
+    Deposition(LeaderEpoch, DepositionReport),
     /// To a stand-in: the turn that it has run has left records in the journal for it to write.
     JournalDue,
     /// To the coordinator: an operation that must follow its client's writes to other shards.

@@ -50,6 +50,7 @@ counters! {
     DoubtOfOversized: Sum "stats" "quoring_failover_disconnects_oversized",
     DoubtOfSkipped: Sum "stats" "quoring_failover_disconnects_skipped",
     DoubtOverdue: Sum "stats" "quoring_failover_disconnects_timeout",
+    DoubtOfWithheld: Sum "stats" "quoring_failover_disconnects_reply",
     TrimmedEvents: Sum "stats" "event_stream_trimmed_events",
     LostEvents: Sum "stats" "event_stream_lost_events",
 }
@@ -74,10 +75,17 @@ impl Counters {
         self.add(Counter::FullExpirySlices, is_full.into());
     }
 
-    pub fn doubt_disconnects(&self) -> [u64; 5] {
+    pub fn doubt_disconnects(&self) -> [u64; 6] {
         use Counter::*;
-        [DoubtOfOldVersion, DoubtOfUnlogged, DoubtOfOversized, DoubtOfSkipped, DoubtOverdue]
-            .map(|counter| self.0[counter as usize])
+        [
+            DoubtOfOldVersion,
+            DoubtOfUnlogged,
+            DoubtOfOversized,
+            DoubtOfSkipped,
+            DoubtOverdue,
+            DoubtOfWithheld,
+        ]
+        .map(|counter| self.0[counter as usize])
     }
 
     pub fn set(&mut self, counter: Counter, value: u64) {

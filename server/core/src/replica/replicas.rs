@@ -98,6 +98,8 @@ impl Replicas {
                 retention: Default::default(),
                 dependencies: Dependencies::recovered(applied),
                 append_failed: false,
+                last_proposed: replication::ids::Index(0),
+                doubt: None,
                 aside: None,
                 offered_checkpoint: None,
                 checkpoint_needed_ns: None,

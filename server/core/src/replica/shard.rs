@@ -34,6 +34,11 @@ pub struct Replica {
     pub(crate) dependencies: Dependencies,
     /// An entry that was executed could not be appended.
     pub(crate) append_failed: bool,
+    /// The last entry that was executed here and appended.
+    pub(crate) last_proposed: Index,
+    /// Since this node was deposed: the term in which it led, and its last entry that may still
+    /// take effect.
+    pub(crate) doubt: Option<(Term, Index)>,
     /// With [`ReplicaState::Aside`].
     pub(crate) aside: Option<Box<Aside>>,
     /// The newest checkpoint that was made since the start.
@@ -119,7 +124,17 @@ impl Replica {
             _ => None,
         };
         self.append_failed |= appended != Some(index);
+        if !self.append_failed {
+            self.last_proposed = index;
+        }
         !self.append_failed
+    }
+
+    /// Records that no entry of the deposed leader from `first` on will take effect.
+    pub(crate) fn lose_entries_from(&mut self, first: Index) {
+        if let Some((_, last)) = &mut self.doubt {
+            *last = Index(first.0 - 1).min(*last);
+        }
     }
 
     /// Drops the pending entries up to `last`, which memory already reflects.

@@ -15,7 +15,7 @@ use engine::effect::outcome::for_each_outcome;
 use engine::keyspace::Shard;
 use engine::tier::Residency;
 use replication::buggify::{self, Point};
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::payload::{content, decided, to_record};
 use replication::group::{Entry, Envelope, Work};
 use replication::ids::{Index, ShardId};
@@ -318,6 +318,9 @@ fn effects_of(entry: &Entry, shard: ShardId) -> Option<&[u8]> {
 fn queue_for_apply(store: &mut Store, shard: ShardId, replica: &mut Replica, entry: Entry) -> bool {
     let Some(decoded) = content(&entry, shard) else { return false };
     track_epoch_boundary(&mut store.release, shard, &entry);
+    if replica.doubt.is_some_and(|(term, _)| entry.term > term) {
+        replica.lose_entries_from(entry.index);
+    }
     match decoded {
         Content::Entry { transaction: Some(transaction), .. } => {
             let transaction = Arc::new(transaction);
@@ -328,6 +331,9 @@ fn queue_for_apply(store: &mut Store, shard: ShardId, replica: &mut Replica, ent
             store.release.void(shard, from, entry.index);
             replica.dependencies.truncate(from);
             replica.abort_count += 1;
+            if !ExtraFault::AbortedEntriesSurvive.is_injected() {
+                replica.lose_entries_from(from);
+            }
             replica.aside.iter_mut().for_each(|aside| aside.void(from));
             while replica.pending.back().is_some_and(|last| last.index >= from)
                 && let Some(last) = replica.pending.pop_back()

@@ -251,6 +251,7 @@ fn add_batch(
             .last()
             .filter(|_| is_ordered)
             .map(|it| it.key_location.shard),
+        last_number: connection.replies.origin.count + totals.input_commands as u64,
     });
     builder.layout.batches.push(Batch {
         conn: connection.id,

@@ -191,7 +191,7 @@ impl Gate {
         }
     }
 
-    /// Drops all batches, after their waiters have been disconnected.
+    /// Drops all batches, whose waiters will not be notified.
     pub fn forget_all(&mut self) {
         self.news.push(BatchEvent::AllDropped);
         *self = Gate { news: std::mem::take(&mut self.news), ..Gate::default() };
@@ -217,6 +217,20 @@ impl Gate {
                 .extend(batch.waiters.extract_if(.., |it| matches!(it, Waiter::Gathering { .. })));
         }
         in_doubt
+    }
+
+    /// Takes all batches, whose entries may or may not survive this node's deposition.
+    pub(crate) fn take_in_doubt(&mut self) -> Gate {
+        let news = std::mem::take(&mut self.news);
+        let mut old = std::mem::replace(self, Gate { news, ..Gate::default() });
+        old.on_durable(Lsn(u64::MAX), |_, _| {});
+        old
+    }
+
+    /// The numbers of the oldest unreleased batch and of the open one.
+    pub(crate) fn unreleased_numbers(&self) -> (u64, u64) {
+        let (oldest, open) = (self.durable.front().or(self.closed.front()), self.last_number + 1);
+        (oldest.map_or(open, |batch| batch.number), open)
     }
 
     pub fn is_idle(&self) -> bool {

@@ -1,5 +1,5 @@
-//! Clients at surviving followers keep their connections through a failover, and each of their
-//! commands gets the reply that one run of it gives (ADR 112).
+//! Clients at surviving nodes keep their connections through a failover, and each of their commands
+//! gets the reply that one run of it gives (ADRs 112 and 113).
 
 use std::collections::VecDeque;
 
@@ -9,8 +9,10 @@ use replication::fault::ExtraFault;
 use super::bounds::{MS, leader, others};
 use super::plan::Plan;
 use super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
+use super::takeovers::stall_peer_links;
 use super::world::World;
 use crate::sim::client::Reply;
+use crate::sim::manual_node::key;
 
 /// Round `#` of a client whose keys begin with `@`. `$` is twice that number.
 const ROUND: [(&str, &str); 22] = [
@@ -57,6 +59,11 @@ fn flat(reply: &Reply) -> String {
 }
 
 impl Writer {
+    fn new(world: &mut World, machine: usize, depth: usize) -> Writer {
+        let (client, expected) = (world.open_client(machine), VecDeque::new());
+        Writer { client, depth, sent_count: 0, expected }
+    }
+
     fn send(&mut self, world: &mut World, rng: &mut Rng) -> Result<(), String> {
         let room = (self.depth - self.expected.len()) as u64;
         let mut commands = Vec::new();
@@ -114,10 +121,13 @@ fn run(
     Ok(())
 }
 
-fn start(seed: u64, nodes: u64) -> Result<World, String> {
+fn scene_plan(seed: u64, nodes: u64) -> Plan {
     let (shards, cores) = [(1, 1), (4, 1), (4, 2), (6, 3)][seed as usize % 4];
-    let plan = Plan { nodes, shards, cores, election_timeout_ms: 300, ..quiet_plan(seed) };
-    World::with_leader(Plan { forgetful: false, ..plan })
+    Plan { nodes, shards, cores, election_timeout_ms: 300, forgetful: false, ..quiet_plan(seed) }
+}
+
+fn start(seed: u64, nodes: u64) -> Result<World, String> {
+    World::with_leader(scene_plan(seed, nodes))
 }
 
 /// The leader of five nodes is lost twice. Its clients at three nodes remain.
@@ -125,10 +135,7 @@ fn lose_leaders(seed: u64) -> Result<(), String> {
     let (mut world, rng) = (start(seed, 5)?, &mut Rng::new(seed));
     let mut writers = Vec::new();
     for machine in 0..5 {
-        for depth in [1, 4, 40] {
-            let (client, expected) = (world.open_client(machine), VecDeque::new());
-            writers.push(Writer { client, depth, sent_count: 0, expected });
-        }
+        writers.extend([1, 4, 40].map(|depth| Writer::new(&mut world, machine, depth)));
     }
     for _ in 0..2 {
         let ns = 5 * MS + rng.below(10 * MS);
@@ -139,10 +146,14 @@ fn lose_leaders(seed: u64) -> Result<(), String> {
         let is_answered = |_: &World, all: &[Writer]| all.iter().all(|it| it.expected.is_empty());
         run(&mut world, &mut writers, (rng, 2 * MS), is_answered)?;
     }
-    // The next round shows any write that has run twice.
+    finish_rounds(&mut world, &mut writers, rng)
+}
+
+/// The next round shows any write that has run twice.
+fn finish_rounds(world: &mut World, writers: &mut [Writer], rng: &mut Rng) -> Result<(), String> {
     let goal = writers.iter().map(|writer| writer.sent_count + ROUND.len()).collect::<Vec<_>>();
     while writers.iter().zip(&goal).any(|(writer, goal)| writer.sent_count < *goal) {
-        run(&mut world, &mut writers, (rng, 5 * MS), |_, _| true)?;
+        run(world, writers, (rng, 5 * MS), |_, _| true)?;
         for (writer, _) in
             writers.iter_mut().zip(&goal).filter(|(it, goal)| it.sent_count >= **goal)
         {
@@ -168,6 +179,107 @@ fn doubled_dropped_and_misnumbered_writes_are_found() {
             "{fault:?}: {result:?}"
         );
     }
+}
+
+/// Deposes the leader without stopping it, and lets it rejoin once another node leads.
+fn depose(world: &mut World, writers: &mut [Writer], rng: &mut Rng) -> Result<(), String> {
+    let first = leader(world);
+    let [one, other] = others(first)[..] else { unreachable!("there are three nodes") };
+    // A leader that hears nothing still replicates its entries, so that most of them survive.
+    if rng.below(2) == 0 {
+        world.wires.cut = [(one, first), (other, first)].into_iter().collect();
+        let ns = rng.below(2 * MS);
+        run(world, writers, (rng, ns), |_, _| true)?;
+    }
+    world.cut_off(first);
+    run(world, writers, (rng, 3 * MS), |_, _| true)?;
+    world.run_until(TIMEOUT_NS, "another leader", |world| leader(world) != first)?;
+    world.mend()?;
+    run(world, writers, (rng, 0), |_, all| all.iter().all(|it| it.expected.is_empty()))
+}
+
+fn depose_with_own_clients(seed: u64) -> Result<(), String> {
+    let (mut world, rng) = (start(seed, 3)?, &mut Rng::new(seed));
+    let first = leader(&world);
+    let mut writers = [1, 1, 1, 1, 4, 4, 40, 40].map(|depth| Writer::new(&mut world, first, depth));
+    let ns = 5 * MS + rng.below(10 * MS);
+    run(&mut world, &mut writers, (rng, ns), |_, _| true)?;
+    depose(&mut world, &mut writers, rng)?;
+    finish_rounds(&mut world, &mut writers, rng)
+}
+
+#[test]
+fn own_clients_of_a_deposed_leader_get_exact_replies() {
+    on_seeds(48, depose_with_own_clients).unwrap();
+}
+
+#[test]
+fn doubled_and_lost_writes_of_a_deposed_leader_are_found() {
+    for fault in [ExtraFault::AbortedEntriesSurvive, ExtraFault::SurvivingScatterRepeated] {
+        let result = fault.plant_in(|| on_seeds(48, depose_with_own_clients));
+        // If other cores lack the reply of a write that is taken as run, its client is closed.
+        let is_symptom = |it: &String| it.contains("a wrong reply") || it.contains("disconnected");
+        assert!(result.as_ref().is_err_and(is_symptom), "{fault:?}: {result:?}");
+    }
+}
+
+/// The deposed leader's first shard has a backlog, which ends with an incomplete transaction. The
+/// entry that aborts the transaction comes only after the backlog is acknowledged.
+#[test]
+fn backlog_does_not_keep_a_deposed_leader_from_learning_of_an_abort() {
+    let scene = |seed| {
+        let mut world = World::new(Plan { shards: 2, cores: 2, ..scene_plan(seed, 3) })?;
+        for machine in 0..3 {
+            world.machines[machine].config.catch_up_memory_bytes = 4_000;
+            world.stop(machine, false, 1);
+        }
+        world.run_until(TIMEOUT_NS, "a leader", |world| world.newest_leader().is_some())?;
+        world.pass_time(1_200 * MS)?;
+        let first = leader(&world);
+        let [single, pair] = [(); 2].map(|()| world.open_client(first));
+        world.wires.cut = others(first).into_iter().map(|other| (other, first)).collect();
+        let stalled = stall_peer_links(&mut world, first, 1);
+        let (here, there, value) = (key(0, "here"), key(1, "there"), "v".repeat(2_500));
+        world.send_commands(single, &format!("SET {here} {value}"))?;
+        world.pass_time(5 * MS)?;
+        world.send_commands(pair, &format!("MSET {here} {value} {there} 1"))?;
+        world.pass_time(5 * MS)?;
+        stalled.into_iter().for_each(|wire| world.break_wire(wire));
+        world.cut_off(first);
+        world.run_until(TIMEOUT_NS, "another leader", |world| {
+            world.newest_leader().is_some_and(|newest| newest != first)
+        })?;
+        world.mend()?;
+        [single, pair].into_iter().try_for_each(|client| world.await_ok(client))
+    };
+    check_scene(24, scene, ExtraFault::AsideDelaysLeader, "disconnected");
+}
+
+/// The client does not read, so its reply stays at the leader while others write much.
+#[test]
+fn deposed_leader_disconnects_a_writer_whose_record_it_has_dropped() {
+    let scene = |seed| {
+        let (mut world, rng) = (start(seed, 3)?, &mut Rng::new(seed));
+        let first = leader(&world);
+        let [writer, filler] = [(); 2].map(|()| world.open_client(first));
+        let wire = world.clients[writer].wire.expect("it has just connected");
+        world.wires.get_mut(wire).expect("it is open").is_unread = true;
+        for command in ["PING", "INCR n"] {
+            world.send_commands(writer, command)?;
+            world.pass_time(20 * MS)?;
+        }
+        for _ in 0..40 {
+            world.send_commands(filler, &["SET filler 1"; 100].join("; "))?;
+            (0..100).try_for_each(|_| world.await_ok(filler))?;
+        }
+        depose(&mut world, &mut [], rng)?;
+        world.pass_time(1_000 * MS)?;
+        match world.run_command(filler, "GET n").as_ref().map(flat).as_deref() {
+            Ok("1") if world.doubt_disconnects(first)[2] == 1 => Ok(()),
+            other => Err(format!("a wrong reply, or no disconnect: {other:?}")),
+        }
+    };
+    check_scene(1, scene, ExtraFault::ForgottenAuthorsIgnored, "Ok(\"2\")");
 }
 
 /// The follower hears nothing of a write that commits. The other two nodes then have its entry only

@@ -32,7 +32,7 @@ pub(super) struct SharedRole {
     pub refusal: Option<String>,
     /// [`World::leader_changes`] when the connection was made.
     leader_changes: u64,
-    doubt_disconnects: [u64; 5],
+    doubt_disconnects: [u64; 6],
 }
 
 impl World {
@@ -43,7 +43,7 @@ impl World {
                 client: shared,
                 refusal: None,
                 leader_changes: 0,
-                doubt_disconnects: [0; 5],
+                doubt_disconnects: [0; 6],
             };
             client.role = Some(Role::Shared(Box::new(role)));
             self.clients.push(client);
@@ -118,7 +118,8 @@ impl World {
 
     /// As for a session, only a request whose outcome is in doubt explains a disconnect.
     pub(super) fn may_close_shared(&self, machine: usize, role: &SharedRole) -> bool {
-        let has_changed = self.leader_changes(machine) != role.leader_changes || self.plan.spreads;
+        let before = (role.leader_changes, role.doubt_disconnects);
+        let has_changed = self.is_deposed_in_doubt(machine, before) || self.plan.spreads;
         let is_in_doubt = role.client.may_be_writing()
             && self.has_given_up(machine, role.doubt_disconnects, false)
             || has_changed && !role.client.is_idle();

@@ -32,7 +32,7 @@ fn leader_of(world: &World, shard: u16) -> Option<(u64, usize)> {
 }
 
 /// Stalls a core's peer connections.
-fn stall_peer_links(world: &mut World, machine: usize, core: u16) -> Vec<u64> {
+pub(super) fn stall_peer_links(world: &mut World, machine: usize, core: u16) -> Vec<u64> {
     let mut stalled = world.wires.of_machine(machine);
     stalled.retain(|id| {
         let Some(wire) = world.wires.get_mut(*id) else { return false };

@@ -47,6 +47,8 @@ pub struct Wire {
     pub ways: [Direction; 2],
     /// Nothing arrives for a while.
     pub stalled: bool,
+    /// The client does not read, so no send to it completes.
+    pub is_unread: bool,
     /// Nothing arrives any more. Each end notices after its own delay.
     pub broken: bool,
 }
@@ -77,6 +79,7 @@ impl Wires {
             sending: [false; 2],
             ways: Default::default(),
             stalled: false,
+            is_unread: false,
             broken: false,
         };
         self.all.insert(self.last, wire);

@@ -57,7 +57,7 @@ mod event_streams;
 #[cfg(test)]
 mod log_bounds;
 #[cfg(test)]
-mod manual_node;
+pub(crate) mod manual_node;
 #[cfg(test)]
 mod memory_pressure;
 #[cfg(test)]

@@ -3,12 +3,17 @@
 
 use engine::rng::Rng;
 use harness::client::encode;
+use replication::checkpoint::FileOperation;
 use replication::fault::{ExtraFault, Fault, plant};
+use replication::log::summary;
+use server::limits::CHECKPOINT_RETRY_NS;
 
 use super::client::Reply;
 use super::disk::{Damage, Disk};
 use super::manual_node::{ManualDriver, config, key};
 use super::quiet::InstantNode;
+
+const EIO: i32 = 5;
 
 /// Starts with one log rolled back to before an acknowledged cross-shard transaction. The other
 /// shard's log is current.
@@ -166,4 +171,38 @@ fn no_checkpoint_overtakes_what_a_start_voids() {
     let found = restart_during_abort();
     plant(None);
     assert_eq!(found, ("*2\r\n$4\r\nhalf\r\n$5\r\nwhole\r\n".into(), 1));
+}
+
+/// A directory in which no summary can be created gets few attempts, however many checkpoints
+/// follow.
+#[test]
+fn failed_summary_is_written_again_only_after_a_pause() {
+    let (mut driver, mut rng) = (ManualDriver::start(config(1), 1), Rng::new(1));
+    let mut attempts_after = |ns: u64| {
+        driver.now_ns += ns;
+        // A summary begins at a point of the log's sparse index.
+        for _ in 0..40 {
+            driver.send(0, encode(&["SET", "k", &"v".repeat(100_000)]));
+            driver.settle();
+        }
+        driver.text(0);
+        driver.send(0, encode(&["SAVE"]));
+        let mut attempts = 0;
+        for _ in 0..200 {
+            for (core, operation) in std::mem::take(&mut driver.disk) {
+                match driver.node.disk.checkpoint_operation(core, operation) {
+                    Some(FileOperation::Create { name }) if *name == summary::file_name(0) => {
+                        attempts += 1;
+                        driver.node.fail_disk(core, operation, EIO, &mut rng);
+                    }
+                    _ => driver.node.finish_disk(core, operation),
+                }
+            }
+            driver.now_ns += 1_000_000;
+            driver.turn(0);
+        }
+        assert!(driver.text(0).ends_with("+OK\r\n"), "the checkpoint is complete");
+        attempts
+    };
+    assert_eq!([0, 0, CHECKPOINT_RETRY_NS].map(&mut attempts_after), [1, 0, 1]);
 }

@@ -8,7 +8,7 @@ use engine::shared::{SharedBytes, Spliced};
 
 use super::{Hold, Replies};
 
-const CRLF_BYTES: usize = 2;
+pub(super) const CRLF_BYTES: usize = 2;
 
 /// Takes all but the last line end out of a whole reply of `bytes_min` or more, without a copy.
 pub fn take_long_body(reply: &mut Vec<u8>, bytes_min: usize) -> Option<SharedBytes> {
@@ -23,9 +23,9 @@ pub fn take_long_body(reply: &mut Vec<u8>, bytes_min: usize) -> Option<SharedByt
 #[derive(Debug, Default)]
 pub(super) struct SharedStrings {
     /// With their offsets in the ready buffer.
-    ready: Vec<(usize, SharedBytes)>,
+    pub ready: Vec<(usize, SharedBytes)>,
     /// With the numbers of their segments.
-    held: Vec<(u64, SharedBytes)>,
+    pub held: Vec<(u64, SharedBytes)>,
 }
 
 impl Replies {

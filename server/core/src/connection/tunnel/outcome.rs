@@ -77,7 +77,7 @@ impl Label {
     }
 }
 
-/// At the leader: the numbering of a tunnel's commands.
+/// At the leader: the numbering of a connection's commands. Only a tunnel has a binding.
 #[derive(Debug, Default)]
 pub(crate) struct Origin {
     /// The id of the first command, and the only term of shard 0 in which commands may run.
@@ -87,7 +87,22 @@ pub(crate) struct Origin {
     pub keeps_replies: bool,
 }
 
+/// Marks a ticket that is the number of a command on its connection. No core counts that far.
+const NUMBERED_TICKET: u64 = 1 << (ID_BITS - 1);
+
+/// The number of the command that was forwarded under a ticket that is not a [`Label`].
+#[inline]
+pub(crate) fn number_of_ticket(ticket: u64) -> u64 {
+    ticket & !NUMBERED_TICKET
+}
+
 impl Origin {
+    /// The ticket under which the present command goes to another core.
+    #[inline]
+    pub fn ticket(&self) -> u64 {
+        self.label(0).map_or(self.count | NUMBERED_TICKET, |label| label.0)
+    }
+
     /// The label of the present command, or of one at some distance from it.
     #[inline]
     pub fn label(&self, distance: i64) -> Option<Label> {

@@ -85,8 +85,9 @@ pub struct Queue {
     results: ReplyResults,
     /// The clients that the first command has killed at this node, and the leader's reply so far.
     killed: Option<(u64, Vec<u8>)>,
-    /// The last send may have ended within a command.
-    has_sent_part: bool,
+    /// What remains of the commands that the last send has begun. Later ones wait for these bytes,
+    /// so that a message to the leader can precede them.
+    unsent_part_bytes: usize,
     answered_count: u64,
     /// The queued commands with `is_logged`.
     logged_count: usize,
@@ -246,9 +247,13 @@ impl Queue {
 
     /// Takes up to `bytes_max` unsent bytes for the leader.
     pub fn take_unsent(&mut self, bytes_max: usize) -> Vec<u8> {
-        let end = self.buffer.len().min(self.sent.saturating_add(bytes_max));
-        let bytes = self.buffer[self.sent..end].to_vec();
-        (self.sent, self.has_sent_part) = (end, end < self.buffer.len());
+        let unsent_bytes = self.buffer.len() - self.sent;
+        let due_bytes = match self.unsent_part_bytes {
+            0 => unsent_bytes,
+            part_bytes => part_bytes.min(unsent_bytes),
+        };
+        let bytes = self.buffer[self.sent..][..due_bytes.min(bytes_max)].to_vec();
+        (self.sent, self.unsent_part_bytes) = (self.sent + bytes.len(), due_bytes - bytes.len());
         bytes
     }
 
@@ -392,7 +397,7 @@ impl Queue {
     /// Prepares to resend all commands to a new leader. They must be unexecuted or safe to repeat.
     /// Returns whether a future EXEC has lost its watches; a queued one fails as if keys changed.
     pub fn rewind(&mut self) -> bool {
-        (self.sent, self.has_sent_part) = (self.answered, false);
+        (self.sent, self.unsent_part_bytes) = (self.answered, 0);
         self.results = ReplyResults::default();
         self.commands.iter_mut().for_each(|item| item.replies_to_skip = item.hidden);
         if !std::mem::take(&mut self.watches_at_front) || is_injected(Fault::WatchForgotten) {

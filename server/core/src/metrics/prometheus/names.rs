@@ -139,6 +139,11 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
         "failover_disconnects_timeout_total",
         "Writers closed because no new leader served in time",
     ),
+    (
+        "quoring_failover_disconnects_reply",
+        "failover_disconnects_reply_total",
+        "Writers closed because their deposed leader lost a reply",
+    ),
     ("keyspace_hits", "keyspace_hits_total", "Reads that found their key"),
     ("keyspace_misses", "keyspace_misses_total", "Reads that did not find their key"),
     ("pubsub_channels", "pubsub_channels", "Channels with subscribers"),

@@ -21,6 +21,7 @@ mod shard_handover;
 pub mod single_leader;
 pub mod stopping;
 mod subscribers;
+pub(crate) mod survival;
 pub mod transitions;
 
 use std::collections::BTreeMap;

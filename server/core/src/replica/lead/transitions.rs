@@ -48,7 +48,7 @@ impl Replication {
         invariant!(applied == last, "{shard:?} begins to serve at {applied:?}, before {last:?}");
         replica.enter(ReplicaState::Serving { term });
         self.replicas.set_executing(shard.0, true);
-        replica.append_failed = false;
+        (replica.append_failed, replica.last_proposed) = (false, last);
         if self.leadership.mode() != Mode::PerShard {
             replica.dependencies.clear();
         }
@@ -164,6 +164,7 @@ impl Replication {
         replica.pending.clear();
         replica.pending_bytes = 0;
         self.replicas.has_skipped_entries = true;
+        replica.doubt = None;
         replica.applied = index;
         store.release.reset(shard, index);
         if let Some(aside) = replica.aside.take() {

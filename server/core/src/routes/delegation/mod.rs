@@ -267,7 +267,12 @@ fn on_result(core: &mut Core, delegation: Delegation) {
         }
         return;
     };
-    let is_awaited = matches!(core.waiting.leave(&mut connection), Waiting::Delegation);
+    // A deposed leader's client has stopped waiting, and may have sent later commands.
+    let is_awaited = matches!(connection.waiting, Waiting::Delegation)
+        && connection.replies.origin.ticket() == header.ticket;
+    if is_awaited {
+        core.waiting.leave(&mut connection);
+    }
     match result {
         _ if !is_awaited => {}
         DelegationResult::Done {

@@ -68,11 +68,7 @@ impl Core {
         ForwardedHead {
             spec,
             conn: connection.id,
-            ticket: connection
-                .replies
-                .origin
-                .label(0)
-                .map_or_else(|| self.context.next_ticket(), |it| it.0),
+            ticket: connection.replies.origin.ticket(),
             key_place: None,
             shard,
             db: connection.db,

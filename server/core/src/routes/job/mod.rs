@@ -318,7 +318,8 @@ impl Core {
 
     fn finish_exec(&mut self, connection: &mut Connection, transaction: &Transaction, job: &Job) {
         self.unwatch_all(connection);
-        (connection.db, connection.watch_lost) = (job.db, false);
+        connection.select(job.db);
+        connection.watch_lost = false;
         let edit_ticket = transaction.edits_system.then(|| system::begin_edits(self, connection));
         let part = connection.replies.begin_part();
         connection.reply(|reply| match job.watches {

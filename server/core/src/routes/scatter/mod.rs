@@ -17,6 +17,7 @@ pub mod split;
 pub mod state;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use base::limits::{
@@ -30,6 +31,7 @@ use crate::connection::replies::Hold;
 use crate::connection::waiting::Waiting;
 use crate::context::COORDINATOR;
 use crate::context::Context;
+use crate::context::authors::Record;
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::mesh::lead::LeaderEpoch;
@@ -70,6 +72,12 @@ pub(super) fn send(
     let scatter = || Arc::clone(&sent.scatter);
     if writes {
         scatters.queued_writes += 1;
+        if epoch.is_primary() {
+            for (batch, resumption) in sent.layout.batches.iter().zip(&sent.layout.resumptions) {
+                let (conn, number) = (batch.conn, resumption.last_number);
+                context.authors.push(Record::Joined { scatter: sent.scatter.id, conn, number });
+            }
+        }
         context.outbox.send(COORDINATOR, Message::ForRound(scatter()));
     } else {
         scatters.next_reads_ns =
@@ -131,7 +139,9 @@ fn resume_client(connection: &mut Connection, sent: &SentScatter, batch: &Batch)
 impl Core {
     pub(crate) fn on_part_replies(&mut self, replies: PartReplies) {
         let id = replies.id;
-        let Some(sent) = self.scatters.sent.get_mut(&id) else { return };
+        let Some(sent) = self.scatters.sent.get_mut(&id) else {
+            return self.on_part_replies_in_doubt(replies);
+        };
         sent.replies.push(replies);
         if sent.replies.len() < sent.owner_count {
             return;
@@ -153,6 +163,18 @@ impl Core {
                 self.context.outbox.send(COORDINATOR, Message::ForRound(Arc::clone(&sent.scatter)))
             }
             Refusal::NeedsTrip => self.on_scatter_rejected(id),
+        }
+    }
+
+    /// The entries that these replies show have survived this node's deposition.
+    #[cold]
+    fn on_part_replies_in_doubt(&mut self, replies: PartReplies) {
+        let Entry::Occupied(mut sent) = self.scatters.in_doubt.entry(replies.id) else { return };
+        sent.get_mut().replies.push(replies);
+        let SentScatter { replies, owner_count, .. } = sent.get();
+        if replies.len() == *owner_count && replies.iter().all(|it| it.refusal.is_none()) {
+            let sent = sent.remove();
+            reply_to_clients(self, sent);
         }
     }
 

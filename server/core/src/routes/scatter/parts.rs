@@ -23,6 +23,7 @@ use crate::connection::tunnel::outcome::Label;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
 use crate::dispatch::caller::{Caller, Outcome};
+use crate::mesh::deposition::Author;
 use crate::mesh::message::Message;
 use crate::mesh::routing::scatter::Part;
 use crate::mesh::routing::scatter::{PartReplies, Refusal, Round, Scatter};
@@ -141,6 +142,9 @@ impl Core {
         // busy until all of the round's entries are committed.
         needs_open_entry |=
             scatter.has_writes && shards.iter().any(|it| self.store.transactions.is_open(*it));
+        if scatter.has_writes && scatter.epoch.is_primary() {
+            self.record_author((scatter.origin, Author::Scatter(scatter.id)), shards);
+        }
         let waiter = Waiter::Parts { core: scatter.origin, replies };
         let ready =
             match (needs_open_entry || !fences.is_empty()) && !is_injected(Fault::PartsUnfenced) {

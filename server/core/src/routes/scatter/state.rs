@@ -28,6 +28,8 @@ pub struct Scatters {
     pub(super) spare_builders: Vec<ScatterBuilder>,
     pub(super) spare_parts: Vec<Part>,
     pub(crate) sent: BTreeMap<u64, SentScatter>,
+    /// Those of `sent` when this node was deposed, until their outcome is known.
+    pub(crate) in_doubt: BTreeMap<u64, SentScatter>,
     /// Those of `sent` that write, and wait for a round.
     pub(crate) queued_writes: usize,
     /// The latest time at which collected reads are sent.
@@ -85,7 +87,14 @@ impl Scatters {
         }
     }
 
-    /// At the end of a leader epoch, when the clients are disconnected.
+    /// Lets the sent scatters receive their replies after [`Scatters::drop_clients`].
+    pub(crate) fn keep_in_doubt(&mut self) {
+        self.in_doubt = std::mem::take(&mut self.sent);
+        let batches = self.in_doubt.values_mut().flat_map(|sent| &mut sent.layout.batches);
+        batches.for_each(|batch| batch.unsized_replies = 0);
+    }
+
+    /// At the end of a leader epoch, when the clients are frozen or disconnected.
     pub fn drop_clients(&mut self) {
         (self.builders, self.queued_writes, self.unsized_replies) = Default::default();
         self.sent.clear();
@@ -110,6 +119,8 @@ pub(crate) struct Resumption {
     pub is_early: bool,
     /// A shard of the batch, which stands for its whole transaction (ADR 90).
     pub written_shard: Option<u16>,
+    /// The number of the batch's last command on its connection.
+    pub last_number: u64,
 }
 
 #[derive(Default)]

@@ -30,6 +30,8 @@ pub struct Trips {
     /// Trips with unreleased writes: their held replies, and how many owning cores have yet to
     /// confirm.
     pub(crate) unreleased: HashMap<u64, UnreleasedTrip>,
+    /// Those of `unreleased` when this node was deposed, until their outcome is known.
+    pub(crate) in_doubt: HashMap<u64, UnreleasedTrip>,
     last_id: u64,
     /// An operation is running on shards borrowed from other cores.
     pub(crate) running: bool,
@@ -88,7 +90,8 @@ impl Trips {
     /// Holds the next reply until all owners have released the running trip's entries.
     pub(crate) fn hold_next_reply(&mut self, context: &mut Context, connection: &mut Connection) {
         let ticket = context.next_ticket();
-        connection.expect_answer(ticket, true);
+        // The slot is silent, because it only delays the replies after it.
+        connection.replies.expect_answer(ticket, true, true);
         self.held_replies.push((connection.id, ticket));
     }
 
@@ -102,10 +105,12 @@ impl Trips {
 
     /// One owner has released a trip's entries. After the last one, the replies are sent.
     pub(crate) fn on_released(&mut self, context: &mut Context, clients: &mut Clients, id: u64) {
-        let Some(unreleased) = self.unreleased.get_mut(&id) else { return };
+        let trips =
+            if self.in_doubt.contains_key(&id) { &mut self.in_doubt } else { &mut self.unreleased };
+        let Some(unreleased) = trips.get_mut(&id) else { return };
         unreleased.pending_owners -= 1;
         if unreleased.pending_owners == 0
-            && let Some(released) = self.unreleased.remove(&id)
+            && let Some(released) = trips.remove(&id)
         {
             released.send_replies(context, clients);
         }

@@ -202,6 +202,9 @@ impl Core {
             && let needed = self.store.shards_needed(spec, command.as_args())
             && self.store.holds_all(&needed)
         {
+            if !connection.replies.has_held() && !connection.replies.has_ready() {
+                connection.replies.kept.woken_ns = self.context.now.mono_ns;
+            }
             if needed.iter().any(|shard| !self.context.owns_shard(usize::from(*shard))) {
                 self.trips.hold_next_reply(&mut self.context, &mut connection);
             }

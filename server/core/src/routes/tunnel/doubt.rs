@@ -23,6 +23,39 @@ use crate::replica::leadership::Mode;
 /// In election timeouts: longer than a failover with a second election.
 const FAILOVER_TIMEOUTS: u64 = 5;
 
+/// How long a client waits for the outcome of its commands.
+pub(crate) fn doubt_ns_max(context: &Context, has_election: bool) -> u64 {
+    let timeouts = if has_election { FAILOVER_TIMEOUTS } else { 3 };
+    TUNNEL_PRIMARY_NS_MAX.max(timeouts * context.config.election_timeout_ns())
+}
+
+/// Counts and logs the disconnection of a client whose commands have an unknown outcome.
+pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection, cause: Unknowable) {
+    let (counter, reason) = match cause {
+        Unknowable::OldVersion => {
+            (Counter::DoubtOfOldVersion, "leaders are spread, or the cluster version is below 11")
+        }
+        Unknowable::Unlogged => {
+            (Counter::DoubtOfUnlogged, "a command acts outside the log, or runs long")
+        }
+        Unknowable::Oversized => {
+            (Counter::DoubtOfOversized, "its commands or replies in flight are too large")
+        }
+        Unknowable::Skipped => (Counter::DoubtOfSkipped, "this node has skipped entries"),
+        Unknowable::Overdue => (Counter::DoubtOverdue, "no new leader has served in time"),
+        Unknowable::Withheld => {
+            (Counter::DoubtOfWithheld, "a write has run, but a reply up to it is lost")
+        }
+    };
+    context.measures.counters.add(counter, 1);
+    tracing::warn!(
+        client = %connection.peer,
+        last_command = connection.last_command.map(|spec| spec.full_name),
+        "client disconnected: the leader was lost, and the outcome of its commands is unknown, \
+         because {reason}"
+    );
+}
+
 impl Tunnels {
     /// Tells the leader how to log the next commands. Returns false if they must wait for the
     /// replies to earlier ones: either the tunnel's tag is running out of numbers, or a write would
@@ -142,8 +175,7 @@ impl Tunnels {
             return;
         };
         // Without an election, the leader may still be there, and the log will never tell.
-        let timeouts = if context.first_shard_term > term { FAILOVER_TIMEOUTS } else { 3 };
-        let wait_ns = TUNNEL_PRIMARY_NS_MAX.max(timeouts * context.config.election_timeout_ns());
+        let wait_ns = doubt_ns_max(context, context.first_shard_term > term);
         match context.now.mono_ns < since_ns + wait_ns {
             true => self.wake_by(since_ns + wait_ns),
             false => self.give_up(context, waiting, connection, Unknowable::Overdue),
@@ -157,19 +189,7 @@ impl Tunnels {
         connection: &mut Connection,
         cause: Unknowable,
     ) {
-        let (counter, reason) = match cause {
-            Unknowable::OldVersion => (Counter::DoubtOfOldVersion, "the cluster's version is old"),
-            Unknowable::Unlogged => (Counter::DoubtOfUnlogged, "a command acts outside the log"),
-            Unknowable::Oversized => (Counter::DoubtOfOversized, "a reply is too large"),
-            Unknowable::Skipped => (Counter::DoubtOfSkipped, "this node has skipped entries"),
-            Unknowable::Overdue => (Counter::DoubtOverdue, "no new leader has served in time"),
-        };
-        context.measures.counters.add(counter, 1);
-        tracing::warn!(
-            client = %connection.peer,
-            "client disconnected: the leader was lost, and the outcome of its commands is \
-             unknown, because {reason}"
-        );
+        count_disconnect(context, connection, cause);
         self.close_after_replies(context, waiting, connection);
     }
 }

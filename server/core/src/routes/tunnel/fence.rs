@@ -48,7 +48,7 @@ impl Core {
         if self.context.outcomes.has_full_batch
             || self.replication.replicas.has_skipped_entries
             || fence.awaited.is_some()
-            || fence.query.is_some()
+            || fence.query.is_some() && self.replication.leadership.mode() == Mode::Single
         {
             self.pass_outcomes_on();
             self.ask_for_fence();

@@ -175,7 +175,7 @@ impl Tunnels {
 }
 
 /// Whether a command changes nothing outside its connection, so that another leader may run it too.
-pub(super) fn is_repeatable(spec: &CommandSpec) -> bool {
+pub(crate) fn is_repeatable(spec: &CommandSpec) -> bool {
     use ServerCommand::*;
     spec.is_read()
         || spec.waits_for_nodes()
@@ -190,7 +190,7 @@ pub(super) fn is_repeatable(spec: &CommandSpec) -> bool {
 }
 
 /// Whether a command has no effect unless its log entry is committed.
-pub(super) fn acts_through_log(spec: &CommandSpec) -> bool {
+pub(crate) fn acts_through_log(spec: &CommandSpec) -> bool {
     spec.is_script() || matches!(spec.run, Run::Engine(_)) && !spec.has(SYSTEM)
 }
 

@@ -15,7 +15,7 @@
 //!
 //! This file handles the events of tunnels.
 
-mod doubt;
+pub(crate) mod doubt;
 mod fence;
 pub mod follower;
 mod handshakes;

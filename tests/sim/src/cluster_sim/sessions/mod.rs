@@ -63,7 +63,7 @@ pub(super) struct Session {
     is_watching: bool,
     /// [`World::leader_changes`] when the connection was made.
     leader_changes: u64,
-    doubt_disconnects: [u64; 5],
+    doubt_disconnects: [u64; 6],
     expected: VecDeque<Expected>,
     received: Vec<u8>,
 }
@@ -164,8 +164,8 @@ impl World {
         if may_have_read_ahead && self.sees_spread_leaders(machine) {
             return true;
         }
-        // A deposed leader cannot tell whether a read has shown a write that will be lost.
-        let has_changed = self.leader_changes(machine) != session.leader_changes;
+        let has_changed =
+            self.is_deposed_in_doubt(machine, (session.leader_changes, session.doubt_disconnects));
         let acts_outside_log = |it: &Expected| {
             ["ACL ", "PUBLISH", "EXEC"].iter().any(|start| it.line.starts_with(start))
         };
@@ -180,22 +180,29 @@ impl World {
         !self.has_only_hand_overs() && session.expected.iter().any(is_in_doubt)
     }
 
+    /// Whether a node was deposed since these counts, and has named a cause for a disconnect. With
+    /// redirects it needs none.
+    pub(super) fn is_deposed_in_doubt(&self, machine: usize, before: (u64, [u64; 6])) -> bool {
+        self.leader_changes(machine) != before.0
+            && (self.plan.redirects || self.doubt_disconnects(machine) != before.1)
+    }
+
     /// A node's counts of the clients that it has disconnected in doubt, by cause.
-    pub(super) fn doubt_disconnects(&self, machine: usize) -> [u64; 5] {
-        let Some(node) = self.machines[machine].node() else { return [u64::MAX; 5] };
+    pub(super) fn doubt_disconnects(&self, machine: usize) -> [u64; 6] {
+        let Some(node) = self.machines[machine].node() else { return [u64::MAX; 6] };
         let counts = (0..node.cores()).map(|core| node.core(core).see().doubt_disconnects());
-        counts.fold([0; 5], |sums, counts| std::array::from_fn(|at| sums[at] + counts[at]))
+        counts.fold([0; 6], |sums, counts| std::array::from_fn(|at| sums[at] + counts[at]))
     }
 
     /// Whether a follower has counted a disconnect since `before`, for a cause that this run has.
     pub(super) fn has_given_up(
         &self,
         machine: usize,
-        before: [u64; 5],
+        before: [u64; 6],
         has_unlogged: bool,
     ) -> bool {
         let now = self.doubt_disconnects(machine);
-        let [version, unlogged, _oversized, skipped, overdue] =
+        let [version, unlogged, _oversized, skipped, overdue, _withheld] =
             std::array::from_fn(|at| now[at] != before[at]);
         version && (self.plan.upgrades || self.plan.grows)
             || unlogged && has_unlogged

@@ -54,3 +54,22 @@ fn follower_that_misses_the_first_entries_of_new_shards_catches_up() {
     let plan = Plan { nodes: 3, only: Some(Trouble::Partition), ..tests::plan(11) }.split();
     assert_eq!(run(plan).map(|outcome| outcome.splits), Ok(1));
 }
+
+/// The second core has no shard, and so writes nothing after the space has returned.
+#[test]
+fn idle_node_splits_once_its_disk_has_room_again() {
+    let plan = Plan { cores: 2, ..crate::cluster_sim::scripted::quiet_plan(1) };
+    let mut world = World::with_leader(plan).unwrap();
+    world.order(MembershipChange::Raise(None));
+    world.pass_time(500 * MS).unwrap();
+    let (leader, client) = (world.newest_leader().unwrap(), world.open_client(0));
+    world.run_ok(client, "SET a 1").unwrap();
+    let full = (leader + 1) % 3;
+    world.machines[full].disk_full_until_ns = world.now_ns + 1_000 * MS;
+    let local = world.open_client(full);
+    world.run_command(local, "SAVE").unwrap();
+    world.pass_time(3_000 * MS).unwrap();
+    world.order(MembershipChange::Split(2));
+    let has_split = |world: &World| world.machines.iter().all(|it| it.shards() == 2);
+    world.run_until(20_000 * MS, "the split", has_split).unwrap();
+}

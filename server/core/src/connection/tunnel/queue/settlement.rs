@@ -24,6 +24,8 @@ pub(crate) enum Unknowable {
     Skipped,
     /// No later leader has served in time.
     Overdue,
+    /// At a deposed leader: a reply up to a surviving write has waited for an entry that is lost.
+    Withheld,
 }
 
 #[derive(Default)]
@@ -65,7 +67,7 @@ impl Queue {
     /// Whether there are bytes to send, and they begin with a command.
     #[inline]
     pub(crate) fn begins_command(&self) -> bool {
-        !self.is_sent() && !self.has_sent_part
+        !self.is_sent() && self.unsent_part_bytes == 0
     }
 
     /// The items of which the leader may have received a part.

@@ -1,0 +1,109 @@
+//! Counts, replaces or discards the replies that have not left when this node loses leadership.
+
+use super::shared::CRLF_BYTES;
+use super::{Hold, Replies};
+use crate::connection::tunnel::scanner::{ScanResult, Scanner};
+
+/// The offset at which each reply in these parts ends.
+fn reply_ends<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<usize> {
+    let (mut scanner, mut offset, mut ends) = (Scanner::default(), 0, Vec::new());
+    for mut rest in parts {
+        while !rest.is_empty() {
+            let (used, kind) = scanner.scan(rest);
+            (rest, offset) = (&rest[used..], offset + used);
+            ends.extend(matches!(kind, ScanResult::Reply { .. }).then_some(offset));
+        }
+    }
+    ends
+}
+
+impl Replies {
+    /// The number of segments that have become ready, and the number that have begun.
+    #[inline]
+    pub(crate) fn segment_counts(&self) -> (u64, u64) {
+        (self.popped_segments, self.popped_segments + self.held.len() as u64)
+    }
+
+    /// Replaces each reply that has not left by an error. Returns how many there were.
+    pub fn replace_all(&mut self, error: &str) -> usize {
+        let mut count = self.awaited_replies();
+        while !self.held.is_empty() {
+            self.pop_segment();
+        }
+        let ready = std::mem::take(&mut self.ready);
+        count += reply_ends(self.splice(ready).parts()).len();
+        let ready = format!("-{error}\r\n").repeat(count).into_bytes();
+        *self = Replies { ready, sending_bytes: self.sending_bytes, ..Replies::default() };
+        count
+    }
+
+    /// The replies that other cores owe for forwarded and scattered commands.
+    fn awaited_replies(&self) -> usize {
+        let slots = self.held.iter().filter(|it| matches!(it.hold, Hold::Answer { .. }));
+        let replies = |slot: &super::Segment| {
+            usize::from(slot.is_forwarded && !slot.is_silent) + usize::from(slot.batch_replies)
+        };
+        slots.map(replies).sum()
+    }
+
+    /// The replies that have not left, including awaited ones. `None` if their number is unknown.
+    pub(crate) fn unsent_count(&self) -> Option<usize> {
+        let has_unknown_slot = self.held.iter().any(|it| {
+            matches!(it.hold, Hold::Answer { .. })
+                && !(it.is_forwarded || it.is_silent || it.batch_replies > 0)
+        });
+        if has_unknown_slot {
+            return None;
+        }
+        Some(reply_ends(self.unsent_parts()).len() + self.awaited_replies())
+    }
+
+    /// The bytes of the ready and the held replies, in order.
+    fn unsent_parts(&self) -> Vec<&[u8]> {
+        let (mut parts, mut start) = (Vec::new(), 0);
+        for (offset, string) in self.shared_strings.iter().flat_map(|it| &it.ready) {
+            parts.extend([&self.ready[std::mem::replace(&mut start, *offset)..*offset], string]);
+        }
+        parts.push(&self.ready[start..]);
+        let mut start = self.held_consumed;
+        for (position, segment) in self.held.iter().enumerate() {
+            let end = match position + 1 == self.held.len() {
+                true => self.held_buffer.len(),
+                false => (segment.end - self.held_base_offset) as usize,
+            };
+            let own = &self.held_buffer[std::mem::replace(&mut start, end)..end];
+            let early = segment.early_range.start.into()..segment.early_range.end.into();
+            let pieces = [own, &segment.answer, &self.early_buffer[early]];
+            parts.extend(pieces.into_iter().filter(|piece| !piece.is_empty()));
+            let number = self.popped_segments + position as u64;
+            let mut strings = self.shared_strings.iter().flat_map(|it| &it.held);
+            if let Some((_, string)) = strings.find(|(of, _)| *of == number)
+                && let Some(frame) = parts.pop()
+            {
+                let (head, line_end) = frame.split_at(frame.len() - CRLF_BYTES);
+                parts.extend([head, string, line_end]);
+            }
+        }
+        parts
+    }
+
+    /// The number of replies in the last slot, if that is a batch of scattered commands.
+    pub(crate) fn last_batch_replies(&self) -> Option<usize> {
+        let last = self.held.back().filter(|it| matches!(it.hold, Hold::Answer { .. }))?;
+        (last.batch_replies > 0).then_some(last.batch_replies.into())
+    }
+
+    /// Keeps the first `count` ready replies, and discards all others and all slots. Returns false
+    /// if fewer are ready, or if one of them `is_refusal`.
+    pub(crate) fn keep_first(&mut self, count: usize, is_refusal: impl Fn(&[u8]) -> bool) -> bool {
+        let buffer = std::mem::take(&mut self.ready);
+        let mut ready = self.splice(buffer).parts().collect::<Vec<_>>().concat();
+        let starts = [vec![0], reply_ends([&ready[..]])].concat();
+        let is_whole = starts.len() > count
+            && !starts[..count].iter().any(|start| is_refusal(&ready[*start..]));
+        ready.truncate(if is_whole { starts[count] } else { 0 });
+        let Replies { sending_bytes, order, origin, kept, check, .. } = std::mem::take(self);
+        *self = Replies { ready, sending_bytes, order, origin, kept, check, ..Replies::default() };
+        is_whole
+    }
+}

@@ -1,0 +1,235 @@
+//! Keeps a deposed leader's own clients, and runs each of their commands exactly once (ADR 113).
+//!
+//! The clients with commands in flight are frozen until the next leader has decided the entries.
+//! Each core then releases the replies that depend only on surviving entries, and tells the other
+//! cores which of their clients' writes have survived. A client gets its replies up to its last
+//! such write. Its later commands have changed nothing, so they run again.
+//!
+//! This file has the exchange between the cores. `clients` freezes and resumes one client.
+
+mod clients;
+
+use std::collections::{BTreeSet, HashMap};
+
+use base::machine::io::ConnId;
+use replication::fault::ExtraFault;
+
+use self::clients::{FrozenClient, freeze};
+use super::Core;
+use crate::connection::tunnel::queue::settlement::Unknowable;
+use crate::context::authors::{Authors, Record};
+use crate::mesh::deposition::{Author, DepositionReport};
+use crate::mesh::internal::InternalMessage;
+use crate::mesh::lead::LeaderEpoch;
+use crate::mesh::message::Message;
+use crate::replica::lead::survival::Survival;
+use crate::routes::tunnel::doubt::{count_disconnect, doubt_ns_max};
+use crate::store::gate::Gate;
+
+/// A core's state from the end of a leader epoch until its frozen clients resume.
+pub(crate) struct Deposition {
+    epoch: LeaderEpoch,
+    began_ns: u64,
+    /// The replies that waited for entries. `None` once this core has reported its shards.
+    gate: Option<Gate>,
+    authors: Authors,
+    clients: Vec<FrozenClient>,
+    /// By shard: the last entry that has survived.
+    survivors: Vec<u64>,
+    /// The operations of this core's clients whose changes have survived.
+    effective: Vec<Author>,
+    forgotten_ns: u64,
+    /// Each core sends two.
+    report_count: usize,
+}
+
+impl Core {
+    /// Call at the end of `epoch`, before the replicas stop serving. Every core takes part, because
+    /// it may have run other cores' commands. `is_drained`: none of its own is in flight.
+    pub(super) fn begin_deposition(&mut self, epoch: LeaderEpoch, is_drained: bool) {
+        self.abandon_deposition(Unknowable::Overdue);
+        self.replication.begin_doubt();
+        let clients = if is_drained { Vec::new() } else { self.freeze_unsettled_clients() };
+        self.clients.connections.iter_mut().for_each(|it| it.replies.kept.stop());
+        self.scatters.keep_in_doubt();
+        self.trips.in_doubt = std::mem::take(&mut self.trips.unreleased);
+        self.deposition = Some(Box::new(Deposition {
+            epoch,
+            began_ns: self.context.now.mono_ns,
+            gate: Some(self.store.gate.take_in_doubt()),
+            authors: std::mem::take(&mut self.context.authors),
+            clients,
+            survivors: vec![0; self.context.shard_count()],
+            effective: Vec::new(),
+            forgotten_ns: 0,
+            report_count: 0,
+        }));
+    }
+
+    /// Disconnects those that cannot be frozen. A follower recovers its own forwarded commands, and
+    /// a cluster client is better off with an error, after which it looks for the new leader.
+    fn freeze_unsettled_clients(&mut self) -> Vec<FrozenClient> {
+        let mut unsettled = Vec::new();
+        for connection in self.clients.connections.iter_mut() {
+            if !connection.is_sentinel && !connection.is_settled(&self.store.released) {
+                let may_stay = !connection.is_tunnelled()
+                    && !self.context.config.discovery.cluster_enabled
+                    && !self.context.lifecycle.is_draining();
+                unsettled.push((connection.id, may_stay));
+            }
+        }
+        tracing::warn!(
+            core = self.context.id,
+            clients = unsettled.len(),
+            "lost leadership while clients have commands in flight"
+        );
+        let mut frozen = Vec::new();
+        for (conn, may_stay) in unsettled {
+            match may_stay.then(|| freeze(self, conn)) {
+                Some(Ok(client)) => frozen.push(client),
+                Some(Err(cause)) => self.disconnect_in_doubt(conn, cause),
+                None => self.close_in_doubt(conn),
+            }
+        }
+        frozen
+    }
+
+    fn disconnect_in_doubt(&mut self, conn: ConnId, cause: Unknowable) {
+        if let Some(connection) = self.clients.connections.get(conn) {
+            count_disconnect(&mut self.context, connection, cause);
+            self.close_connection(conn);
+        }
+    }
+
+    /// Runs in every turn of a deposition, after the Raft groups.
+    #[cold]
+    pub(super) fn drive_deposition(&mut self) {
+        let Core { context, store, replication, deposition: Some(deposition), .. } = self else {
+            return;
+        };
+        let has_leader = replication.leadership.leader(context).is_some();
+        if context.now.mono_ns >= deposition.began_ns + doubt_ns_max(context, has_leader)
+            || context.lifecycle.is_draining()
+        {
+            return self.abandon_deposition(Unknowable::Overdue);
+        }
+        let Some(gate) = &mut deposition.gate else { return };
+        let survivors = match replication.survival(store) {
+            Survival::Undecided => return,
+            Survival::Unknowable => None,
+            Survival::Known(survivors) => {
+                let last_of =
+                    |shard| survivors.iter().find(|it| it.0 == shard).map_or(0, |it| it.1);
+                gate.tell_released(&mut store.told, last_of);
+                store.notify_waiters(context);
+                Some(survivors)
+            }
+        };
+        deposition.gate = None;
+        for core in 0..context.config.cores as u16 {
+            let report = DepositionReport::Entries(survivors.clone());
+            let message = InternalMessage::Deposition(deposition.epoch, report);
+            context.outbox.send(core, Message::internal(message));
+        }
+    }
+
+    /// All cores see messages in one order, so a report follows the end of its epoch, and every
+    /// report of authors follows all reports of entries and all released replies.
+    pub(super) fn on_deposition_report(&mut self, epoch: LeaderEpoch, report: DepositionReport) {
+        let Some(deposition) = self.deposition.as_mut().filter(|it| it.epoch == epoch) else {
+            return;
+        };
+        match report {
+            DepositionReport::Entries(None) => return self.abandon_deposition(Unknowable::Skipped),
+            DepositionReport::Entries(Some(shards)) => {
+                for (shard, last) in shards {
+                    // A split needs a serving leader, so none has happened since the deposition.
+                    deposition.survivors[usize::from(shard)] = last;
+                }
+            }
+            DepositionReport::Authors { mut authors, forgotten_ns } => {
+                deposition.effective.append(&mut authors);
+                deposition.forgotten_ns = deposition.forgotten_ns.max(forgotten_ns);
+            }
+        }
+        deposition.report_count += 1;
+        let cores = self.context.config.cores;
+        if deposition.report_count == cores {
+            let forgotten_ns = deposition.authors.forgotten_ns;
+            for (core, authors) in (0..).zip(deposition.surviving_authors(cores)) {
+                let report = DepositionReport::Authors { authors, forgotten_ns };
+                let message = InternalMessage::Deposition(epoch, report);
+                self.context.outbox.send(core, Message::internal(message));
+            }
+        } else if deposition.report_count == 2 * cores {
+            self.resume_frozen_clients();
+        }
+    }
+
+    fn end_deposition(&mut self) -> Option<Box<Deposition>> {
+        self.scatters.in_doubt.clear();
+        self.trips.in_doubt.clear();
+        self.deposition.take()
+    }
+
+    fn abandon_deposition(&mut self, cause: Unknowable) {
+        for client in self.end_deposition().into_iter().flat_map(|it| it.clients) {
+            self.disconnect_in_doubt(client.conn, cause);
+        }
+    }
+
+    fn resume_frozen_clients(&mut self) {
+        let Some(deposition) = self.end_deposition() else { return };
+        let last_writes = deposition.last_writes();
+        for client in deposition.clients {
+            let conn = client.conn;
+            let last_write = last_writes.get(&conn).copied().unwrap_or(0);
+            let result = match client.began_ns > deposition.forgotten_ns
+                || ExtraFault::ForgottenAuthorsIgnored.is_injected()
+            {
+                true => client.resume(self, last_write, &deposition.survivors),
+                false => Err(Unknowable::Oversized),
+            };
+            result.unwrap_or_else(|cause| self.disconnect_in_doubt(conn, cause));
+        }
+    }
+}
+
+impl Deposition {
+    /// By the core of their clients.
+    fn surviving_authors(&self, cores: usize) -> Vec<Vec<Author>> {
+        let mut by_core = vec![Vec::new(); cores];
+        for record in self.authors.records() {
+            if let Record::Wrote { origin, author, shard, index } = *record
+                && index <= self.survivors[usize::from(shard)]
+            {
+                by_core[usize::from(origin)].push(author);
+            }
+        }
+        by_core
+    }
+
+    /// For each connection, the number of its last command whose changes have survived.
+    fn last_writes(&self) -> HashMap<ConnId, u64> {
+        let (mut last_writes, mut scatters) = (HashMap::new(), BTreeSet::new());
+        let mut raise = |conn, number: u64| {
+            let last = last_writes.entry(conn).or_insert(0);
+            *last = number.max(*last);
+        };
+        for author in &self.effective {
+            match *author {
+                Author::Command { conn, number } => raise(conn, number),
+                Author::Scatter(_) if ExtraFault::SurvivingScatterRepeated.is_injected() => {}
+                Author::Scatter(id) => _ = scatters.insert(id),
+            }
+        }
+        for record in self.authors.records() {
+            if let Record::Joined { scatter, conn, number } = *record
+                && scatters.contains(&scatter)
+            {
+                raise(conn, number);
+            }
+        }
+        last_writes
+    }
+}
