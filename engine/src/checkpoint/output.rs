@@ -39,6 +39,11 @@ impl Output {
         self.waiting_bytes() >= CHECKPOINT_WAITING_BYTES_MAX
     }
 
+    /// Whether [`Output::take`] would return a block.
+    pub fn has_block(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
     pub fn waiting_bytes(&self) -> usize {
         self.ready_bytes + self.open.len()
     }

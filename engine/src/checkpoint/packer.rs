@@ -39,7 +39,12 @@ impl Packer {
 
     /// A packer for [`Packer::stream_shard`] that fills only these shards.
     pub fn of_range(shard_count: usize, target_shards: Range<usize>) -> Packer {
-        Packer { target_shards, ..Packer::new(shard_count, 0) }
+        Packer::new(shard_count, 0).limited_to(target_shards)
+    }
+
+    /// Leaves out the keys of all but these shards.
+    pub fn limited_to(self, target_shards: Range<usize>) -> Packer {
+        Packer { target_shards, ..self }
     }
 
     /// The key counts that each target shard would get from the shards in `from`.

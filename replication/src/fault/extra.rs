@@ -101,6 +101,8 @@ open_list! {
         ForgottenAuthorsIgnored,
         /// A shard that is set aside acknowledges no entry while it has a backlog.
         AsideDelaysLeader,
+        /// A tunnel keeps its term through a split, so its doubt ends before the next election.
+        TermOfSplitIgnored,
     }
 }
 

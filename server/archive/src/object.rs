@@ -89,10 +89,14 @@ pub fn open<H: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<(H, Vec<u8>
     if reader.rest.is_empty() { Ok((head, body)) } else { Err(reader.corruption_error()) }
 }
 
+/// The head, from the first bytes of an object.
+pub(crate) fn head<H: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<H> {
+    Reader::begin(name, bytes).map(|(head, _)| head)
+}
+
 pub fn fetch_head<H: DeserializeOwned>(store: &dyn ObjectStore, name: &str) -> Result<H> {
-    let head = |bytes: Vec<u8>| Reader::begin(name, &bytes).map(|(head, _)| head);
-    head(store.get(name, Some(HEAD_BYTES))?.unwrap_or_default())
-        .or_else(|_| head(store.require(name)?))
+    head(name, &store.get(name, Some(HEAD_BYTES))?.unwrap_or_default())
+        .or_else(|_| head(name, &store.require(name)?))
 }
 
 /// Fails unless the object can be read and ends with an empty frame, which a truncated one lacks.

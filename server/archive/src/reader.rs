@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{Base, Catalogue, Cut, End, Head, log_name};
 use crate::failure::Loss;
-use crate::limits::{IDLE_READS_PER_LISTING, READ_AHEAD_BYTES_MAX};
+use crate::limits::{HEAD_BYTES, IDLE_READS_PER_LISTING, OBJECT_BYTES, READ_AHEAD_BYTES_MAX};
 use crate::object::{self, Kind, Record};
 use crate::split::were_split;
 use crate::store::ObjectStore;
@@ -125,15 +125,13 @@ impl Reader {
                 let cut = self.cursor.cut;
                 return Err(Error::Gap(format!("the archive has a gap after cut {cut}")));
             }
-            let Some(bytes) = self.poll(store)? else { break };
-            let (Head { mut cuts, catalogue }, unread) = self.decode(self.next_head, &bytes)?;
+            let Some(Head { mut cuts, catalogue }) = self.read_next_head(store)? else { break };
             let ended = catalogue.ranges.last().filter(|range| range.end == End::Gap);
             if let Some(range) = ended.filter(|_| !is_injected(Fault::ReaderSkipsGap)) {
                 cuts.retain(|cut| cut.point.number <= range.last.number);
                 self.has_gap = true;
             }
             self.cuts.extend(cuts.into_iter().filter(|cut| cut.point.number > self.cursor.cut));
-            self.cache_object(self.next_head, unread);
             self.next_head += 1;
         }
         Ok(self.cuts.front())
@@ -178,10 +176,30 @@ impl Reader {
         Ok(Some(entries))
     }
 
+    /// The object's entries are read too, unless a full object's worth already waits for its cut.
+    fn read_next_head(&mut self, store: &dyn ObjectStore) -> Result<Option<Head>, Error> {
+        let (number, name) = (self.next_head, log_name(self.next_head));
+        let cached_bytes: usize = self.cache.values().map(|(bytes, _)| bytes).sum();
+        let is_head_only = cached_bytes >= self.read_ahead_bytes.min(OBJECT_BYTES);
+        let first_bytes = is_head_only.then_some(HEAD_BYTES);
+        let Some(bytes) = self.poll(store, first_bytes)? else { return Ok(None) };
+        if is_head_only {
+            let head = object::head(&name, &bytes).or_else(|_| object::fetch_head(store, &name))?;
+            return self.check_head(number, head).map(Some);
+        }
+        let (head, unread) = self.decode(number, &bytes)?;
+        self.cache_object(number, unread);
+        Ok(Some(head))
+    }
+
     /// Fetches the next object. An occasional listing tells a future object from a lost one.
-    fn poll(&mut self, store: &dyn ObjectStore) -> Result<Option<Vec<u8>>, Error> {
+    fn poll(
+        &mut self,
+        store: &dyn ObjectStore,
+        first_bytes: Option<u64>,
+    ) -> Result<Option<Vec<u8>>, Error> {
         let name = log_name(self.next_head);
-        let bytes = store.get(&name, None)?;
+        let bytes = store.get(&name, first_bytes)?;
         if bytes.is_none() && self.idle_reads.is_multiple_of(IDLE_READS_PER_LISTING) {
             // Only a long wait justifies a search beyond the next objects.
             let is_thorough = self.idle_reads.is_multiple_of(IDLE_READS_PER_LISTING.pow(2));
@@ -200,9 +218,8 @@ impl Reader {
         Ok(bytes)
     }
 
-    fn decode(&self, number: u64, bytes: &[u8]) -> Result<(Head, (usize, Unread)), Error> {
+    fn check_head(&self, number: u64, head: Head) -> Result<Head, Error> {
         let (name, count) = (log_name(number), self.indexes.len());
-        let (head, body): (Head, _) = object::open(&name, bytes)?;
         let head = head.checked(number)?;
         let stored_count = head.catalogue.shards.len();
         if head.catalogue.cluster == self.cluster && stored_count > count {
@@ -212,6 +229,13 @@ impl Reader {
         if head.catalogue.cluster != self.cluster || !head.cuts.iter().all(has_all_shards) {
             return Err(Error::Store(format!("the object {name} belongs to other data")));
         }
+        Ok(head)
+    }
+
+    fn decode(&self, number: u64, bytes: &[u8]) -> Result<(Head, (usize, Unread)), Error> {
+        let (name, count) = (log_name(number), self.indexes.len());
+        let (head, body) = object::open(&name, bytes)?;
+        let head = self.check_head(number, head)?;
         let mut unread: Unread = (0..count).map(|_| VecDeque::new()).collect();
         let body = Bytes::from(body);
         let mut rest = &body[..];

@@ -109,6 +109,16 @@ impl NewDirectory {
     pub fn write_shard(&self, shard: u16, parts: Vec<(Contents, Output)>) -> io::Result<()> {
         let keys =
             std::array::from_fn(|db| parts.iter().map(|(contents, _)| contents.keys[db]).sum());
+        let mut file = self.begin_shard(shard, Contents { keys });
+        for (_, mut blocks) in parts {
+            blocks.seal();
+            file.drain(&mut blocks)?;
+        }
+        file.finish()
+    }
+
+    /// Begins the checkpoint of one shard, which will have these keys.
+    pub fn begin_shard(&self, shard: u16, contents: Contents) -> ShardFile<'_> {
         let (shard, index, term) = (ShardId(shard), Index(1), Term(1));
         let identity = CheckpointIdentity {
             cluster: self.cluster,
@@ -118,23 +128,9 @@ impl NewDirectory {
             term,
             stamp: shard.0.into(),
         };
-        let mut writer = CheckpointWriter::with_references(
-            identity,
-            None,
-            (&Contents { keys }.encode(), self.has_values()),
-            &self.keyring,
-        );
-        let mut file = None;
-        for (_, mut blocks) in parts {
-            blocks.seal();
-            while let Some(block) = blocks.take() {
-                writer.add_block(&block);
-                self.run_file_operations(&mut writer, &mut file)?;
-            }
-        }
-        writer.end_blocks();
-        writer.on_released();
-        self.run_file_operations(&mut writer, &mut file)
+        let head = (&contents.encode()[..], self.has_values());
+        let writer = CheckpointWriter::with_references(identity, None, head, &self.keyring);
+        ShardFile { directory: self, writer, file: None }
     }
 
     pub fn finish(self, shards: usize, parent: &str) -> Result<(), StartError> {
@@ -157,13 +153,34 @@ impl NewDirectory {
         .create(&self.path)?;
         Ok(fs::remove_dir_all(self.scratch())?)
     }
+}
 
-    fn run_file_operations(
-        &self,
-        writer: &mut CheckpointWriter,
-        file: &mut Option<File>,
-    ) -> io::Result<()> {
-        let folder = self.path.join(DIRECTORY);
+/// A shard's checkpoint that is being written into a new directory.
+pub struct ShardFile<'a> {
+    directory: &'a NewDirectory,
+    writer: CheckpointWriter,
+    file: Option<File>,
+}
+
+impl ShardFile<'_> {
+    /// Writes the blocks that are complete.
+    pub fn drain(&mut self, blocks: &mut Output) -> io::Result<()> {
+        while let Some(block) = blocks.take() {
+            self.writer.add_block(&block);
+            self.run_file_operations()?;
+        }
+        Ok(())
+    }
+
+    pub fn finish(mut self) -> io::Result<()> {
+        self.writer.end_blocks();
+        self.writer.on_released();
+        self.run_file_operations()
+    }
+
+    fn run_file_operations(&mut self) -> io::Result<()> {
+        let ShardFile { directory, writer, file } = self;
+        let folder = directory.path.join(DIRECTORY);
         while let Some(operation) = writer.poll_operation() {
             match (operation, &mut *file) {
                 (FileOperation::Create { name }, _) => {

@@ -19,7 +19,6 @@ use archive::store::ObjectStore;
 use base::loading::unfinished_work;
 use clap::builder::FalseyValueParser;
 use delivery::Delivery;
-use engine::checkpoint::packer::Packer;
 use engine::command::glob::matches;
 use engine::keyspace::Shard;
 use engine::system::Section;
@@ -37,7 +36,6 @@ use super::import::Existing;
 use super::loading::{self, Closes, Loading};
 use super::memory::MemoryFlags;
 use super::operator::require_consent;
-use super::parallel;
 use super::plan::folder::Folder;
 
 #[derive(clap::Args)]
@@ -268,26 +266,13 @@ fn fill_directory(
 ) -> Result<bool> {
     prepare_system(&mut shards[0], out)?;
     let count = options.destination.shards.map_or(shards.len(), usize::from);
-    let packers = pack(shards, count, options.memory.is_limited());
     let parent = format!("{} at {}", options.location.archive, time::utc(plan.cut.point.time_ms));
-    destination::finish(directory, path, packers, &parent, out)?;
+    destination::finish_with_shards(directory, path, (&mut shards, count), &parent, out)?;
+    // Freeing each key would take a third of the time, and the process ends soon.
+    std::mem::forget(shards);
     writeln!(out, "These are new data: their --archive needs a new prefix.")?;
     writeln!(out, "{}", super::access::SETTINGS_NOTE)?;
     Ok(true)
-}
-
-fn pack(shards: Vec<Box<Shard>>, count: usize, saves_memory: bool) -> Vec<Packer> {
-    let threads = if saves_memory { 1 } else { parallel::processors() };
-    let packers = parallel::map(shards.into_iter(), threads, |mut shard| {
-        let mut packer = Packer::new(count, shard.id());
-        packer.add_shard(&mut shard);
-        if !saves_memory {
-            // Freeing each key would take a third of the time, and the process ends soon.
-            std::mem::forget(shard);
-        }
-        packer
-    });
-    packers.collect()
 }
 
 /// A restored database is an open primary, whatever the original was.

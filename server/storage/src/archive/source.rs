@@ -2,6 +2,7 @@
 
 use archive::Result;
 use archive::catalogue::Catalogue;
+use archive::limits::OBJECT_BYTES;
 use archive::standby::follower::HAS_OWN_DATA;
 use archive::standby::role::{Role, Source};
 use base::config::Config;
@@ -15,6 +16,10 @@ pub fn run(step: &mut StandbyStep) {
     let open = || open_readable(&step.settings, &step.encryption);
     let store = step.store.take().map_or_else(open, Ok);
     step.output = step.follower.step(store.as_deref().map_err(String::clone), &step.input);
+    // The allocator would keep the downloads for a while, and put the next ones beside them.
+    if step.output.batches.iter().map(|it| it.payload.len()).sum::<usize>() >= OBJECT_BYTES / 2 {
+        runtime::process::give_back();
+    }
     // Reopen the store after an error: an archive that was empty may have become an encrypted one.
     step.store = store.ok().filter(|_| step.output.error.is_none());
 }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use engine::rng::Rng;
 use replication::fault::ExtraFault;
+use server::mesh::members::MembershipChange;
 
 use super::bounds::{MS, leader, others};
 use super::plan::Plan;
@@ -179,6 +180,26 @@ fn doubled_dropped_and_misnumbered_writes_are_found() {
             "{fault:?}: {result:?}"
         );
     }
+}
+
+#[test]
+fn tunnel_that_outlasts_a_split_runs_each_write_once() {
+    let scene = |seed| {
+        let (mut world, rng) = (start(seed, 3)?, &mut Rng::new(seed));
+        let (first, count) = (leader(&world), 2 * world.plan.shards);
+        let mut writers = [1, 1, 4].map(|depth| Writer::new(&mut world, others(first)[0], depth));
+        let is_answered = |_: &World, all: &[Writer]| all.iter().all(|it| it.expected.is_empty());
+        run(&mut world, &mut writers, (rng, 5 * MS), is_answered)?;
+        world.order(MembershipChange::Split(count));
+        let has_split = |world: &World| world.machines.iter().all(|it| it.shards() == count);
+        world.run_until(TIMEOUT_NS, "the split", has_split)?;
+        world.pass_time(500 * MS)?;
+        run(&mut world, &mut writers, (rng, 5 * MS), |_, _| true)?;
+        world.stop(first, false, 3_600_000 * MS);
+        run(&mut world, &mut writers, (rng, 0), is_answered)?;
+        finish_rounds(&mut world, &mut writers, rng)
+    };
+    check_scene(8, scene, ExtraFault::TermOfSplitIgnored, "a wrong reply");
 }
 
 /// Deposes the leader without stopping it, and lets it rejoin once another node leads.

@@ -131,6 +131,10 @@ impl Fetcher {
             }
             bar.inc(bodies.len() as u64);
             on_batch(bodies).map_err(Error::msg)?;
+            // The allocator would keep a large object's pages, and put the next one beside them.
+            if largest > share_of(1) {
+                runtime::process::give_back();
+            }
             let position = || format!("after {} of {count} objects", bar.position());
             space.check_not_full().with_context(position)?;
         }

@@ -58,7 +58,7 @@ pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection, c
 
 impl Tunnels {
     /// Tells the leader how to log the next commands. Returns false if they must wait for the
-    /// replies to earlier ones: either the tunnel's tag is running out of numbers, or a write would
+    /// replies to earlier ones: the tunnel's tag is running out of numbers, the term has changed, or a write would
     /// overtake a command whose reply is not logged.
     #[inline]
     pub(super) fn prepare_commands(
@@ -71,8 +71,13 @@ impl Tunnels {
             return true;
         }
         let answered_count = tunnel.queue.answered_count();
-        let has_numbers = |it: &Ledger| answered_count - it.first_count < NUMBER_COUNT / 2;
-        if !tunnel.ledger.as_ref().is_some_and(has_numbers) {
+        // A split begins a new term, in which the same leader goes on serving the tunnel.
+        let is_usable = |it: &Ledger| {
+            answered_count - it.first_count < NUMBER_COUNT / 2
+                && (it.term == context.first_shard_term
+                    || ExtraFault::TermOfSplitIgnored.is_injected())
+        };
+        if !tunnel.ledger.as_ref().is_some_and(is_usable) {
             if tunnel.queue.is_under_way() {
                 return tunnel.ledger.is_none();
             }
