@@ -123,7 +123,7 @@ fn mount_at(folder: TempDir, mounted: PathBuf, kind: Kind, mebibytes: u64) -> Re
     Ok(Volume { mounted, _image: folder })
 }
 
-/// The kernel frees a dead process's io_uring in the background, and its files stay open until then.
+/// A killed server's files stay open until the kernel has freed its io_uring in the background.
 fn unmount(mounted: &Path) -> Result<()> {
     let began = Instant::now();
     loop {

@@ -50,7 +50,7 @@ pub const OUTCOME_BATCH_BYTES: usize = 8 << 10;
 /// several thousand ordinary commands.
 pub const KEPT_INPUT_BYTES_MAX: usize = 256 << 10;
 
-/// A leader's core remembers the authors of at least this many writes. It remembers more while their
-/// entries are unreleased, up to twice the second number.
+/// A leader's core remembers the authors of at least this many writes. It remembers more while
+/// their entries are unreleased, up to twice the second number.
 pub const AUTHOR_RECORDS_MIN: usize = 1 << 10;
 pub const AUTHOR_RECORDS_MAX: usize = 1 << 16;

@@ -3,7 +3,7 @@
 
 mod affinity;
 pub mod filter;
-pub(crate) mod kept;
+mod kept;
 pub mod listener;
 pub mod login;
 pub(crate) mod order;

@@ -14,6 +14,7 @@ use engine::table::alloc_size;
 
 use std::ops::Range;
 
+pub(crate) mod kept;
 mod shared;
 mod unsent;
 
@@ -142,7 +143,7 @@ pub struct Replies {
     pub(crate) scattered_unsized: usize,
     pub(crate) order: super::order::Order,
     pub(crate) origin: super::tunnel::outcome::Origin,
-    pub(crate) kept: super::kept::KeptInput,
+    pub(crate) kept: kept::KeptInput,
     /// Which core sends most of them.
     pub(crate) affinity: super::affinity::Affinity,
     pub(crate) check: super::reply_check::ReplyCheck,

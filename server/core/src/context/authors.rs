@@ -1,12 +1,12 @@
-//! A leader's record of which of its own clients have written which entries (ADR 113). If the leader
-//! is deposed, the entries that survive then show which commands have taken effect.
+//! A leader's record of which of its own clients have written which entries (ADR 113). If the
+//! leader is deposed, the entries that survive then show which commands have taken effect.
 //!
 //! Invariant: an operation that changes data has a record, unless it ran before `forgotten_ns`.
 
 use base::limits::{AUTHOR_RECORDS_MAX, AUTHOR_RECORDS_MIN};
 use base::machine::io::ConnId;
 
-use crate::mesh::deposition::Author;
+use crate::mesh::routing::deposition::Author;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Record {

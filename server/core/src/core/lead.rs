@@ -132,7 +132,7 @@ impl Core {
 
     /// Closes a connection whose pending commands have an unknown outcome. In cluster mode they get
     /// errors first, since cluster clients retry even writes after a plain disconnect.
-    pub(super) fn close_in_doubt(&mut self, conn: ConnId) {
+    pub(crate) fn close_in_doubt(&mut self, conn: ConnId) {
         let is_plain =
             |c: &mut Connection| !c.is_tunnelled() && c.tunnel.is_none() && !c.is_subscribed();
         if !self.context.config.discovery.cluster_enabled

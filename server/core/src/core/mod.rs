@@ -6,7 +6,6 @@
 //! - [`turn`]: inputs, cross-core messages, and the stages that end a turn. `wake`: the next one.
 //! - `light`: messages for which a sleeping core need not be woken.
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, shutdown.
-//! - `deposition`: the clients of a leader that is deposed with commands in flight.
 //! - [`system`]: users and libraries. `settings`: CONFIG SET, and cluster settings.
 //! - [`archive`]: backups. `cuts`: consistent points with per-shard leaders. `final_cut`: archiving
 //!   the last writes at shutdown.
@@ -18,7 +17,6 @@
 pub mod archive;
 mod barrier;
 mod cuts;
-mod deposition;
 pub(crate) mod final_cut;
 mod growth;
 pub mod lead;
@@ -70,6 +68,7 @@ use crate::replica::replicas::Replicas;
 use crate::routes::client_move::state::ClientMoves;
 use crate::routes::cold::state::ColdValues;
 use crate::routes::delegation::state::Delegations;
+use crate::routes::deposition::state::Deposition;
 use crate::routes::follower_read::state::ReadPoints;
 use crate::routes::scatter::state::Scatters;
 use crate::routes::search::state::Searches;
@@ -106,7 +105,7 @@ pub struct Core {
     pub(crate) standby: Standby,
     /// Requests to all cores that await responses.
     pub(crate) fan_outs: FanOuts,
-    deposition: Option<Box<deposition::Deposition>>,
+    pub(crate) deposition: Option<Box<Deposition>>,
 }
 
 /// What a core starts with, after recovery.

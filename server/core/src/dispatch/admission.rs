@@ -26,7 +26,6 @@ use crate::admin::debug::check_debug_allowed;
 use crate::admin::login::login_delay;
 use crate::admin::permissions::{is_permitted, needs_destination_check};
 use crate::admin::sentinel;
-use crate::admin::transaction::DISCARDED_BECAUSE;
 use crate::clients::reserve;
 use crate::connection::order::Proof;
 use crate::connection::tunnel::words::RESUBSCRIBE;
@@ -540,28 +539,6 @@ impl Core {
             transaction.add(spec, args, &self.store.shards_needed(spec, args));
         }
         connection.reply(|reply| reply.simple("QUEUED"));
-    }
-
-    /// Fails the transaction of a refused command, and ends it on EXEC. Returns the error to send.
-    pub(crate) fn fail_transaction(
-        &mut self,
-        connection: &mut Connection,
-        args: Args<'_>,
-        error: Cow<'static, [u8]>,
-    ) -> Cow<'static, [u8]> {
-        connection.replies.kept.last_rejected = connection.replies.origin.count;
-        if !find_command(args)
-            .is_ok_and(|spec| matches!(spec.run, Run::Server(ServerCommand::Exec)))
-        {
-            connection.fail_queueing(&error);
-            return error;
-        }
-        connection.transaction = None;
-        self.unwatch_all(connection);
-        // Redis gives these two errors without their code.
-        let has_no_code = args.len() > 1 || connection.is_subscribed();
-        let cause = error.strip_prefix(b"ERR ").filter(|_| has_no_code).unwrap_or(&error);
-        [DISCARDED_BECAUSE.as_bytes(), cause].concat().into()
     }
 }
 

@@ -13,7 +13,7 @@ use super::completion::HeldReply;
 use crate::connection::tunnel::outcome::{Combination, Label, Logged, Outcome, number_of_ticket};
 use crate::context::authors::Record;
 use crate::core::Core;
-use crate::mesh::deposition::Author;
+use crate::mesh::routing::deposition::Author;
 use crate::mesh::routing::scatter::Part;
 use crate::routes::scatter::split::Merge;
 

@@ -1,9 +1,11 @@
 //! EXEC: checks that the whole transaction can run, then executes its queued commands. This core
 //! holds all the shards that they need.
 
+use std::borrow::Cow;
+
 use base::limits::DEFERRED_ENDS_MAX;
 use engine::args::{Args, OwnedArgs};
-use engine::command::call::{Run, reply_too_long};
+use engine::command::call::{Run, ServerCommand, reply_too_long};
 use engine::command::spec::CommandSpec;
 use engine::command::table::find_command;
 use engine::error::CommandError;
@@ -162,6 +164,28 @@ impl Core {
             block.in_transaction.write(&mut Reply::new(recipient.begin_reply().0, caller.protocol));
         }
         !matches!(outcome, Outcome::Large)
+    }
+
+    /// Fails the transaction of a refused command, and ends it on EXEC. Returns the error to send.
+    pub(crate) fn fail_transaction(
+        &mut self,
+        connection: &mut Connection,
+        args: Args<'_>,
+        error: Cow<'static, [u8]>,
+    ) -> Cow<'static, [u8]> {
+        connection.replies.kept.last_rejected = connection.replies.origin.count;
+        if !find_command(args)
+            .is_ok_and(|spec| matches!(spec.run, Run::Server(ServerCommand::Exec)))
+        {
+            connection.fail_queueing(&error);
+            return error;
+        }
+        connection.transaction = None;
+        self.unwatch_all(connection);
+        // Redis gives these two errors without their code.
+        let has_no_code = args.len() > 1 || connection.is_subscribed();
+        let cause = error.strip_prefix(b"ERR ").filter(|_| has_no_code).unwrap_or(&error);
+        [DISCARDED_BECAUSE.as_bytes(), cause].concat().into()
     }
 
     /// Ends all watches of a connection without asking whether the keys changed.

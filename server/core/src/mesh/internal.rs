@@ -5,9 +5,9 @@ use engine::tier::Read;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
-use crate::mesh::deposition::DepositionReport;
 use crate::mesh::lead::{LeaderEpoch, SilentLeader, SubscriberStep};
 use crate::mesh::routing::delegation::LinkRequest;
+use crate::mesh::routing::deposition::DepositionReport;
 use crate::mesh::routing::fan_out::Requester;
 
 /// A value whose type only the sending and the receiving code know.

@@ -8,7 +8,6 @@
 pub mod alignment;
 pub mod archive;
 pub mod cuts;
-pub(crate) mod deposition;
 pub(crate) mod disk_usage;
 pub mod events;
 pub mod fitness;

@@ -2,6 +2,7 @@
 
 pub mod client_move;
 pub mod delegation;
+pub(crate) mod deposition;
 pub mod fan_out;
 pub mod follower_read;
 pub mod forward;

@@ -129,7 +129,8 @@ impl Core {
     }
 
     /// Drops the queues and held replies at the end of a leader epoch, since the clients are
-    /// frozen or disconnected. A trip in flight keeps its request, and returns its shards when it arrives.
+    /// frozen or disconnected. A trip in flight keeps its request, and returns its shards when it
+    /// arrives.
     pub(crate) fn drop_trips(&mut self) {
         self.waiting.for_trip.clear();
         self.waiting.for_script.clear();

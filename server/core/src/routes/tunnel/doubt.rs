@@ -58,8 +58,8 @@ pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection, c
 
 impl Tunnels {
     /// Tells the leader how to log the next commands. Returns false if they must wait for the
-    /// replies to earlier ones: the tunnel's tag is running out of numbers, the term has changed, or a write would
-    /// overtake a command whose reply is not logged.
+    /// replies to earlier ones: the tunnel's tag is running out of numbers, the term has changed,
+    /// or a write would overtake a command whose reply is not logged.
     #[inline]
     pub(super) fn prepare_commands(
         &mut self,

@@ -8,45 +8,29 @@
 //! This file has the exchange between the cores. `clients` freezes and resumes one client.
 
 mod clients;
+pub(crate) mod state;
 
 use std::collections::{BTreeSet, HashMap};
 
 use base::machine::io::ConnId;
 use replication::fault::ExtraFault;
 
-use self::clients::{FrozenClient, freeze};
-use super::Core;
+use self::clients::freeze;
+use self::state::{Deposition, FrozenClient};
 use crate::connection::tunnel::queue::settlement::Unknowable;
-use crate::context::authors::{Authors, Record};
-use crate::mesh::deposition::{Author, DepositionReport};
+use crate::context::authors::Record;
+use crate::core::Core;
 use crate::mesh::internal::InternalMessage;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
+use crate::mesh::routing::deposition::{Author, DepositionReport};
 use crate::replica::lead::survival::Survival;
 use crate::routes::tunnel::doubt::{count_disconnect, doubt_ns_max};
-use crate::store::gate::Gate;
-
-/// A core's state from the end of a leader epoch until its frozen clients resume.
-pub(crate) struct Deposition {
-    epoch: LeaderEpoch,
-    began_ns: u64,
-    /// The replies that waited for entries. `None` once this core has reported its shards.
-    gate: Option<Gate>,
-    authors: Authors,
-    clients: Vec<FrozenClient>,
-    /// By shard: the last entry that has survived.
-    survivors: Vec<u64>,
-    /// The operations of this core's clients whose changes have survived.
-    effective: Vec<Author>,
-    forgotten_ns: u64,
-    /// Each core sends two.
-    report_count: usize,
-}
 
 impl Core {
     /// Call at the end of `epoch`, before the replicas stop serving. Every core takes part, because
     /// it may have run other cores' commands. `is_drained`: none of its own is in flight.
-    pub(super) fn begin_deposition(&mut self, epoch: LeaderEpoch, is_drained: bool) {
+    pub(crate) fn begin_deposition(&mut self, epoch: LeaderEpoch, is_drained: bool) {
         self.abandon_deposition(Unknowable::Overdue);
         self.replication.begin_doubt();
         let clients = if is_drained { Vec::new() } else { self.freeze_unsettled_clients() };
@@ -103,7 +87,7 @@ impl Core {
 
     /// Runs in every turn of a deposition, after the Raft groups.
     #[cold]
-    pub(super) fn drive_deposition(&mut self) {
+    pub(crate) fn drive_deposition(&mut self) {
         let Core { context, store, replication, deposition: Some(deposition), .. } = self else {
             return;
         };
@@ -135,7 +119,7 @@ impl Core {
 
     /// All cores see messages in one order, so a report follows the end of its epoch, and every
     /// report of authors follows all reports of entries and all released replies.
-    pub(super) fn on_deposition_report(&mut self, epoch: LeaderEpoch, report: DepositionReport) {
+    pub(crate) fn on_deposition_report(&mut self, epoch: LeaderEpoch, report: DepositionReport) {
         let Some(deposition) = self.deposition.as_mut().filter(|it| it.epoch == epoch) else {
             return;
         };

@@ -8,6 +8,7 @@ use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::table::find_command;
 
+use super::state::{FrozenClient, KeptCommand};
 use crate::admin::transaction::multi;
 use crate::connection::tunnel::queue::settlement::Unknowable;
 use crate::connection::waiting::Waiting;
@@ -18,15 +19,6 @@ use crate::metrics::counters::Counter;
 use crate::replica::lead::serving::READ_ONLY;
 use crate::routes::tunnel::follower::{acts_through_log, is_repeatable};
 
-struct KeptCommand {
-    number: u64,
-    /// Its offset in [`FrozenClient::input`].
-    start: usize,
-    args: OwnedArgs,
-    /// `None` for an unknown command.
-    spec: Option<&'static CommandSpec>,
-}
-
 impl KeptCommand {
     fn server_command(&self) -> Option<ServerCommand> {
         if let Run::Server(command) = self.spec?.run { Some(command) } else { None }
@@ -35,19 +27,6 @@ impl KeptCommand {
     fn may_write(&self) -> bool {
         self.spec.is_some_and(|spec| acts_through_log(spec) && !is_repeatable(spec))
     }
-}
-
-pub(super) struct FrozenClient {
-    pub conn: ConnId,
-    /// No unanswered command has run before this time.
-    pub began_ns: u64,
-    /// The bytes of `commands`, which have left the connection's query buffer.
-    input: Vec<u8>,
-    commands: Vec<KeptCommand>,
-    /// The number of the last command whose reply has left.
-    answered: u64,
-    /// Before the first of `commands`.
-    was_watching: bool,
 }
 
 /// Stops a client's commands and replies. It is left unchanged after an error.
