@@ -143,8 +143,10 @@ pub fn apply_effects(
     effects: &[Effect<'_>],
 ) -> Result<(), ApplyError> {
     set_muted(shards, shard_index, true);
-    let result = (0..effects.len())
-        .try_for_each(|at| apply_first(shards, shard_index, settings, effects[at..].iter()));
+    let mut last_key = None;
+    let result = (0..effects.len()).try_for_each(|at| {
+        apply_first(shards, shard_index, settings, effects[at..].iter(), &mut last_key)
+    });
     set_muted(shards, shard_index, false);
     result
 }
@@ -249,13 +251,14 @@ fn apply_all_blocking<'a>(
     settings: &Settings,
     mut effects: impl Iterator<Item = BatchedEffect<'a>>,
 ) -> Result<(), (usize, ApplyError)> {
+    let mut last_key = None;
     while let group = Vec::from_iter(effects.by_ref().take(TIER_BATCH_VALUES))
         && !group.is_empty()
     {
         for (at, (batch_index, shard_index, effect)) in group.iter().enumerate() {
             effect.as_ref().map_err(|error| (*batch_index, error.clone().into()))?;
             let ahead = group[at..].iter().filter(|it| it.1 == *shard_index).flat_map(|it| &it.2);
-            apply_first(shards, *shard_index, settings, ahead)
+            apply_first(shards, *shard_index, settings, ahead, &mut last_key)
                 .map_err(|error| (*batch_index, error))?;
         }
     }
@@ -263,18 +266,24 @@ fn apply_all_blocking<'a>(
 }
 
 /// Applies the first of a shard's next effects. It may block to load or to offload values.
-fn apply_first<'a>(
+fn apply_first<'a, 'payload: 'a>(
     shards: &mut Shards,
     shard_index: usize,
     settings: &Settings,
-    mut effects: impl Iterator<Item = &'a Effect<'a>> + Clone,
+    mut effects: impl Iterator<Item = &'a Effect<'payload>> + Clone,
+    last_key: &mut Option<(u16, &'payload [u8])>,
 ) -> Result<(), ApplyError> {
     let shard_count = shards.count();
     if uses_value_files(shards, settings)
         && let Some(shard) = shards.get_mut(shard_index)
     {
-        shard.offload_while_loading(settings, shard_count);
-        if let Err(cause) = shard.load_for_effects(effects.clone(), settings, shard_count) {
+        // A value that is edited element by element must not go to disk after each.
+        let key = effects.clone().next().map(|effect| (effect.db, effect.key));
+        if std::mem::replace(last_key, key) != key {
+            shard.offload_while_loading(settings, shard_count);
+        }
+        let ahead = effects.clone().map(|effect| -> &Effect<'_> { effect });
+        if let Err(cause) = shard.load_for_effects(ahead, settings, shard_count) {
             let is_stale = settings.tiering.skips_unreadable;
             let effect = effects.next().filter(|_| is_stale || settings.tiering.accepts_loss);
             return effect

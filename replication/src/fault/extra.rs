@@ -103,6 +103,8 @@ open_list! {
         AsideDelaysLeader,
         /// A tunnel keeps its term through a split, so its doubt ends before the next election.
         TermOfSplitIgnored,
+        /// A deposed leader's client that is disconnected later still counts against `maxclients`.
+        FrozenClientsKeepPlaces,
     }
 }
 

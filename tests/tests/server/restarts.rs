@@ -163,3 +163,18 @@ fn flush_makes_the_checkpoints_and_the_log_of_its_data_obsolete() {
         std::thread::sleep(Duration::from_millis(50));
     }
 }
+
+#[test]
+fn replay_does_not_reload_a_tiered_list_for_each_element() {
+    const ELEMENTS: u64 = 6_000;
+    let (site, flags) = (Site::new().unwrap(), "--cores 1 --tiering always --maxmemory 200mb");
+    let server = site.start("data", flags).unwrap();
+    let elements = String::from_iter((0..ELEMENTS).map(|number| format!(" element{number}")));
+    converse(&mut server.client().unwrap(), &format!("RPUSH list{elements} => {ELEMENTS}"));
+    server.kill().unwrap();
+    let server = site.start("data", flags).unwrap();
+    let io = std::fs::read_to_string(format!("/proc/{}/io", server.id())).unwrap();
+    let reads = io.lines().find_map(|line| line.strip_prefix("syscr: ")?.parse::<u64>().ok());
+    assert!(reads.unwrap() < ELEMENTS / 4, "{reads:?} reads");
+    converse(&mut server.client().unwrap(), &format!("LLEN list => {ELEMENTS}"));
+}

@@ -11,6 +11,7 @@ use replication::fault::{Fault, is_injected};
 
 use super::waiting_room::{QueuedWork, WaitingRoom};
 use crate::connection::Connection;
+use crate::connection::replies::kept::Trace;
 use crate::connection::tunnel::words::write_resolved;
 use crate::connection::waiting::{BlockedCommand, Waiting};
 use crate::context::Context;
@@ -34,6 +35,8 @@ impl WaitingRoom {
             return connection.closing = true;
         }
         let resolved = block.resolved.filter(|_| !is_injected(Fault::LastIdUnresolved));
+        let deadline_ns = context.deadline_after(block.timeout_ms);
+        connection.keep_trace(|| Trace::Blocked { resolved: resolved.clone(), deadline_ns });
         let command = resolved.unwrap_or(command);
         if spec.is_read() && connection.is_tunnelled() {
             write_resolved(connection.replies.begin().0, command.as_args());
@@ -64,7 +67,6 @@ impl WaitingRoom {
             shard_data.waiters.register(connection.db, key, pin, None);
             self.pinning_tickets.insert(ticket);
         }
-        let deadline_ns = context.deadline_after(block.timeout_ms);
         let reason = Waiting::Key(BlockedCommand {
             command,
             ticket,

@@ -1,8 +1,10 @@
 //! Decides how much of its input a leader's own client keeps for a deposition (ADR 113).
 
+use std::mem::discriminant;
+
 use base::limits::{IDLE_BUFFER_BYTES_MAX, KEPT_INPUT_BYTES_MAX};
 
-use super::replies::kept::Boundary;
+use super::replies::kept::{Boundary, Trace};
 use super::{Connection, ReplyMode};
 
 impl Connection {
@@ -17,15 +19,16 @@ impl Connection {
         let (sent_segments, segment_count) = self.replies.segment_counts();
         let (has_ready, count) = (self.replies.has_ready(), self.replies.origin.count);
         let (kept, waiting) = (&mut self.replies.kept, self.query.as_slice());
-        if waiting.len().max(kept.bytes.len()) + input.len() > KEPT_INPUT_BYTES_MAX {
+        if waiting.len() + input.len() > KEPT_INPUT_BYTES_MAX {
             return kept.stop();
         }
         if is_at_boundary {
             if kept.boundaries.is_empty() || sent_segments == segment_count && !has_ready {
                 kept.boundaries.clear();
-                kept.selections.clear();
+                if !kept.traces.is_empty() {
+                    kept.traces.clear();
+                }
                 kept.bytes.clear();
-                kept.bytes.shrink_to(IDLE_BUFFER_BYTES_MAX);
                 if !waiting.is_empty() {
                     kept.bytes.extend_from_slice(waiting);
                 }
@@ -41,18 +44,43 @@ impl Connection {
                     Boundary { offset, count, reached_ns: now_ns, is_watching, segment_count };
                 kept.boundaries.push_back(boundary);
             }
-        } else if kept.boundaries.is_empty() {
+        }
+        match kept.boundaries.is_empty() || kept.bytes.len() + input.len() > KEPT_INPUT_BYTES_MAX {
+            true => kept.stop(),
+            false => kept.bytes.extend_from_slice(input),
+        }
+    }
+
+    /// Frees a large buffer once nothing in it is needed. Call when the ready replies have left.
+    #[inline]
+    pub(crate) fn free_kept_input(&mut self) {
+        if self.replies.kept.bytes.capacity() > IDLE_BUFFER_BYTES_MAX
+            && self.query.is_empty()
+            && self.transaction.is_none()
+            && !self.has_unfinished_requests()
+        {
+            self.replies.kept.stop();
+        }
+    }
+
+    /// Records what the present command has done, if its input is kept.
+    pub(crate) fn keep_trace(&mut self, trace: impl FnOnce() -> Trace) {
+        let (kept, number) = (&mut self.replies.kept, self.replies.origin.count);
+        if kept.boundaries.is_empty() {
             return;
         }
-        kept.bytes.extend_from_slice(input);
+        // A script may select a database any number of times.
+        let trace = trace();
+        let own = kept.traces.iter().rev().take_while(|(of, _)| *of == number);
+        if !own.map(|(_, it)| discriminant(it)).any(|it| it == discriminant(&trace)) {
+            kept.traces.push((number, trace));
+        }
     }
 
     pub(crate) fn select(&mut self, db: u16) {
-        let (kept, number) = (&mut self.replies.kept, self.replies.origin.count);
-        let is_first = kept.selections.last().is_none_or(|(last, _)| *last < number);
-        if db != self.db && is_first && !kept.boundaries.is_empty() {
-            kept.selections.push((number, self.db));
+        let left = std::mem::replace(&mut self.db, db);
+        if left != db {
+            self.keep_trace(|| Trace::Selected(left));
         }
-        self.db = db;
     }
 }

@@ -555,7 +555,7 @@ impl Connection {
     #[cold]
     pub(crate) fn fail_queueing(&mut self, error: &[u8]) {
         let is_unseen = self.is_tunnelled() || self.replays_own();
-        self.replies.kept.last_rejected = self.replies.origin.count;
+        self.keep_trace(|| replies::kept::Trace::Rejected);
         if let Some(transaction) = self.transaction.as_mut().filter(|it| !it.failed) {
             transaction.failed = true;
             transaction.unseen_error = is_unseen.then(|| error.into());

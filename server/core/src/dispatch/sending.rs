@@ -38,6 +38,7 @@ impl Core {
         }
         if let Some(bytes) = connection.replies.take_ready() {
             connection.check_replies([&bytes[..]]);
+            connection.free_kept_input();
             if connection.unheard {
                 return self.on_sent(conn, bytes);
             }

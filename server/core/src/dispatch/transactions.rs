@@ -17,6 +17,7 @@ use super::caller::{Caller, Outcome, Recipient};
 use super::completion::HeldReply;
 use crate::admin::permissions::{CheckSite, check_permissions};
 use crate::admin::transaction::{DISCARDED_BECAUSE, check_and_clear_watches, unwatch_keys};
+use crate::connection::replies::kept::Trace;
 use crate::connection::{Connection, CostClass};
 use crate::core::{Core, system};
 use crate::routes::job::large;
@@ -173,7 +174,7 @@ impl Core {
         args: Args<'_>,
         error: Cow<'static, [u8]>,
     ) -> Cow<'static, [u8]> {
-        connection.replies.kept.last_rejected = connection.replies.origin.count;
+        connection.keep_trace(|| Trace::Rejected);
         if !find_command(args)
             .is_ok_and(|spec| matches!(spec.run, Run::Server(ServerCommand::Exec)))
         {

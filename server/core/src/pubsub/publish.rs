@@ -12,6 +12,7 @@ use super::Pubsub;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::publication::Publication;
+use crate::connection::replies::kept::Trace;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
 use crate::mesh::message::Message;
@@ -99,6 +100,7 @@ impl Pubsub {
         publications: Vec<Publication>,
     ) {
         if !publications.is_empty() {
+            connection.keep_trace(|| Trace::Published);
             publications.into_iter().for_each(|it| _ = self.publish_to_cluster(context, it));
             self.await_own_messages(waiting, connection);
         }

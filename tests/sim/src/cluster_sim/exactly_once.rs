@@ -49,7 +49,7 @@ struct Writer {
     expected: VecDeque<(String, String)>,
 }
 
-fn flat(reply: &Reply) -> String {
+pub(super) fn flat(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) | Reply::Error(text) => text.clone(),
         Reply::Integer(number) => number.to_string(),

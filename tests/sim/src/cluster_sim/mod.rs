@@ -34,6 +34,8 @@ pub mod client;
 pub mod clocks;
 mod configuration;
 pub mod crowd;
+#[cfg(test)]
+mod depositions;
 mod documents;
 pub mod ending;
 pub mod events;

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use engine::args::OwnedArgs;
 use engine::table::alloc_size;
 
 /// A position in the input between two commands, outside any transaction.
@@ -20,16 +21,27 @@ pub(crate) struct Boundary {
     pub segment_count: u64,
 }
 
+/// What a command has done that its bytes do not show.
+#[derive(Debug)]
+pub(crate) enum Trace {
+    /// It has left this database.
+    Selected(u16),
+    /// It was refused before it ran or was queued.
+    Rejected,
+    /// It has blocked. `resolved` has the stream ids that `$` stood for.
+    Blocked { resolved: Option<OwnedArgs>, deadline_ns: Option<u64> },
+    /// The messages of its transaction or script have left.
+    Published,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct KeptInput {
     /// Everything received since the first boundary.
     pub bytes: Vec<u8>,
     /// Empty while nothing is kept.
     pub boundaries: VecDeque<Boundary>,
-    /// The commands that have selected a database, each with the database before it.
-    pub selections: Vec<(u64, u16)>,
-    /// The last command that was refused before it ran or was queued.
-    pub last_rejected: u64,
+    /// In order, each with the number of its command.
+    pub traces: Vec<(u64, Trace)>,
     /// When a blocked command last ran again, with no earlier reply outstanding.
     pub woken_ns: u64,
     /// The client waits for the outcome of its commands, and is sent nothing.
@@ -38,6 +50,7 @@ pub(crate) struct KeptInput {
 
 impl KeptInput {
     pub fn stop(&mut self) {
+        self.traces.clear();
         self.boundaries.clear();
         self.bytes = Vec::new();
     }
@@ -54,6 +67,6 @@ impl KeptInput {
         self.boundaries.drain(..last);
         self.boundaries.iter_mut().for_each(|boundary| boundary.offset -= offset);
         self.bytes.drain(..offset);
-        self.selections.retain(|(number, _)| *number > count);
+        self.traces.retain(|(number, _)| *number > count);
     }
 }

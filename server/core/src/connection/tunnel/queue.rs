@@ -355,7 +355,8 @@ impl Queue {
         let mut start = std::mem::take(&mut self.answered);
         for item in &mut self.commands {
             let is_cleared = std::mem::take(&mut item.is_blocked);
-            let should_fail = if start < sent && item.is_logged {
+            // Later commands rely on a transaction's change of the session, as on a write.
+            let should_fail = if start < sent && (item.is_logged || !item.after.is_empty()) {
                 item.loss_count = item.loss_count.saturating_add(1);
                 item.loss_count >= LOSSES_MAX && !item.is_cheap && !item.blocking
             } else {

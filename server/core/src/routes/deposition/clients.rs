@@ -10,7 +10,10 @@ use engine::command::table::find_command;
 
 use super::state::{FrozenClient, KeptCommand};
 use crate::admin::transaction::multi;
+use crate::connection::replies::kept::Trace;
+use crate::connection::timeout::with_rest;
 use crate::connection::tunnel::queue::settlement::Unknowable;
+use crate::connection::tunnel::words::write_command;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -22,6 +25,20 @@ use crate::routes::tunnel::follower::{acts_through_log, is_repeatable};
 impl KeptCommand {
     fn server_command(&self) -> Option<ServerCommand> {
         if let Run::Server(command) = self.spec?.run { Some(command) } else { None }
+    }
+
+    fn is_rejected(&self) -> bool {
+        self.traces.iter().any(|trace| matches!(trace, Trace::Rejected))
+    }
+
+    /// The command to run again. A blocking one goes on waiting for the same data and deadline.
+    fn repetition(&self, now_ns: u64) -> OwnedArgs {
+        let blocked = self.traces.iter().find_map(|trace| match trace {
+            Trace::Blocked { resolved, deadline_ns } => Some((resolved, *deadline_ns)),
+            _ => None,
+        });
+        let Some((resolved, deadline_ns)) = blocked else { return self.args.clone() };
+        with_rest(resolved.as_ref().unwrap_or(&self.args).clone(), deadline_ns, now_ns)
     }
 
     fn may_write(&self) -> bool {
@@ -51,29 +68,30 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, Unknowable
     let boundary = replies.kept.boundaries.iter().rfind(|it| it.count <= answered);
     let boundary = *boundary.ok_or(Unknowable::Oversized)?;
     let input = &replies.kept.bytes[boundary.offset..];
-    let (commands, end) = parse(input, boundary.count + 1..=count + batched as u64);
+    let (mut commands, ends) = parse(input, boundary.count + 1..=count + batched as u64);
     let is_irregular = |command: &KeptCommand| {
         command.spec.is_some_and(|it| it.is_subscribe() || it.is(Property::IrregularReplies))
             || matches!(command.server_command(), Some(ServerCommand::Reset))
     };
     // The kept input must agree with what the connection has consumed.
     let consumed_count = (count - boundary.count) as usize;
-    let consumed = commands.get(consumed_count).map_or(end, |next| next.start);
     if commands.len() != consumed_count + batched
-        || consumed + connection.query.len() != input.len()
+        || ends[consumed_count] + connection.query.len() != input.len()
         || commands.iter().any(is_irregular)
     {
         return Err(Unknowable::Unlogged);
     }
-    let client = FrozenClient {
-        conn: connection.id,
-        began_ns: boundary.reached_ns.max(replies.kept.woken_ns),
-        input: input[..end].to_vec(),
-        commands,
-        answered,
-        was_watching: boundary.is_watching,
-    };
-    connection.query.consume(end - consumed);
+    let began_ns = boundary.reached_ns.max(replies.kept.woken_ns);
+    for (number, trace) in connection.replies.kept.traces.drain(..) {
+        if let Some(position) = number.checked_sub(boundary.count + 1) {
+            commands[position as usize].traces.push(trace);
+        }
+    }
+    connection.query.consume(ends[commands.len()] - ends[consumed_count]);
+    let (conn, was_watching) = (connection.id, boundary.is_watching);
+    let client = FrozenClient { conn, began_ns, commands, answered, was_watching };
+    // QUIT runs again.
+    connection.closing = false;
     connection.count_commands(batched as u64);
     connection.replies.check.adjust(batched as i64);
     connection.parser.reset();
@@ -83,11 +101,14 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, Unknowable
 /// The commands that have neither a reply nor a slot, and those that have a slot but are still in
 /// the query buffer. `None` if the client does more than run commands that get one reply each.
 fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
+    let is_quit = |spec: &CommandSpec| matches!(spec.run, Run::Server(ServerCommand::Quit));
+    let has_quit = connection.last_command.is_some_and(is_quit) && !connection.unheard;
     let is_plain = connection.reply_mode == ReplyMode::On
         && connection.unreleased.is_empty()
         && connection.pieces.is_none()
         && connection.skipper.is_none()
-        && !(connection.closing || connection.is_subscribed())
+        && (!connection.closing || has_quit)
+        && !connection.is_subscribed()
         && !connection.listening.is_bound_to_leader();
     match connection.waiting {
         _ if !is_plain => None,
@@ -109,10 +130,12 @@ fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
     }
 }
 
-/// Parses one command for each number, as far as the input has them. Returns where they end.
-fn parse(input: &[u8], numbers: impl Iterator<Item = u64>) -> (Vec<KeptCommand>, usize) {
+/// Parses one command for each number, as far as the input has them. Also returns the offset after
+/// each count of commands, from none on.
+fn parse(input: &[u8], numbers: impl Iterator<Item = u64>) -> (Vec<KeptCommand>, Vec<usize>) {
     let limits = ParseLimits { authenticated: true, bulk_bytes_max: input.len() as i64 };
     let (mut commands, mut start, mut numbers) = (Vec::new(), 0, numbers.peekable());
+    let mut ends = vec![0];
     while let Some(&number) = numbers.peek() {
         let mut parser = Parser::default();
         match parser.parse(&input[start..], limits) {
@@ -120,15 +143,17 @@ fn parse(input: &[u8], numbers: impl Iterator<Item = u64>) -> (Vec<KeptCommand>,
                 let words = if inline { &parser.inline_words } else { &input[start..] };
                 let args = Args::new(words, &parser.ranges);
                 let spec = find_command(args).ok();
-                commands.push(KeptCommand { number, start, args: OwnedArgs::copy_of(args), spec });
+                let args = OwnedArgs::copy_of(args);
+                commands.push(KeptCommand { number, args, spec, traces: Vec::new() });
                 start += consumed;
+                ends.push(start);
                 numbers.next();
             }
             Ok(Parsed::Empty { consumed }) => start += consumed,
             Ok(Parsed::Incomplete) | Err(_) => break,
         }
     }
-    (commands, start)
+    (commands, ends)
 }
 
 impl FrozenClient {
@@ -158,12 +183,8 @@ impl FrozenClient {
     ) -> Result<(), Unknowable> {
         let (done, lost) =
             self.commands.split_at(self.commands.partition_point(|it| it.number <= last_done));
-        let (open, is_watching) = self.state_after(done, connection.replies.kept.last_rejected);
-        let is_refused = open.first().is_some_and(|begin| {
-            // The client has seen the error, so its transaction must not succeed now.
-            begin.number <= connection.replies.kept.last_rejected
-        });
-        if is_refused || !may_run_again(open, lost) {
+        let (open, is_watching) = self.state_after(done);
+        if !may_run_again(open, lost) {
             return Err(Unknowable::Unlogged);
         }
         // Another core refuses the commands that reach it after the deposition.
@@ -178,15 +199,19 @@ impl FrozenClient {
         counters.add(Counter::RecoveredWrites, recovered.count() as u64);
         counters.add(Counter::ResentWrites, lost.iter().filter(|it| it.may_write()).count() as u64);
 
-        let selections = std::mem::take(&mut connection.replies.kept.selections);
-        if let Some((_, db)) = selections.into_iter().find(|(number, _)| *number > last_done) {
-            connection.db = db;
+        let mut traces = lost.iter().flat_map(|command| &command.traces);
+        if let Some(Trace::Selected(db)) = traces.find(|it| matches!(it, Trace::Selected(_))) {
+            connection.db = *db;
         }
         core.unwatch_all(connection);
         (connection.transaction, connection.watch_lost) = (None, is_watching);
         let (_, start) = connection.replies.begin();
         for command in open {
             match (command.server_command(), command.spec) {
+                // The client has seen the error, so its transaction must not succeed now.
+                _ if command.is_rejected() => {
+                    connection.transaction.iter_mut().for_each(|open| open.failed = true)
+                }
                 (Some(ServerCommand::Multi), _) => multi(connection),
                 (_, Some(spec)) if !spec.runs_inside_multi() => {
                     core.queue_command(connection, spec, command.args.as_args())
@@ -196,8 +221,13 @@ impl FrozenClient {
         }
         connection.replies.discard_from(start);
 
-        let lost_input = lost.first().map_or(&[][..], |first| &self.input[first.start..]);
-        connection.query = [lost_input, connection.query.as_slice()].concat().into();
+        let mut input = Vec::new();
+        for command in lost {
+            let args = command.repetition(core.context.now.mono_ns);
+            write_command(&mut input, args.as_args().iter_from(0));
+        }
+        input.extend_from_slice(connection.query.as_slice());
+        connection.query = input.into();
         connection.parser.reset();
         connection.replies.check.adjust(-(lost.len() as i64));
         connection.replies.order.has_read_ahead |= connection.reads_replica;
@@ -207,21 +237,16 @@ impl FrozenClient {
     }
 
     /// The commands of the transaction that is open after `done`, and whether keys are watched.
-    fn state_after<'a>(
-        &self,
-        done: &'a [KeptCommand],
-        last_rejected: u64,
-    ) -> (&'a [KeptCommand], bool) {
+    fn state_after<'a>(&self, done: &'a [KeptCommand]) -> (&'a [KeptCommand], bool) {
         use ServerCommand::{Discard, Exec, Multi, Unwatch, Watch};
         let (mut begin, mut is_watching) = (None, self.was_watching);
         for (position, command) in done.iter().enumerate() {
-            match (command.server_command(), begin) {
-                (Some(Multi), None) => begin = Some(position),
-                (Some(Watch), None) => is_watching = true,
-                (Some(Unwatch), None) | (Some(Exec | Discard), Some(_)) => {
-                    // A refused command may have left the watches in place.
-                    (begin, is_watching) = (None, is_watching && command.number <= last_rejected);
-                }
+            match (command.server_command(), begin, command.is_rejected()) {
+                (Some(Multi), None, false) => begin = Some(position),
+                (Some(Watch), None, false) => is_watching = true,
+                (Some(Unwatch), None, false)
+                | (Some(Exec | Discard), Some(_), false)
+                | (Some(Exec), _, true) => (begin, is_watching) = (None, false),
                 _ => {}
             }
         }
@@ -232,27 +257,26 @@ impl FrozenClient {
 /// Whether the `lost` commands, which may have run on data that is gone, leave no other trace.
 /// They continue the transaction that `open` begins.
 fn may_run_again(open: &[KeptCommand], lost: &[KeptCommand]) -> bool {
-    use ServerCommand::{Discard, Exec, Multi, Publish, Select};
-    // An earlier command must not run in the session that a later one has set up.
-    let is_setup = |it: &&KeptCommand| open.is_empty() && it.spec.is_some_and(changes_session);
-    let mut in_multi = false;
-    lost.is_empty()
-        || open.iter().chain(lost.iter().skip_while(is_setup)).all(|command| {
-            match (command.server_command(), command.spec) {
-                (Some(boundary @ (Multi | Exec | Discard)), _) => {
-                    in_multi = matches!(boundary, Multi);
-                    true
-                }
-                (Some(Select), _) | (_, None) => true,
-                // A transaction's messages are published only after its commit.
-                (Some(Publish), _) => in_multi,
-                (_, Some(spec)) => {
-                    acts_through_log(spec) || is_repeatable(spec) && !spec.changes_session()
-                }
-            }
-        })
-}
-
-fn changes_session(spec: &CommandSpec) -> bool {
-    spec.changes_session() && !matches!(spec.run, Run::Server(ServerCommand::Multi))
+    use ServerCommand::{Auth, Discard, Exec, Hello, Multi, Publish, Quit, Select};
+    // The session is not restored, so no command may precede a change that affects it.
+    let is_setup = |(position, command): &(usize, &KeptCommand)| match command.server_command() {
+        Some(Auth | Hello) => *position == 0,
+        Some(Multi) => false,
+        _ => command.spec.is_some_and(CommandSpec::changes_session),
+    };
+    let setup_count = lost.iter().enumerate().take_while(is_setup).count();
+    let mut in_multi = !open.is_empty();
+    let is_clean = |command: &KeptCommand| match (command.server_command(), command.spec) {
+        _ if command.traces.iter().any(|trace| matches!(trace, Trace::Published)) => false,
+        (Some(boundary @ (Multi | Exec | Discard)), _) => {
+            in_multi = matches!(boundary, Multi) && !command.is_rejected();
+            true
+        }
+        _ if command.is_rejected() => true,
+        (Some(Select | Quit), _) | (_, None) => true,
+        (Some(Publish), _) => in_multi,
+        (_, Some(spec)) => acts_through_log(spec) || is_repeatable(spec) && !spec.changes_session(),
+    };
+    let repeated = if open.is_empty() { &lost[setup_count..] } else { lost };
+    lost.is_empty() || open.iter().chain(repeated).all(is_clean)
 }

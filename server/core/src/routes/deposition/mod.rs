@@ -160,6 +160,7 @@ impl Core {
         for client in self.end_deposition().into_iter().flat_map(|it| it.clients) {
             self.disconnect_in_doubt(client.conn, cause);
         }
+        self.forget_closed_clients();
     }
 
     fn resume_frozen_clients(&mut self) {
@@ -175,6 +176,14 @@ impl Core {
                 false => Err(Unknowable::Oversized),
             };
             result.unwrap_or_else(|cause| self.disconnect_in_doubt(conn, cause));
+        }
+        self.forget_closed_clients();
+    }
+
+    /// A closed client counts against `maxclients` until its answers come, which they never will.
+    fn forget_closed_clients(&mut self) {
+        if !ExtraFault::FrozenClientsKeepPlaces.is_injected() {
+            self.clients.connections.forget_departed();
         }
     }
 }

@@ -4,6 +4,7 @@ use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
 use engine::command::spec::CommandSpec;
 
+use crate::connection::replies::kept::Trace;
 use crate::context::authors::Authors;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::routing::deposition::Author;
@@ -30,8 +31,7 @@ pub(super) struct FrozenClient {
     pub(super) conn: ConnId,
     /// No unanswered command has run before this time.
     pub(super) began_ns: u64,
-    /// The bytes of `commands`, which have left the connection's query buffer.
-    pub(super) input: Vec<u8>,
+    /// They have left the connection's query buffer.
     pub(super) commands: Vec<KeptCommand>,
     /// The number of the last command whose reply has left.
     pub(super) answered: u64,
@@ -41,9 +41,8 @@ pub(super) struct FrozenClient {
 
 pub(super) struct KeptCommand {
     pub(super) number: u64,
-    /// Its offset in [`FrozenClient::input`].
-    pub(super) start: usize,
     pub(super) args: OwnedArgs,
     /// `None` for an unknown command.
     pub(super) spec: Option<&'static CommandSpec>,
+    pub(super) traces: Vec<Trace>,
 }

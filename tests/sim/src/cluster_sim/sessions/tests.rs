@@ -191,6 +191,22 @@ fn leader_dies_under_reads(seed: u64) -> Result<(), String> {
 }
 
 #[test]
+fn read_only_transaction_with_select_is_resent_when_the_leader_dies() {
+    let scene = |seed| {
+        let mut world = cluster(seed)?;
+        let (first, follower) = (leader(&world), others(leader(&world))[0]);
+        let client = world.open_client(follower);
+        world.run_ok(client, "SET a 1")?;
+        world.wires.cut = [(first, follower)].into_iter().collect();
+        world.send_commands(client, "MULTI; SELECT 1; LRANGE l 0 -1; EXEC; GET a")?;
+        world.pass_time(20 * MS)?;
+        world.stop(first, false, 3_600_000 * MS);
+        expect(&mut world, client, &["Simple", "Simple", "Simple", "Many", "Null"])
+    };
+    on_seeds(SEEDS, scene).unwrap();
+}
+
+#[test]
 fn cheap_reads_are_resent_when_the_leader_dies() {
     on_seeds(SEEDS, leader_dies_under_reads).unwrap();
 }
@@ -210,11 +226,11 @@ fn leader_is_deposed(seed: u64) -> Result<(), String> {
     world.send_commands(idle, "GET a; SELECT 0; RPUSH list x")?;
     expect(&mut world, idle, &["Bulk", "Simple", "Integer"])?;
     expect(&mut world, blocked, &["Many"])?;
-    world.clients[writer].wire.is_none().then_some(()).ok_or("the writer stays connected".into())
+    world.await_ok(writer)
 }
 
 #[test]
-fn deposed_leader_closes_only_clients_with_commands_in_flight() {
+fn deposed_leader_keeps_its_idle_blocked_and_writing_clients() {
     on_seeds(SEEDS, leader_is_deposed).unwrap();
 }
 
