@@ -13,7 +13,8 @@ pub const fn alloc_size(bytes: usize) -> usize {
         129..=65_536 => 1 << ((bytes - 1).ilog2() - 2),
         _ => 4096,
     };
-    bytes.next_multiple_of(step)
+    // The step is a power of two.
+    ((bytes - 1) | (step - 1)) + 1
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ fn every_way_back_gives_the_same_data() {
     site.run(&server, "export @all.rdb --format redis-8.8", true);
     client.run("FLUSHALL").unwrap();
     site.ctl("restore @archive --to-mark full --dir @same", true);
-    site.ctl("restore @archive --to-mark full --dir @more --shards 5", true);
+    site.ctl("restore @archive --to-mark full --dir @more --shards 37", true);
     site.ctl("import @all.rdb --dir @imported --shards 3", true);
     for name in ["same", "more", "imported"] {
         assert_eq!(ask(&site.start(name, "").unwrap(), "DEBUG DIGEST"), digest, "{name}");

@@ -5,6 +5,9 @@ use base::machine::io::{ConnId, Output};
 use crate::clients::note_sending;
 use crate::core::Core;
 
+/// A smaller reply hardly changes its client's memory, which is measured again after the send.
+const NOTED_BYTES_MIN: usize = 1 << 10;
+
 impl Core {
     pub(crate) fn send_replies(&mut self) {
         if self.clients.dirty.is_empty() || self.replication.withholds_replies(&self.context) {
@@ -43,7 +46,9 @@ impl Core {
                 return self.on_sent(conn, bytes);
             }
             let await_sent = note_sending(&mut self.context, connection, bytes.len());
-            self.clients.connections.note(conn);
+            if bytes.len() >= NOTED_BYTES_MIN {
+                self.clients.connections.note(conn);
+            }
             self.context.outputs.push(Output::Send { conn, bytes, await_sent });
         } else if let Some(bytes) = connection.replies.take_spliced().map(Box::new) {
             connection.check_replies(bytes.parts());

@@ -208,3 +208,16 @@ fn a_transaction_is_answered_while_it_is_sent() {
     assert_eq!(answer(&mut queue, &["*1\r\n+OK\r\n"]), "*1\r\n+OK\r\n");
     assert!(queue.is_empty());
 }
+
+/// The follower may have to hold the next command back, or to announce how it is logged.
+#[test]
+fn send_that_completes_a_large_command_takes_no_later_one() {
+    let (mut queue, large) = (Queue::default(), format!("GET {}", "k".repeat(100)));
+    push(&mut queue, &large, ProxiedCommand::default());
+    let start = queue.take_unsent(80);
+    push(&mut queue, "INCR n", ProxiedCommand::default());
+    assert!(!queue.begins_command());
+    assert_eq!([start, queue.take_unsent(80)].concat(), command(&large));
+    assert!(queue.begins_command());
+    assert_eq!(queue.take_unsent(80), command("INCR n"));
+}
