@@ -283,8 +283,7 @@ fn deposed_leader_disconnects_a_writer_whose_record_it_has_dropped() {
         let (mut world, rng) = (start(seed, 3)?, &mut Rng::new(seed));
         let first = leader(&world);
         let [writer, filler] = [(); 2].map(|()| world.open_client(first));
-        let wire = world.clients[writer].wire.expect("it has just connected");
-        world.wires.get_mut(wire).expect("it is open").is_unread = true;
+        world.wires.unread = world.clients[writer].wire;
         for command in ["PING", "INCR n"] {
             world.send_commands(writer, command)?;
             world.pass_time(20 * MS)?;

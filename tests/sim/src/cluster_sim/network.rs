@@ -185,8 +185,9 @@ impl World {
 
     /// Completes a send: returns the buffer to the sender, or reports the failure.
     pub fn on_taken(&mut self, wire: u64, end: usize, bytes: Vec<u8>) {
+        let is_unread = self.wires.unread == Some(wire);
         let Some(connection) = self.wires.get_mut(wire) else { return };
-        if !connection.alive[end] || connection.is_unread {
+        if !connection.alive[end] || is_unread {
             return;
         }
         connection.sending[end] = false;

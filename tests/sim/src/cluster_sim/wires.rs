@@ -47,8 +47,6 @@ pub struct Wire {
     pub ways: [Direction; 2],
     /// Nothing arrives for a while.
     pub stalled: bool,
-    /// The client does not read, so no send to it completes.
-    pub is_unread: bool,
     /// Nothing arrives any more. Each end notices after its own delay.
     pub broken: bool,
 }
@@ -68,6 +66,8 @@ pub struct Wires {
     last: u64,
     /// Partitioned `(from, to)` pairs of machines.
     pub cut: BTreeSet<(usize, usize)>,
+    /// The wire of a client that does not read, so that no send to it completes.
+    pub(super) unread: Option<u64>,
 }
 
 impl Wires {
@@ -79,7 +79,6 @@ impl Wires {
             sending: [false; 2],
             ways: Default::default(),
             stalled: false,
-            is_unread: false,
             broken: false,
         };
         self.all.insert(self.last, wire);
