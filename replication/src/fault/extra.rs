@@ -105,6 +105,8 @@ open_list! {
         TermOfSplitIgnored,
         /// A deposed leader's client that is disconnected later still counts against `maxclients`.
         FrozenClientsKeepPlaces,
+        /// A peer that reconnects between two ticks is not told this node's address and password.
+        QuickRestartUnnoticed,
     }
 }
 

@@ -385,6 +385,11 @@ impl Links {
         self.peers.get(&node).is_some_and(Peer::is_linked)
     }
 
+    /// The connection that the first shard's messages to that node would take.
+    pub(crate) fn first_link_to(&self, node: NodeId) -> Option<ConnId> {
+        self.peers.get(&node)?.choose(replication::ids::ShardId(0), &self.identity)
+    }
+
     /// Whether a peer is connected and has sent something recently, as every live node does.
     pub fn is_heard(&self, node: NodeId) -> bool {
         let is_stale = |heard_ns: u64| self.now_ns > heard_ns + LINK_SILENCE_NS_MAX;

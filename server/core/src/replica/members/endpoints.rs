@@ -1,8 +1,10 @@
 //! Each node's endpoint: its host and port for clients. Nodes announce theirs periodically. INFO,
 //! ROLE and NODES show it, and FAILOVER accepts it. Older versions ignore the message.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
+use base::machine::io::ConnId;
+use replication::fault::ExtraFault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
@@ -18,13 +20,17 @@ impl Replication {
     /// Announces this node to newly connected peers, whose clients may ask for the leader's
     /// address.
     pub(crate) fn announce_to_new_peers(&mut self, context: &Context, first_shard: u16) {
-        let connected = self.membership.other_nodes().map(|(node, _)| node);
-        let connected: BTreeSet<NodeId> =
-            connected.filter(|node| self.links.is_linked(*node)).collect();
-        let already_announced = std::mem::replace(&mut self.membership.announced_to, connected);
-        for node in
-            self.membership.announced_to.difference(&already_announced).copied().collect::<Vec<_>>()
-        {
+        // A peer may have restarted since the last tick, so its connection identifies it.
+        let link_to = |(node, _)| Some((node, self.links.first_link_to(node)?));
+        let connected: BTreeMap<NodeId, ConnId> =
+            self.membership.other_nodes().filter_map(link_to).collect();
+        let earlier = std::mem::replace(&mut self.membership.announced_to, connected.clone());
+        let is_new = |(node, conn): &(NodeId, ConnId)| {
+            earlier
+                .get(node)
+                .is_none_or(|old| old != conn && !ExtraFault::QuickRestartUnnoticed.is_injected())
+        };
+        for (node, _) in connected.into_iter().filter(is_new) {
             announce_endpoint(&mut self.links, context, node, first_shard);
             self.send_node_status(context, Some(node));
             self.offer_password(context, node);

@@ -29,7 +29,7 @@ pub mod split;
 pub mod topology;
 pub mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use replication::group::NodeId;
@@ -79,7 +79,7 @@ pub struct Membership {
     /// During an election, the leader before it.
     last_leader: Option<NodeId>,
     /// Connected peers that have been sent this node's client address.
-    announced_to: BTreeSet<NodeId>,
+    announced_to: BTreeMap<NodeId, base::machine::io::ConnId>,
     dns: DnsState,
     /// Timers for gossip, and for probing peers while there is no leader.
     next_gossip_ns: u64,

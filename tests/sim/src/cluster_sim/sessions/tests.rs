@@ -6,7 +6,7 @@ use server::mesh::members::MembershipChange;
 use crate::cluster_sim::bounds::{MS, leader, others};
 use crate::cluster_sim::plan::{Plan, Trouble};
 use crate::cluster_sim::planted::plan;
-use crate::cluster_sim::scripted::{TIMEOUT_NS, on_seeds, quiet_plan};
+use crate::cluster_sim::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
 use crate::cluster_sim::world::{World, run};
 use crate::features::{Feature, Features};
 use crate::sim::client::Reply;
@@ -204,6 +204,26 @@ fn read_only_transaction_with_select_is_resent_when_the_leader_dies() {
         expect(&mut world, client, &["Simple", "Simple", "Simple", "Many", "Null"])
     };
     on_seeds(SEEDS, scene).unwrap();
+}
+
+#[test]
+fn node_that_restarts_between_two_ticks_gets_the_text_of_the_password() {
+    let scene = |seed| {
+        let mut world =
+            World::with_leader(Plan { election_timeout_ms: 2_000, ..quiet_plan(seed) })?;
+        let (first, follower) = (leader(&world), others(leader(&world))[0]);
+        let admin = world.open_client(first);
+        world.run_ok(admin, "CONFIG SET requirepass new")?;
+        world.stop(follower, false, 1);
+        world.pass_time(3_000 * MS)?;
+        let client = world.open_client(follower);
+        world.run_ok(client, "AUTH new")?;
+        match world.run_command(client, "CONFIG GET requirepass")? {
+            Reply::Many(parts) if parts[1] == Reply::Bulk(b"new".to_vec()) => Ok(()),
+            other => Err(format!("the node lacks the text: {other:?}")),
+        }
+    };
+    check_scene(SEEDS, scene, ExtraFault::QuickRestartUnnoticed, "lacks the text");
 }
 
 #[test]
