@@ -183,6 +183,7 @@ impl<'s> Input<'s> {
         self.value.map_or(0, ValueRef::elements)
     }
 
+    /// Infinity with weight 0 is NaN here. As in Redis, that zeroes a sum, and MIN and MAX skip it.
     fn score(self, member: &[u8]) -> Option<f64> {
         let score = match self.value? {
             ValueRef::ZSet(zset) => zset.score(member)?,
@@ -193,11 +194,11 @@ impl<'s> Input<'s> {
     }
 
     fn weighted(self, score: f64) -> f64 {
-        if self.ignores_scores { self.weight } else { not_nan(score * self.weight) }
+        if self.ignores_scores { self.weight } else { score * self.weight }
     }
 
     fn for_each(self, mut visit: impl FnMut(Member<'s>, f64)) {
-        let mut weigh = |member, score: f64| visit(member, self.weighted(score));
+        let mut weigh = |member, score: f64| visit(member, not_nan(self.weighted(score)));
         match self.value {
             Some(ValueRef::ZSet(zset)) => {
                 zset.iter().for_each(|(member, score)| weigh(Member::Bytes(member), score));

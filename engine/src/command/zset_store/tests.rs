@@ -67,6 +67,13 @@ fn combined() {
             "*8\r\n$1\r\nx\r\n$1\r\n1\r\n$1\r\ny\r\n$2\r\n12\r\n$1\r\nz\r\n$2\r\n23\r\n$1\r\nw\r\n$2\r\n30\r\n",
         );
         check(f, "zunionstore t 2 a b withscores", "-ERR syntax error\r\n");
+        check(f, "zadd small 4 m", ":1\r\n");
+        check(f, "zadd large inf m 1 n", ":2\r\n");
+        for (aggregate, score) in [("sum", 0), ("min", 4), ("max", 4)] {
+            let line = format!("zinterstore t 2 large small weights 0 1 aggregate {aggregate}");
+            check(f, &line, ":1\r\n");
+            check(f, "zscore t m", &format!("$1\r\n{score}\r\n"));
+        }
         check(f, "zinterstore t 2 a b weights 2 1", ":2\r\n");
         check(
             f,
