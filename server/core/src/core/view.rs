@@ -297,11 +297,12 @@ impl<'a> Inspection<'a> {
 
     /// The clients whose finished replies stay here although they could be sent, each with the
     /// bytes that it has received and sent. Replies that wait for a lease are still due to be sent.
+    /// Those of a frozen client could be stale, since its leader has lost the lease.
     pub fn kept_replies(self) -> impl Iterator<Item = (ConnId, u64, u64)> {
         let connections = self.0.clients.connections.iter();
         connections
             .filter(|it| it.replies.has_ready() && !it.replies.is_sending())
-            .filter(|it| !it.dirty && !it.sync.is_running)
+            .filter(|it| !it.dirty && !it.sync.is_running && !it.replies.kept.is_frozen)
             .map(|it| (it.id, it.bytes_in, it.bytes_out))
     }
 
