@@ -104,6 +104,8 @@ impl Replies {
         ready.truncate(if is_whole { starts[count] } else { 0 });
         let Replies { sending_bytes, order, origin, kept, check, .. } = std::mem::take(self);
         *self = Replies { ready, sending_bytes, order, origin, kept, check, ..Replies::default() };
+        // These replies have waited long enough, so they do not wait for the repeated commands.
+        self.has_overlapping_requests = true;
         is_whole
     }
 }
