@@ -19,28 +19,28 @@ const LOST_CONFIRMATION: &str = "panic: assertion `left == right` failed|is out 
 planted! {
     5_000;
     GroupAnswersBeforeSync 25 LOST_CONFIRMATION
-    LargeUnfenced 2 WRONG_DATA
+    LargeUnfenced 3 WRONG_DATA
     LargeEntryRepeated 0 NO_PROGRESS
-    LeaseForEver 16 WRONG_DATA
-    AnswersUncommitted 0 WRONG_DATA
-    RepliesUnleased 100 WRONG_DATA
-    EffectsKept 28 WRONG_DATA
+    LeaseForEver 17 WRONG_DATA
+    AnswersUncommitted 2 WRONG_DATA
+    RepliesUnleased 120 WRONG_DATA
+    EffectsKept 44 WRONG_DATA
     AppliesUncommitted 3 WRONG_DATA
-    DecidedAhead 4 "which had been decided"
+    DecidedAhead 7 "which had been decided"
     ServesAtOnce 0 WRONG_DATA
     FollowerAnswers 1 WRONG_DATA
     EndForgotten 1 WRONG_DATA
     OpenTaken 4 WRONG_DATA
-    DirectoriesUnchecked 35 NO_PROGRESS
-    TunnelRepeats 29 WRONG_DATA
-    WatchForgotten 62 WRONG_DATA
-    LeasesToldKept 276 WRONG_DATA
-    RemovesAnyway 48 NO_PROGRESS
+    DirectoriesUnchecked 52 NO_PROGRESS
+    TunnelRepeats 236 WRONG_DATA
+    WatchForgotten 70 WRONG_DATA
+    LeasesToldKept 306 WRONG_DATA
+    RemovesAnyway 51 NO_PROGRESS
     ReceivedUnchecked 94 "no valid checkpoint reaches it"
     EmitsUnraised 8 "requires version"
     VersionsUnchecked 58 "requires version"
     CheckpointUnsynced 0 "damaged: "
-    HandoverUndrained 21 "its client was cut off"
+    HandoverUndrained 35 "its client was cut off"
     ExpiryUnlogged 0 WRONG_DATA
     JsonEditUnlogged 0 WRONG_DATA
     BloomEditUnlogged 0 WRONG_DATA
@@ -50,19 +50,19 @@ planted! {
     EventUnlogged 0 WRONG_DATA
     RollbackSkipped 0 "extension types disagree"
     FollowerUnindexed 1 "search: "
-    SearchUnfenced 7 "search: "
+    SearchUnfenced 8 "search: "
     SearchPartial 0 "search: "
     FollowerExpires 0 WRONG_DATA
-    SendsOnlyServing 8 NO_PROGRESS
-    PiecesMixed 461 "no valid checkpoint reaches it"
-    FirstEntryIgnored 9 WRONG_DATA
+    SendsOnlyServing 16 NO_PROGRESS
+    PiecesMixed 534 "no valid checkpoint reaches it"
+    FirstEntryIgnored 11 WRONG_DATA
     OwnEntryUncounted 1 "not within|an entry that was never closed"
-    FullAwaitsMarker 5 NO_PROGRESS
+    FullAwaitsMarker 10 NO_PROGRESS
     MarkerUnsaid 9 NO_PROGRESS
-    ReplayOvertaken 119 "was answered|not a value"
+    ReplayOvertaken 143 "was answered|not a value"
     OutIgnored 9 "has too many holders"
-    LeavesAlone 325 NO_PROGRESS
-    WaitingQueued 65 "was answered"
+    LeavesAlone 828 NO_PROGRESS
+    WaitingQueued 109 "was answered"
     AskersUnseen 3 NO_PROGRESS
     ShorterAtOnce 1705 WRONG_DATA
     StartsUnchecked 20 NO_PROGRESS
@@ -249,7 +249,9 @@ pub(crate) fn plan_to_find(fault: Fault, seed: u64) -> Plan {
             Plan { transactions_percent: 100, operations: 1_200, ..wide }
         }
         Fault::CheckpointUnsynced => Plan { only: Some(Trouble::PowerCut), ..base },
+        // Without redirects, most of the clients would get their replies after all.
         Fault::HandoverUndrained => Plan {
+            redirects: true,
             only: Some(Trouble::Failover),
             shards: 3,
             clients: 24,

@@ -38,7 +38,7 @@ planted! {
     VoidForgotten 9 LOST_ENTRIES
     CheckpointUnsynced 4 "damaged by a power cut"
     CheckpointUnreleased 895 "are of different times"
-    SegmentsReleasedEarly 0 LOST_ENTRIES
+    SegmentsReleasedEarly 23 LOST_ENTRIES
     NoFallback 3 ".ckpt: corrupt"
     LineJumped 259 "a changed key should have stopped|a value that is no more|possible were"
     NotifiedUnreleased 6 "marks, of which"
@@ -62,7 +62,7 @@ planted! {
     ReferenceKept 0 WRONG_DATA
     JournalIgnored 1 LOST_PIECES
     JournalUnchecked 29 LOST_PIECES
-    JournaledOutOfOrder 9 LOST_PIECES
+    JournaledOutOfOrder 10 LOST_PIECES
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.
