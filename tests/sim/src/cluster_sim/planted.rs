@@ -64,7 +64,7 @@ planted! {
     LeavesAlone 828 NO_PROGRESS
     WaitingQueued 109 "was answered"
     AskersUnseen 3 NO_PROGRESS
-    ShorterAtOnce 1705 WRONG_DATA
+    ShorterAtOnce 4382 WRONG_DATA
     StartsUnchecked 20 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
     HeardUnreleased 8 "was heard at"
