@@ -111,6 +111,20 @@ impl Links {
         }
     }
 
+    /// The coordinator has reached a peer. This core must not go on trying the peer's other
+    /// addresses, since a connect to an abandoned one takes seconds to fail.
+    pub(crate) fn on_reached_by_coordinator(&mut self, node: NodeId) {
+        let resolved = self.unclaimed_addresses(&self.resolved_addresses);
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        let best = peer.addresses.best();
+        let position = match peer.is_linked() {
+            true => None,
+            false => peer.addresses.in_order(&resolved, &[]).iter().position(|it| *it == best),
+        };
+        peer.return_to_address(position.unwrap_or(0), self.now_ns);
+        self.timers_changed = true;
+    }
+
     /// Where a node listens to others.
     pub fn address_of(&self, node: NodeId) -> Option<SocketAddr> {
         self.peers.get(&node).map(|peer| peer.addresses.best())

@@ -187,6 +187,20 @@ impl Peer {
         }
     }
 
+    /// Another core has reached the peer, at this position of the rotation. Routes that are trying
+    /// other addresses return there at once. The others get one more attempt if theirs fails.
+    pub fn return_to_address(&mut self, position: usize, now_ns: u64) {
+        for route in self.routes.iter_mut().filter(|route| !route.stands()) {
+            if route.conn().is_none() && route.tried != position {
+                route.state = RouteState::Due { at_ns: now_ns };
+                (route.tried, route.is_plain) = (position, false);
+            } else {
+                route.restart = RotationRestart::Wanted;
+            }
+        }
+        self.hurry(now_ns);
+    }
+
     /// Schedules a dial that tests the peer's known address, then its source address.
     pub fn probe(&mut self, now_ns: u64) {
         let state = RouteState::Due { at_ns: now_ns };

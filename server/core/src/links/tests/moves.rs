@@ -130,7 +130,7 @@ fn a_node_that_is_there_is_connected_to_at_once() {
             links.on_accepted(conn(7), address_of(2));
             receive(&mut links, conn(7), &hello(2, 1));
         } else {
-            links.hurry(NodeId(2));
+            links.on_reached_by_coordinator(NodeId(2));
         }
         assert_eq!(dial(&mut links).1, address_of(2));
     }
@@ -196,4 +196,35 @@ fn a_node_that_asks_is_not_sought_at_abandoned_addresses_first() {
     let (second, _) = fail(&mut links, again);
     assert_eq!(ask(&mut links, 1), None);
     assert_eq!(fail(&mut links, second).1, address_of(9));
+}
+
+/// A restarted node calls only the coordinators of its peers. Their other cores used to go through
+/// all abandoned addresses first, and the shards of those cores had no leader for that long.
+#[test]
+fn a_node_that_the_coordinator_reached_is_not_sought_elsewhere() {
+    let mut links = one_of_two(1);
+    links.set_named(vec![address_of(8), address_of(9)]);
+    let (attempt, _) = dial(&mut links);
+    refuse(&mut links, attempt);
+    for _ in 0..3 {
+        assert_eq!(dial(&mut links).1, address_of(8));
+        links.on_reached_by_coordinator(NodeId(2));
+        let (attempt, address) = dial(&mut links);
+        assert_eq!(address, address_of(2));
+        // This attempt began before the node was back.
+        links.on_reached_by_coordinator(NodeId(2));
+        refuse(&mut links, attempt);
+        let (attempt, address) = dial(&mut links);
+        assert_eq!(address, address_of(2));
+        refuse(&mut links, attempt);
+    }
+}
+
+#[test]
+fn a_node_that_the_coordinator_reached_is_not_sought_at_stale_names_first() {
+    let mut links = one_of_two(1);
+    links.set_looked_up(vec![address_of(8), address_of(9)]);
+    assert_eq!(dial(&mut links).1, address_of(8));
+    links.on_reached_by_coordinator(NodeId(2));
+    assert_eq!(dial(&mut links).1, address_of(2));
 }

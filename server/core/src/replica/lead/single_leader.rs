@@ -60,7 +60,7 @@ impl Replication {
             CoordinatorMessage::Lead(leader_view) => self.leadership.leader_view = leader_view,
             CoordinatorMessage::Around(view) => self.on_cluster_view(context, *view),
             CoordinatorMessage::Plan(plan) => self.membership.on_plan(*plan),
-            CoordinatorMessage::Linked(node) => self.links.hurry(node),
+            CoordinatorMessage::Linked(node) => self.links.on_reached_by_coordinator(node),
             CoordinatorMessage::Removed => self.membership.on_removed(context),
             CoordinatorMessage::Out(reason) => {
                 self.membership.on_exclusion(&mut self.links, reason)
