@@ -4,6 +4,7 @@
 //! # Layout
 //! - [`fault`]: deliberate bugs for tests. [`buggify`]: rare paths that the simulator takes.
 //! - [`mod@invariant`]: assertions that stay in release builds.
+//! - `checksum`: CRC-32C of short inputs.
 //! - [`ids`]: the ids and positions used throughout.
 //! - [`version`]: cluster versions, for rolling upgrades.
 //! - [`link`]: the messages of groups between the cores of two nodes.
@@ -19,6 +20,7 @@
 
 pub mod buggify;
 pub mod checkpoint;
+mod checksum;
 pub mod cipher;
 mod compat;
 pub mod fault;

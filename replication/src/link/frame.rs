@@ -16,6 +16,7 @@
 use bytes::Bytes;
 
 use super::{FRAME_BYTES_MAX, LinkError, MESSAGE_BYTES_MAX};
+use crate::checksum;
 use crate::ids::ShardId;
 
 pub const FRAME_HEAD_BYTES: usize = 16;
@@ -198,5 +199,5 @@ impl FrameReader {
 }
 
 fn checksum(seed: u32, header: &[u8; FRAME_HEAD_BYTES], payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c_append(seed, &header[..12]), payload)
+    checksum::append(checksum::append(seed, &header[..12]), payload)
 }

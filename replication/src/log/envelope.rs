@@ -5,6 +5,7 @@
 use super::buffer::BlockBuffer;
 use super::record::RecordHeader;
 use super::segment::LogIdentity;
+use crate::checksum;
 use crate::cipher::{Cipher, CipherError, Keyring, LABEL_BYTES, Label, TAG_BYTES};
 
 /// Bytes that encryption adds to a payload.
@@ -80,8 +81,7 @@ impl Encryptor {
         let tag = cipher.encrypt(header.lsn.0, &fields, &mut out.bytes_mut()[payload_start..]);
         out.extend(&tag);
         let (checksum, stored) = out.bytes_mut()[start + fields.len()..].split_at_mut(4);
-        let crc =
-            crc32c::crc32c_append(crc32c::crc32c_append(self.checksum_start, &fields), stored);
+        let crc = checksum::append(checksum::append(self.checksum_start, &fields), stored);
         checksum.copy_from_slice(&crc.to_le_bytes());
         crc
     }

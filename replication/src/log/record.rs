@@ -7,6 +7,7 @@
 use super::buffer::BlockBuffer;
 use super::limits::RECORD_BYTES_MAX;
 use super::segment::field;
+use crate::checksum;
 use crate::fault::{Fault, is_injected};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
@@ -129,7 +130,7 @@ impl RecordHeader {
         let fields = self.encode();
         let parts = [&fields[..], payload[0], payload[1]];
         let parts = parts.iter().filter(|part| !part.is_empty());
-        let crc = parts.fold(crc_seed, |crc, part| crc32c::crc32c_append(crc, part));
+        let crc = parts.fold(crc_seed, |crc, part| checksum::append(crc, part));
         out.extend(&fields);
         out.extend(&crc.to_le_bytes());
         out.extend(payload[0]);
@@ -191,8 +192,7 @@ impl RecordHeader {
             return Err(NoRecord::NeedsBytes(end));
         };
         let crc = u32::from_le_bytes(field(header, 68));
-        let computed =
-            crc32c::crc32c_append(crc32c::crc32c_append(crc_seed, &header[..68]), payload);
+        let computed = checksum::append(checksum::append(crc_seed, &header[..68]), payload);
         if computed != crc && !is_injected(Fault::RecordsUnchecked) {
             return Err(NoRecord::Invalid);
         }

@@ -25,6 +25,7 @@ const UNSAFE_FILES: &[&str] = &[
     "engine/allocator/src/lib.rs",
     "engine/search/src/vector/kernels.rs",
     "engine/src/command/vector.rs",
+    "replication/src/checksum.rs",
     "engine/src/defrag.rs",
     "engine/src/keyspace/entry.rs",
     "engine/src/keyspace/entry/slot.rs",
