@@ -183,19 +183,24 @@ impl Core {
     }
 
     /// Back-pressure: this client must read first, or the log must catch up.
+    #[inline(always)]
     fn has_backpressure(&mut self, connection: &Connection) -> bool {
-        let is_core_stalled = self.has_core_backpressure();
-        if is_core_stalled {
-            self.context.backpressure.mark_stalled();
+        if self.has_core_backpressure() {
+            self.record_core_stall();
+            return true;
         }
-        self.checkpoints.space.are_clients_paused |=
-            is_core_stalled && self.checkpoints.waits_for_space(&self.context, &self.store);
-        is_core_stalled
-            || self.context.lifecycle.is_draining()
+        self.context.lifecycle.is_draining()
             || connection.replies.expects_many(|| self.clients.connections.has_room_for_pipelines())
             || connection.replies.is_owed_plenty()
             || connection.must_read()
             || connection.replies.expected_answers() > 0 && takes_rare_path(Point::ClientSlow)
+    }
+
+    #[cold]
+    fn record_core_stall(&mut self) {
+        self.context.backpressure.mark_stalled();
+        self.checkpoints.space.are_clients_paused |=
+            self.checkpoints.waits_for_space(&self.context, &self.store);
     }
 
     #[inline(always)]
