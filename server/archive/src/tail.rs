@@ -103,7 +103,8 @@ impl Tail {
             || self.try_later_segments(files, view, false)?;
         let follows_hole = !found && self.lsn() < view.durable;
         if follows_hole {
-            found = self.try_later_segments(files, view, true)?;
+            found = self.try_later_segments(files, view, true)?
+                || self.try_behind_damage(files, view)?;
             if !found {
                 let core = view.log.core;
                 return Err(format!(
@@ -141,6 +142,24 @@ impl Tail {
         for (number, _) in self.segments.clone() {
             if number > self.end.0 && self.try_read_at(files, view, (number, BLOCK), allow_gap)? {
                 return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Searches the newest segment for the first durable record behind a damaged one. A quiet core
+    /// may not begin another segment for days, and the archive must not wait for that.
+    fn try_behind_damage(&mut self, files: &mut dyn NodeFiles, view: &CoreView) -> Result<bool> {
+        let Some(&(segment, size)) = self.segments.last() else { return Ok(false) };
+        let start = if segment == self.end.0 { self.end.1 } else { BLOCK };
+        let (before, later_lsns) = (self.position(), self.lsn().0 + 1..=view.durable.0);
+        for offset in start..size {
+            if self.try_read_at(files, view, (segment, offset), true)? {
+                if later_lsns.contains(&self.lsn().0) {
+                    return Ok(true);
+                }
+                // A reused file still has the records of an earlier segment.
+                self.seek(before);
             }
         }
         Ok(false)
@@ -187,5 +206,99 @@ impl Tail {
             self.end = (segment, offset + HEADER_BYTES as u64 + u64::from(header.payload_len));
         }
         Ok(continues || allow_gap)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::ids::{Incarnation, Index, ShardId, Term};
+    use replication::log::record::Fragment;
+    use replication::log::{BlockBuffer, LogIdentity};
+
+    use super::*;
+    use crate::node::OpenCheckpoint;
+
+    const LOG: LogIdentity = LogIdentity { cluster: 1, node: 2, core: 0 };
+    const PAYLOAD: &[u8] = b"effects";
+    const RECORD_BYTES: usize = HEADER_BYTES + PAYLOAD.len();
+
+    struct OneSegment(Vec<u8>);
+
+    impl OneSegment {
+        fn with_records(lsns: &[u64]) -> OneSegment {
+            let (mut records, mut previous_crc) = (BlockBuffer::with_capacity(BLOCK_BYTES), 0);
+            for &lsn in lsns {
+                let header = RecordHeader {
+                    kind: RecordKind::Entry,
+                    fragment: Fragment::WHOLE,
+                    lsn: Lsn(lsn),
+                    incarnation: Incarnation(1),
+                    durable: Lsn(lsn - 1),
+                    term: Term(1),
+                    index: Index(lsn),
+                    shard: ShardId(0),
+                    participants: 0,
+                    decided: Index(lsn - 1),
+                    is_encrypted: false,
+                    payload_len: PAYLOAD.len() as u32,
+                    previous_crc,
+                };
+                previous_crc = header.write([PAYLOAD, b""], LOG.checksum_start(), &mut records);
+            }
+            let mut bytes = [&[0; BLOCK_BYTES], records.bytes()].concat();
+            bytes.resize(3 * BLOCK_BYTES, 0);
+            OneSegment(bytes)
+        }
+
+        /// The LSN of each record up to the durable one, and whether it follows a hole.
+        fn read(&mut self, durable: u64) -> Result<Vec<(u64, bool)>> {
+            let (durable, points) = (Lsn(durable), Vec::new());
+            let view = CoreView { log: LOG, segment: 1, durable, appended: durable, points };
+            let (mut tail, mut records) = (Tail::new(&view, &Keyring::default()), Vec::new());
+            tail.refresh(self, &view)?;
+            while let Some(found) = tail.next(self, &view)? {
+                records.push((found.header.lsn.0, found.follows_hole));
+            }
+            Ok(records)
+        }
+    }
+
+    impl NodeFiles for OneSegment {
+        fn segments(&mut self, _core: u16) -> Result<Vec<(u64, u64)>> {
+            Ok(vec![(1, self.0.len() as u64)])
+        }
+
+        fn read_log(&mut self, _core: u16, _segment: u64, at: u64, into: &mut [u8]) -> Result<()> {
+            into.copy_from_slice(&self.0[at as usize..][..into.len()]);
+            Ok(())
+        }
+
+        fn open_checkpoint(
+            &mut self,
+            _shard: ShardId,
+            _least: Index,
+        ) -> Result<Option<(Index, OpenCheckpoint)>> {
+            Ok(None)
+        }
+    }
+
+    #[test]
+    fn damage_in_the_newest_segment_costs_only_the_damaged_record() {
+        for at in 0..3 * RECORD_BYTES {
+            let mut segment = OneSegment::with_records(&[1, 2, 3, 4]);
+            segment.0[BLOCK_BYTES + at] ^= 1;
+            let damaged = (at / RECORD_BYTES + 1) as u64;
+            let expected = (1..=4).filter(|lsn| *lsn != damaged);
+            let expected = expected.map(|lsn| (lsn, lsn == damaged + 1)).collect();
+            assert_eq!(segment.read(4), Ok(expected), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn records_of_a_reused_file_are_not_taken_for_later_ones() {
+        let mut segment = OneSegment::with_records(&[11, 12, 3, 4]);
+        segment.0[BLOCK_BYTES + RECORD_BYTES] ^= 1;
+        let error = segment.read(12).unwrap_err();
+        assert!(error.contains("unreadable in segment 1"), "{error}");
     }
 }
