@@ -245,3 +245,16 @@ fn answers_of_a_deep_pipeline_find_their_places_at_once() {
     let expected = b"first".iter().copied().chain((0..COMMANDS).map(|ticket| ticket as u8));
     assert_eq!(replies.take_ready(), Some(expected.collect()));
 }
+
+/// A deposed leader runs a client's other commands again, which can take as long as an election.
+#[test]
+fn replies_that_survive_a_deposition_do_not_wait_for_repeated_commands() {
+    let mut replies = Replies::default();
+    write(&mut replies, b":1\r\n", None);
+    write(&mut replies, b":2\r\n", release(1));
+    write(&mut replies, b":3\r\n", release(2));
+    replies.open(|_| 1);
+    assert!(replies.keep_first(2, |_| false));
+    assert!(replies.has_overlapping_requests && !replies.has_held());
+    assert_eq!(replies.take_ready().as_deref(), Some(&b":1\r\n:2\r\n"[..]));
+}
