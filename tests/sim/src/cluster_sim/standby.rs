@@ -525,7 +525,9 @@ mod tests {
     fn demoted_primary_keeps_its_data_although_the_next_archive_has_a_gap() {
         [false, true].into_iter().try_for_each(cancel_switch_at_gap).unwrap();
         let found = ExtraFault::DemotedReloads.plant_in(|| cancel_switch_at_gap(true));
-        assert!(found.unwrap_err().contains("given up its data"));
+        // A client can meet the reload before the status shows it.
+        let error = found.unwrap_err();
+        assert!(error.contains("given up its data") || error.contains("LOADING Redis"), "{error}");
     }
 
     /// The primary's archive is damaged from `delay_ticks` after its demotion, until a later base.
