@@ -325,6 +325,7 @@ impl Core {
         ahead.count()
     }
 
+    #[inline(always)]
     pub(crate) fn may_continue(&mut self, connection: &Connection) -> bool {
         connection.may_run() && !self.has_backpressure(connection)
     }

@@ -32,6 +32,7 @@ impl Store {
 
     /// The entry that must be released before a shard's reads or writes may be shown, and whether
     /// that is the open entry. Marks a changed local shard as touched.
+    #[inline(always)]
     pub(crate) fn fence_of(&mut self, context: &Context, shard: u16) -> Option<(u64, bool)> {
         let shard_data = self.shards.get_mut(usize::from(shard))?;
         let (changed, wrote) = (!shard_data.effects.is_empty(), shard_data.wrote());
