@@ -18,13 +18,13 @@ const LOST_CONFIRMATION: &str = "panic: assertion `left == right` failed|is out 
 
 planted! {
     5_000;
-    GroupAnswersBeforeSync 25 LOST_CONFIRMATION
+    GroupAnswersBeforeSync 83 LOST_CONFIRMATION
     LargeUnfenced 3 WRONG_DATA
     LargeEntryRepeated 0 NO_PROGRESS
     LeaseForEver 17 WRONG_DATA
     AnswersUncommitted 2 WRONG_DATA
     RepliesUnleased 120 WRONG_DATA
-    EffectsKept 44 WRONG_DATA
+    EffectsKept 46 WRONG_DATA
     AppliesUncommitted 3 WRONG_DATA
     DecidedAhead 7 "which had been decided"
     ServesAtOnce 0 WRONG_DATA
@@ -33,7 +33,7 @@ planted! {
     OpenTaken 4 WRONG_DATA
     DirectoriesUnchecked 52 NO_PROGRESS
     TunnelRepeats 236 WRONG_DATA
-    WatchForgotten 70 WRONG_DATA
+    WatchForgotten 75 WRONG_DATA
     LeasesToldKept 306 WRONG_DATA
     RemovesAnyway 51 NO_PROGRESS
     ReceivedUnchecked 94 "no valid checkpoint reaches it"
@@ -60,56 +60,56 @@ planted! {
     FullAwaitsMarker 10 NO_PROGRESS
     MarkerUnsaid 9 NO_PROGRESS
     ReplayOvertaken 143 "was answered|not a value"
-    OutIgnored 9 "has too many holders"
+    OutIgnored 37 "has too many holders"
     LeavesAlone 828 NO_PROGRESS
     WaitingQueued 109 "was answered"
     AskersUnseen 3 NO_PROGRESS
     ShorterAtOnce 4382 WRONG_DATA
     StartsUnchecked 20 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
-    HeardUnreleased 8 "was heard at"
-    NotifiedUnreleased 1 "marks, of which"
-    CacheOutlivesLeader 124 "a cache keeps old values"
-    WitnessForgotten 188 "several keys: "
+    HeardUnreleased 11 "was heard at"
+    NotifiedUnreleased 2 "marks, of which"
+    CacheOutlivesLeader 167 "a cache keeps old values"
+    WitnessForgotten 198 "several keys: "
     MovedToOwnCore 0 "not core "
     MovedUnnoted 0 "without its redirected commands"
-    DoubtDenied 107 WRONG_DATA
+    DoubtDenied 153 WRONG_DATA
     GrowsUndrained 10 "Raft groups start only after"
     GrowsUndecided 42 WRONG_DATA
-    AsideUnchecked 69 WRONG_DATA
+    AsideUnchecked 104 WRONG_DATA
     RevokedUnconfirmed 7 "was taken away|was granted"
     RevokedOnOneCore 4 "was taken away|was granted"
     ReadsUnaligned 9 "a read sees half a transaction"
-    CheckpointUnaligned 8 "a read sees half a transaction"
-    ScriptsUnshared 3 "has lost its script"
+    CheckpointUnaligned 9 "a read sees half a transaction"
+    ScriptsUnshared 6 "has lost its script"
     SettingsIgnored 0 "a write ran with"
     EventRepeated 17 "was recorded twice"
-    WritesUnleased 154 "a write ran with"
-    TokenOutlivesExpiry 4 "has expired, and it is served"
-    VotesUnarchived 58 "has a gap"
-    GapUnrecorded 15 "and the leader had"
+    WritesUnleased 173 "a write ran with"
+    TokenOutlivesExpiry 8 "has expired, and it is served"
+    VotesUnarchived 106 "has a gap"
+    GapUnrecorded 67 "and the leader had"
     BaseTooEarly 4 "is missing"
-    TimeGoesBack 10 "the time of Cut"
-    ArchivesUndecided 7 "restored with other data"
+    TimeGoesBack 12 "the time of Cut"
+    ArchivesUndecided 12 "restored with other data"
     MembershipResetsSettings 4 "the founder's setting"
     NamesForgotten 0 NO_PROGRESS
-    VotesUnmet 6 "leads without its directory"
-    MembershipUnmarked 9 "without a replica"
+    VotesUnmet 11 "leads without its directory"
+    MembershipUnmarked 12 "without a replica"
     LivingNodeReplaced 17 "it was always heard"
     ReplacedTooEarly 1 "copies of shard"
-    DeadReplicasKept 12 "healing: not within"
+    DeadReplicasKept 14 "healing: not within"
     PinsUnchecked 0 "another key than its pin"
     ReadsWithoutCopy 6 WRONG_DATA
     VacantTakesEntries 0 WRONG_DATA
-    ShardUnleased 142 WRONG_DATA
+    ShardUnleased 228 WRONG_DATA
     ShardAnswersKept 28 WRONG_DATA
-    SpreadUnsettled 101 WRONG_DATA
-    SplitUnawaited 112 WRONG_DATA
-    CutUnheld 69 "is there without"
-    SplitTailUnarchived 0 "and the leader had|restored with other data|is there without"
-    SplitLogUnchecked 26 "was split at entry|another had|Register(|Pair(|Counter(|List("
-    SplitSettledEarly 95 "has no valid checkpoint"
-    StandbyRepeats 29 "differs from"
+    SpreadUnsettled 143 WRONG_DATA
+    SplitUnawaited 121 WRONG_DATA
+    CutUnheld 84 "is there without"
+    SplitTailUnarchived 3 "and the leader had|restored with other data|is there without"
+    SplitLogUnchecked 33 "was split at entry|another had|Register(|Pair(|Counter(|List("
+    SplitSettledEarly 117 "has no valid checkpoint"
+    StandbyRepeats 32 "differs from"
     PromotesEarly 1 "differs from cut"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
     SealUnchecked 1 "a replaced primary takes a write"
