@@ -189,16 +189,16 @@ impl Group {
             && self.lag_of_member(node).is_some_and(|lag| lag <= entries_max)
     }
 
-    /// Whether a member is replicating, and all entries that it lacks are in memory (those on disk
-    /// may be released). An up-to-date member is sent nothing and may stay in probe state, so
-    /// recent activity suffices for it.
+    /// Whether a member answers and is replicating, and all entries that it lacks are in memory
+    /// (those on disk may be released). The progress state alone does not tell: a dead member stays
+    /// in replicate state, and an up-to-date member is sent nothing and may stay in probe state.
     fn can_catch_up_from_memory(&self, node: NodeId) -> bool {
         let (last_evicted, last) = (self.memory_behind().0, self.last().0);
         let progress = self.raft.raft.prs().get(node.0);
         progress.is_some_and(|progress| {
-            let is_replicating = progress.state == ProgressState::Replicate
-                || self.is_active(node) && progress.matched == last;
-            is_replicating && progress.matched >= last_evicted
+            let is_replicating =
+                progress.state == ProgressState::Replicate || progress.matched == last;
+            is_replicating && progress.matched >= last_evicted && self.is_active(node)
         })
     }
 

@@ -281,6 +281,35 @@ fn checkpoint_that_cannot_fit_is_refused_until_the_disk_has_room() {
     on_seeds(2, disk_is_too_small).unwrap();
 }
 
+/// One follower dies with all committed entries, and the other needs a checkpoint. The leader has
+/// an uncommitted write, so it can make no usable checkpoint unless it steps down.
+fn follower_dies_while_the_other_lags(seed: u64) -> Result<(), String> {
+    let mut world = World::with_leader(Plan { forgetful: true, ..quiet_plan(seed) })?;
+    for machine in &mut world.machines {
+        (machine.config.catch_up_log_bytes, machine.config.catch_up_memory_bytes) = (0, 0);
+    }
+    world.start_all_again()?;
+    world.pass_time(4 * world.plan.election_timeout_ms * MS)?;
+    let first_leader = leader(&world);
+    let (lagging, dying) = (others(first_leader)[0], others(first_leader)[1]);
+    let writer = world.open_client(first_leader);
+    world.stop(lagging, false, 100 * MS);
+    (0..3).try_for_each(|_| world.run_ok(writer, "SET key committed"))?;
+    world.run_until(BEGIN_NS_MAX, "a restart", |world| world.machines[lagging].is_up())?;
+    world.stop(dying, false, 100 * CAUGHT_UP_NS_MAX);
+    world.send_commands(writer, "SET key uncommitted")?;
+    world.pass_time(10 * MS)?;
+    await_caught_up(&mut world, lagging)?;
+    world.pass_time(4 * world.plan.election_timeout_ms * MS)?;
+    let writer = world.open_client(lagging);
+    world.run_ok(writer, "SET key later")
+}
+
+#[test]
+fn writes_resume_when_the_only_living_follower_needs_a_checkpoint() {
+    on_seeds(SEEDS, follower_dies_while_the_other_lags).unwrap();
+}
+
 /// Returns how many seeds reached the scenario.
 fn run_all_seeds(scenario: Scenario) -> Result<usize, String> {
     let mut times = 0;
