@@ -13,9 +13,10 @@ use super::world::World;
 use crate::features::Feature;
 use crate::sim::node::Node;
 
-/// By machine and shard: the keys evicted so far, and the memory of its data.
+/// By machine and shard, when the shard was last seen: the keys evicted so far, the memory of its
+/// data, and `maxmemory`.
 #[derive(Default)]
-pub(super) struct Evictions(BTreeMap<(usize, u16), (u64, usize)>);
+pub(super) struct Evictions(BTreeMap<(usize, u16), (u64, usize, u64)>);
 
 impl World {
     /// Call after each turn of the core, with its `maxmemory` before that turn.
@@ -30,11 +31,19 @@ impl World {
             return Ok(());
         };
         let (mut has_evicted, mut last_key_bytes) = (false, 0);
+        // CONFIG SET may have raised the limit later in the turn.
+        let limit_after = node.core(core).see().config().maxmemory_bytes;
+        let lower =
+            |limit: u64, earlier: u64| if earlier == 0 { limit } else { limit.min(earlier) };
+        let mut limit_bytes = lower(limit_after, limit_before);
         for id in (0..host.shards()).filter(|it| host.home_of(*it) == core) {
             if let Some(shard) = node.core(core).see().shard(id) {
-                let after = (shard.stats.evicted, shard.data_bytes());
+                let after = (shard.stats.evicted, shard.data_bytes(), limit_after);
                 let before = self.evictions.0.insert((machine, id), after).unwrap_or(after);
-                has_evicted |= before.0 < after.0;
+                if before.0 < after.0 {
+                    // A shard that is lent right after an eviction is seen only when it returns.
+                    (has_evicted, limit_bytes) = (true, lower(limit_bytes, before.2));
+                }
                 // One large key, such as a stream, may have been the whole cause.
                 if before.0 + 1 == after.0 {
                     last_key_bytes = last_key_bytes.max(before.1.saturating_sub(after.1) as u64);
@@ -44,10 +53,6 @@ impl World {
         if !has_evicted || node.shard_count() != Some(host.shards().into()) {
             return Ok(());
         }
-        // CONFIG SET may have raised the limit later in the turn.
-        let limit_after = node.core(core).see().config().maxmemory_bytes;
-        let limit_bytes =
-            if limit_before == 0 { limit_after } else { limit_before.min(limit_after) };
         // A shard counts from some moment between its election and its first command.
         let measure = |includes_elected| measure(host, node, core, limit_bytes, includes_elected);
         // Other cores report their memory late, and may evict at the same time.
