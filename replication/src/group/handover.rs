@@ -64,7 +64,8 @@ impl Group {
     pub(super) fn replay_timeout_now(&mut self) {
         let log = &self.raft.raft.raft_log;
         let is_applied = log.applied >= log.committed && self.installing.is_none();
-        if let Some(timeout_now) = self.deferred_timeout_now.take_if(|_| is_applied) {
+        let may_campaign = is_applied && !self.must_sync_before_campaign();
+        if let Some(timeout_now) = self.deferred_timeout_now.take_if(|_| may_campaign) {
             let _ = self.raft.step(*timeout_now);
             self.sync_after_step();
         }

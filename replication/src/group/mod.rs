@@ -221,6 +221,9 @@ impl Group {
         if self.promise.is_active() {
             return Err(GroupError("the leader's lease has not expired".into()));
         }
+        if self.must_sync_before_campaign() {
+            return Err(GroupError("the log is not durable yet".into()));
+        }
         let result = self.raft.campaign();
         self.sync_after_step();
         Ok(result?)
@@ -314,6 +317,10 @@ impl Group {
         }
         let timeout_now = (message.get_msg_type() == MessageType::MsgTimeoutNow)
             .then(|| Box::new(message.clone()));
+        if timeout_now.is_some() && self.must_sync_before_campaign() {
+            self.deferred_timeout_now = timeout_now;
+            return Ok(());
+        }
         let result = self.raft.step(message);
         timeout_now.into_iter().for_each(|timeout_now| self.defer_timeout_now(*timeout_now));
         if is_from_leader && self.raft.raft.leader_id == from {

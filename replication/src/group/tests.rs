@@ -252,6 +252,42 @@ fn a_single_node_commits_what_is_durable() {
     assert_eq!(group.committed(), index);
 }
 
+/// A timeout, the host and a former leader can each start the election.
+#[test]
+fn a_sole_voter_campaigns_only_once_its_log_is_durable() {
+    let time_out = |group: &mut Group| {
+        (1..=20 * CONFIG.election_ticks as u64).for_each(|tick| group.tick(tick * TICK_NS));
+    };
+    let campaign = |group: &mut Group| _ = group.campaign();
+    let receive_timeout_now = |group: &mut Group| {
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgTimeoutNow);
+        (message.from, message.to, message.term) = (2, 1, group.term().0);
+        group.receive(&message.write_to_bytes().unwrap(), |_| true).unwrap();
+    };
+    for start_election in [time_out, campaign, receive_timeout_now] {
+        let members = Members { learners: vec![NodeId(2)], ..Members::of_voters([NodeId(1)]) };
+        let base = SnapshotMeta { index: 1, term: 1, members, ended: None };
+        let start = GroupStart { applied: Index(base.index), base, ..GroupStart::default() };
+        let mut group = Group::new(NodeId(1), CONFIG, start, 7).unwrap();
+        group.campaign().unwrap();
+        said(&mut group, NodeId(2));
+        let index = group.propose(Bytes::from_static(b"x")).unwrap();
+        let slow_write = group.poll().unwrap().number;
+        group.resign();
+
+        start_election(&mut group);
+        while group.poll().is_some() {}
+        assert_eq!(group.role(), Role::Follower);
+
+        group.on_durable(slow_write);
+        start_election(&mut group);
+        said(&mut group, NodeId(2));
+        assert_eq!(group.role(), Role::Leader);
+        assert!(group.committed() > index);
+    }
+}
+
 /// A sole voter needs no lease rounds, but must still send heartbeats to learners.
 #[test]
 fn who_votes_alone_is_heard_by_learners() {

@@ -31,6 +31,9 @@ impl Group {
             return;
         }
         self.promise.tick();
+        if self.must_sync_before_campaign() {
+            return;
+        }
         if self.raft.raft.election_elapsed + 1 == self.config.election_ticks {
             self.hasten_election();
         }
@@ -210,6 +213,14 @@ impl Group {
         let kind = if round.length == LeaseLength::Full { LEASE_ROUND } else { SHORT_LEASE_ROUND };
         self.raft.read_index(read_index_context(kind, round.number));
         true
+    }
+
+    /// A sole voter wins its election at once, and the crate panics if the winner's log is not
+    /// durable. Other candidates are safe, because their requests for votes wait for the disk.
+    #[inline]
+    pub(super) fn must_sync_before_campaign(&self) -> bool {
+        let log = &self.raft.raft.raft_log;
+        self.role() != Role::Leader && self.is_sole_voter() && log.persisted < log.last_index()
     }
 
     /// Whether this node is the sole voter. Learners then need plain heartbeats.
