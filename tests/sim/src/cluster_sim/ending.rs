@@ -85,22 +85,20 @@ impl World {
             self.end_spread()?;
         }
         self.run_until(MEMBERS_NS_MAX, "members", World::are_members_settled)?;
-        self.run_until(SETTLE_NS_MAX, "equal replicas", World::are_replicas_equal)?;
+        self.await_equal_replicas("equal replicas")?;
         self.run_until(CHECKPOINTS_NS_MAX, "checkpoints again", World::are_checkpoints_well)?;
         // Another node may have begun to join during that wait.
         self.run_until(MEMBERS_NS_MAX, "members that came last", World::are_members_settled)?;
-        self.run_until(SETTLE_NS_MAX, "their replicas", World::are_replicas_equal)?;
+        self.await_equal_replicas("their replicas")?;
         self.check_versions()?;
         let leases_valid_ns = self.history.leases_hold_ns();
         self.run_until(SETTLE_NS_MAX, "leases", |world| world.now_ns >= leases_valid_ns)?;
         self.audit()?;
         self.audit_caches()?;
         self.audit_shared_clients()?;
+        self.outcome.received += self.checkpoints_received();
         for machine in &self.machines {
             let Some(node) = machine.node() else { continue };
-            let received =
-                (0..node.cores()).map(|core| node.core(core).see().checkpoints_received());
-            self.outcome.received += received.sum::<u64>();
             let read = (0..node.cores()).map(|core| node.core(core).see().bytes_from_log());
             self.outcome.log_bytes += read.sum::<u64>();
             let expired = (0..node.cores()).map(|core| node.core(core).see().keys_gone().0);
@@ -109,7 +107,7 @@ impl World {
         self.start_all_again()?;
         // A corrupt node may be detected only at this restart.
         self.run_until(MEMBERS_NS_MAX, "members after a start", World::are_members_settled)?;
-        self.run_until(SETTLE_NS_MAX, "equal replicas after a start", World::are_replicas_equal)?;
+        self.await_equal_replicas("equal replicas after a start")?;
         self.check_versions()?;
         self.audit()?;
         self.audit_shared_clients()?;
@@ -150,7 +148,7 @@ impl World {
         let within_ns =
             if self.outcome.moves > 0 { LATENCY_AFTER_MOVE_NS_MAX } else { LATENCY_NS_MAX };
         self.history.check_answers(&self.members(), since_ns, within_ns)?;
-        self.run_until(SETTLE_NS_MAX, "equal replicas in the end", World::are_replicas_equal)
+        self.await_equal_replicas("equal replicas in the end")
     }
 
     /// Call after each turn. A follower beyond its `catch-up-memory-bytes` is catching up, and may
@@ -182,6 +180,30 @@ impl World {
             let settled = replica.applied == replica.last && replica.committed == replica.last;
             settled.then_some((replica.term, replica.last))
         }) && self.do_members_agree(|node, core, shard| node.core(core).see().memory(shard))
+    }
+
+    /// A low `catch-up-bytes-per-second` can need longer than the usual wait for many checkpoints.
+    /// So the wait is repeated while checkpoints arrive, up to one for each replica.
+    fn await_equal_replicas(&mut self, awaited: &str) -> Result<(), String> {
+        let replica_count = self.machines.len() * self.shards().count();
+        let received_max = self.checkpoints_received() + replica_count as u64;
+        loop {
+            let received = self.checkpoints_received();
+            let result = self.run_until(SETTLE_NS_MAX, awaited, World::are_replicas_equal);
+            let has_timed_out = result.as_ref().is_err_and(|it| it.starts_with(awaited));
+            if !has_timed_out
+                || !(received + 1..received_max).contains(&self.checkpoints_received())
+            {
+                return result;
+            }
+        }
+    }
+
+    /// The checkpoints that the running nodes have received since their starts.
+    fn checkpoints_received(&self) -> u64 {
+        let nodes = self.machines.iter().filter_map(|machine| machine.node());
+        let cores = nodes.flat_map(|node| (0..node.cores()).map(move |core| node.core(core).see()));
+        cores.map(|core| core.checkpoints_received()).sum()
     }
 
     /// Whether `inspect` returns a value for each shard, the same on all members.
