@@ -305,11 +305,13 @@ fn shard_that_moved_to_another_core_does_not_pin_its_former_log() {
     assert!(first_segment.exists());
     // The key is in the first shard.
     let set = encode(&["SET", "b", &value(0, 50_000)]);
-    for _ in (0..2_000).take_while(|_| first_segment.exists()) {
+    for _ in (0..400).take_while(|_| first_segment.exists()) {
         client.send_raw(&set).unwrap();
         assert_eq!(client.read().unwrap(), Value::ok());
+        // The log rightly grows for as long as a busy machine holds a checkpoint up.
+        client.await_reply("INFO persistence", "rdb_bgsave_in_progress:0").unwrap();
     }
-    assert!(!first_segment.exists(), "the log has kept 100 MB");
+    assert!(!first_segment.exists(), "the log has kept 20 MB");
     server.kill().unwrap();
     let server = Server::start(directory.path(), &ONE_CORE).unwrap();
     read(&mut server.client().unwrap(), 0..20);

@@ -321,8 +321,11 @@ fn mirror_waits_as_long_as_the_source_needs_for_an_upload() {
     // The setting is recorded when the archiver next runs.
     source.mark();
     source.mark();
+    // A running source may make another cut before the tool has begun to watch.
+    source.server.signal(Signal::STOP.as_raw());
     let tool = mirror(&source, target.address(), "--source-is-down");
     tool.await_line("watching the archive for 11");
+    source.server.signal(Signal::CONT.as_raw());
     // Even a cut without a write shows that the source runs.
     source.mark();
     tool.ends(2, "the source is not down");
