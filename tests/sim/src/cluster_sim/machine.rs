@@ -434,6 +434,10 @@ impl Machine {
         self.hosts.set(name_of(self.address()), self.address());
     }
 
+    pub fn has_moved(&self) -> bool {
+        self.address_changes > 0
+    }
+
     pub fn has_met(&self, machine: usize) -> bool {
         self.metadata.known(machine as u64 + 1).is_some()
     }

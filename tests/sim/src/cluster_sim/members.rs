@@ -102,7 +102,8 @@ impl World {
     pub fn move_member(&mut self, machine: usize) {
         let members = self.members();
         let has_peers = members.len() > 1 && members.contains(&machine);
-        if !has_peers || !self.plan.named && !self.are_addresses_known() {
+        let can_be_found = || self.are_addresses_known() && self.knows_a_peer(machine, &members);
+        if !has_peers || !self.plan.named && !can_be_found() {
             return;
         }
         self.outcome.moves += 1;
@@ -118,6 +119,17 @@ impl World {
     fn are_addresses_known(&self) -> bool {
         let newest = self.newest_leader().and_then(|machine| self.machines[machine].node());
         newest.is_some_and(|node| self.has_current_addresses(node.core(0).see().roster()))
+    }
+
+    /// Whether a node could call a peer from a new address. It cannot if it has missed the moves of
+    /// all its peers, and then nobody knows where anybody is.
+    fn knows_a_peer(&self, machine: usize, members: &[usize]) -> bool {
+        let roster = self.machines[machine].node().map(|node| node.core(0).see().roster());
+        members.iter().filter(|peer| **peer != machine).any(|peer| {
+            let listed = roster.and_then(|roster| roster.get(NodeId(*peer as u64 + 1)));
+            let peer = &self.machines[*peer];
+            !peer.has_moved() || listed.is_some_and(|it| it.address == peer.address())
+        })
     }
 
     fn has_current_addresses(&self, roster: &Roster) -> bool {
