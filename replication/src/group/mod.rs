@@ -296,8 +296,11 @@ impl Group {
     ) -> Result<(), GroupError> {
         let is_read_index = message.get_msg_type() == MessageType::MsgReadIndex;
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
-        if is_snapshot && !has_checkpoint(Index(message.get_snapshot().get_metadata().index)) {
-            return Ok(());
+        if is_snapshot {
+            let index = Index(message.get_snapshot().get_metadata().index);
+            if !has_checkpoint(index) || self.may_be_empty_checkpoint(index) {
+                return Ok(());
+            }
         }
         if self.installing.is_some() || self.promise.forbids(&message) || is_read_index {
             return Ok(());

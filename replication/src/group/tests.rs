@@ -288,6 +288,30 @@ fn a_sole_voter_campaigns_only_once_its_log_is_durable() {
     }
 }
 
+/// The host finds a file at the vacant replica's position, but that file has no data.
+#[test]
+fn a_vacant_replica_installs_no_checkpoint_at_its_own_position() {
+    let (own, leader, position) = (NodeId(2), NodeId(1), 220);
+    let members = Members { is_vacant: true, ..Members::of_voters([leader]) };
+    let base = SnapshotMeta { index: position, term: 1, members, ended: None };
+    let start = GroupStart { applied: Index(position), base, ..GroupStart::default() };
+    let mut group = Group::new(own, CONFIG, start, 7).unwrap();
+    let mut receive = |kind, index| {
+        let members = Members { learners: vec![own], ..Members::of_voters([leader]) };
+        let mut message = Message::default();
+        message.set_msg_type(kind);
+        (message.from, message.to, message.term) = (leader.0, own.0, 2);
+        message.set_snapshot(SnapshotMeta { index, term: 1, members, ended: None }.to_snapshot());
+        group.receive(&message.write_to_bytes().unwrap(), |_| true).unwrap();
+        let (_, replies) = said(&mut group, leader);
+        let requested = replies.iter().map(|it| Message::parse_from_bytes(it).unwrap());
+        (group.is_vacant(), requested.map(|it| it.request_snapshot).max())
+    };
+    assert_eq!(receive(MessageType::MsgSnapshot, position), (true, None));
+    assert_eq!(receive(MessageType::MsgHeartbeat, 0), (true, Some(position + 1)));
+    assert_eq!(receive(MessageType::MsgSnapshot, position + 1), (false, Some(0)));
+}
+
 /// A sole voter needs no lease rounds, but must still send heartbeats to learners.
 #[test]
 fn who_votes_alone_is_heard_by_learners() {

@@ -4,7 +4,8 @@
 //! It keeps its vote and a log position at or after everything that it has acknowledged. So a
 //! candidate that still counts it as a voter gets no vote that it would have refused before.
 //!
-//! Invariant: a vacant replica accepts no entry until it has received a checkpoint.
+//! Invariant: a vacant replica accepts no entry until it has received a checkpoint. That checkpoint
+//! must lie beyond its position, because the replica's own file at that index is empty.
 
 use super::{Group, GroupStart, Members, NodeId, SnapshotMeta};
 use crate::fault::{Fault, is_injected};
@@ -70,7 +71,12 @@ impl Group {
 
     pub(super) fn await_checkpoint_if_vacant(&mut self) {
         if self.is_vacant() && !is_injected(Fault::VacantTakesEntries) {
-            self.raft.raft.pending_request_snapshot = self.last().0;
+            self.raft.raft.pending_request_snapshot = self.last().0 + 1;
         }
+    }
+
+    /// Whether the local checkpoint at this index may be one that only records the vacancy.
+    pub(super) fn may_be_empty_checkpoint(&self, index: Index) -> bool {
+        self.is_vacant() && index <= self.last()
     }
 }
