@@ -1,6 +1,9 @@
 //! Tests that `quoring-ctl` claims only what it has observed.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
 use harness::cases::converse;
 use harness::site::Site;
 use harness::{Cluster, Value};
@@ -83,6 +86,13 @@ fn force_quorum_is_refused_while_a_majority_answers() {
     cluster.kill(0).unwrap();
     assert!(site.ctl(&force, false).contains("two writable clusters"));
     cluster.kill(1).unwrap();
+    // The kernel closes the sockets of a killed io_uring server some time after the process ends.
+    let listens = |index| TcpStream::connect(("127.0.0.1", cluster.peer_port(index))).is_ok();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while listens(0) || listens(1) {
+        assert!(Instant::now() < deadline, "a killed node still listens");
+        std::thread::sleep(Duration::from_millis(10));
+    }
     let said = site.ctl(&force, true);
     assert!(said.contains("warning: node 3 at") && said.contains("restore-shard"), "{said}");
 }
