@@ -93,6 +93,10 @@ pub const UNSENT_REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// turn, and small even with ten thousand clients.
 pub const WAITING_QUERY_BYTES_MAX: usize = 64 * 1024;
 
+/// Bytes of such backlogs for each core that do not count towards `maxmemory`. Up to 8 MiB arrive
+/// before a pause takes effect, and a buffer grows by doubling.
+pub const BACKLOG_UNCOUNTED_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// Bytes waiting for the log at which clients' next commands wait: some ten full writes.
 pub const LOG_QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
 

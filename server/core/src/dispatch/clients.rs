@@ -149,6 +149,7 @@ impl Core {
         if is_full && resumes_unaided {
             if !std::mem::replace(&mut connection.receive_paused, true) {
                 self.context.outputs.push(Output::PauseReceive { conn });
+                self.clients.connections.on_backlog(conn);
             }
         } else if connection.receive_paused
             && (!resumes_unaided || !is_stalled || connection.query.is_empty())

@@ -33,7 +33,7 @@ pub struct MemoryAccount {
     loans: Vec<(u64, u64)>,
     /// The part of the quota's excess that is due to moves. `u64::MAX` until it is measured.
     tolerated_bytes: u64,
-    /// Followed shards, and their part of the clients.
+    /// Followed shards, their part of the clients, and the clients' backlogs.
     uncounted_bytes: u64,
     /// Per local shard, as last recorded: bytes used, and how many of them are garbage.
     shard_usage: Vec<(u64, u64)>,
@@ -186,15 +186,16 @@ impl MemoryAccount {
         self.movable_bytes = self.movable_bytes + bytes as u64 - previous;
     }
 
-    /// Records the number of led shards, and the memory of followed shards and clients.
-    pub fn note_rest(&mut self, led_shards: u16, followed_bytes: usize, client_bytes: usize) {
+    /// Records the number of led shards, the memory that never counts (followed shards and the
+    /// clients' backlogs), and the other memory of clients.
+    pub fn note_rest(&mut self, led_shards: u16, exempt_bytes: usize, client_bytes: usize) {
         if std::mem::replace(&mut self.led_shards.0, led_shards) != led_shards {
             self.quota_bytes = self.led_share_of(self.limit_bytes);
             self.on_shard_moved();
         }
         let is_exempt = self.offload.is_on && !ExtraFault::BuffersEvict.is_injected();
         self.client_bytes = if is_exempt { 0 } else { self.led_share_of(client_bytes as u64) };
-        self.uncounted_bytes = (followed_bytes + client_bytes) as u64 - self.client_bytes;
+        self.uncounted_bytes = (exempt_bytes + client_bytes) as u64 - self.client_bytes;
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
         if self.tolerated_bytes > 0 {
             self.limit_tolerance();

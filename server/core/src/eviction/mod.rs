@@ -15,6 +15,7 @@ use base::limits::{
 use engine::keyspace::eviction::Evictor;
 use engine::tier::Mode;
 
+use crate::clients::table::Connections;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::store::Store;
@@ -137,7 +138,7 @@ impl Memory {
         &mut self,
         context: &Context,
         store: &Store,
-        client_bytes: usize,
+        connections: &Connections,
     ) {
         let (mut led_shards, mut followed_bytes) = (0, 0);
         for index in (0..store.shards.count()).filter(|index| context.owns_shard(*index)) {
@@ -152,7 +153,9 @@ impl Memory {
                 self.update_shard_usage(context, store, index as u16);
             }
         }
-        self.account.note_rest(led_shards, followed_bytes, client_bytes);
+        let backlog_bytes = connections.backlog_bytes();
+        let client_bytes = connections.bytes() - backlog_bytes;
+        self.account.note_rest(led_shards, followed_bytes + backlog_bytes, client_bytes);
     }
 
     /// Evicts before a command that may allocate while over the limit. False means out of memory.
@@ -228,12 +231,12 @@ impl Memory {
         &mut self,
         context: &mut Context,
         store: &mut Store,
-        client_bytes: usize,
+        connections: &Connections,
         is_indexing_behind: bool,
     ) -> bool {
         let has_limit = self.account.limit_bytes() != 0;
         if has_limit {
-            self.update_all_usage(context, store, client_bytes);
+            self.update_all_usage(context, store, connections);
         }
         if !has_limit || self.account.forbids_eviction() {
             self.eviction_budget = 0;

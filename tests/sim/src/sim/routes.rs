@@ -340,3 +340,21 @@ fn eviction_takes_the_best_candidates_of_all_cores() {
         (0..200).filter(|n| run(driver, 0, &format!("EXISTS {{NEAR}}{n}")) == ":1 ").count() >= 190
     });
 }
+
+#[test]
+fn a_pipeline_that_arrives_at_once_neither_evicts_nor_is_refused() {
+    for (cores, policy) in [(1, "allkeys-lru"), (2, "allkeys-lru"), (2, "noeviction")] {
+        let driver = &mut ManualDriver::start(config(cores), 2);
+        run(driver, 0, &format!("CONFIG SET maxmemory 12mb maxmemory-policy {policy}"));
+        let value = "x".repeat(8000);
+        let writes = Vec::from_iter((0..1000).map(|it| format!("SET key:{it} {value}"))).join("; ");
+        for _ in 0..2 {
+            assert_eq!(run(driver, 0, &writes), "+OK ".repeat(1000), "{cores} {policy}");
+            assert_eq!(run(driver, 0, "DBSIZE"), ":1000 ", "{cores} {policy}");
+        }
+        // Redis too reads the input of a blocked client, and counts it.
+        run(driver, 1, "BLPOP list 0");
+        run(driver, 1, &writes);
+        assert_ne!(run(driver, 0, "SET key:0 y; DBSIZE"), "+OK :1000 ", "{cores} {policy}");
+    }
+}
