@@ -65,7 +65,10 @@ impl Group {
     }
 
     /// Applies a committed change.
-    pub(super) fn apply_change(&mut self, mut change: ConfChangeV2) {
+    pub(super) fn apply_change(&mut self, index: Index, mut change: ConfChangeV2) {
+        let first = self.first();
+        self.replaced_members.retain(|(replaced_at, _)| *replaced_at >= first);
+        self.replaced_members.push((index, self.members.clone()));
         let original_count = change.changes.len();
         change.mut_changes().retain(|step| !self.excluded_nodes.contains(&NodeId(step.node_id)));
         // The crate would read an emptied change as leaving joint consensus.

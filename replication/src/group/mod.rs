@@ -86,6 +86,8 @@ pub struct Group {
     raft: RawNode<EntryStore>,
     config: GroupConfig,
     members: Members,
+    /// For each applied change that is still in the log: its index, and the members before it.
+    replaced_members: Vec<(Index, Members)>,
     vote: Vote,
     lease: Lease,
     round_trip: RoundTrip,
@@ -172,6 +174,7 @@ impl Group {
             raft,
             config,
             members,
+            replaced_members: Vec::new(),
             vote: start.vote,
             lease: Lease::default(),
             round_trip: RoundTrip::default(),

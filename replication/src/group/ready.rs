@@ -92,6 +92,7 @@ impl Group {
         if !ready.snapshot().is_empty() {
             let base = SnapshotMeta::from_snapshot(ready.snapshot()).without(&self.excluded_nodes);
             self.members = base.members.clone();
+            self.replaced_members.clear();
             self.declared_version = self.declared_version.max(self.members.roster.version);
             self.raft.mut_store().reset(base.clone());
             self.installing = Some((work.number, base.index));
@@ -147,7 +148,7 @@ impl Group {
             if entry.get_entry_type() == EntryType::EntryConfChangeV2
                 && let Ok(change) = ConfChangeV2::parse_from_bytes(&entry.data)
             {
-                self.apply_change(change);
+                self.apply_change(Index(entry.index), change);
                 let members = self.members.clone();
                 work.members.push((Term(entry.term), Index(entry.index), members));
             }

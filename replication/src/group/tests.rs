@@ -312,6 +312,29 @@ fn a_vacant_replica_installs_no_checkpoint_at_its_own_position() {
     assert_eq!(receive(MessageType::MsgSnapshot, position + 1), (false, Some(0)));
 }
 
+/// A checkpoint of data that lags must not list members that were added after its index.
+#[test]
+fn the_members_are_known_as_of_each_entry() {
+    let voters = [NodeId(1)];
+    let base = SnapshotMeta { index: 1, term: 1, members: Members::of_voters(voters), ended: None };
+    let start = GroupStart { base, applied: Index(1), ..GroupStart::default() };
+    let mut group = Group::new(voters[0], CONFIG, start, 7).unwrap();
+    group.campaign().unwrap();
+    let mut before: &[NodeId] = &[];
+    let mut expected = Vec::new();
+    for learners in [&[NodeId(2)][..], &[NodeId(2), NodeId(3)], &[NodeId(3)]] {
+        said(&mut group, NodeId(2));
+        let index = group.step_to(&voters, learners, &Default::default()).unwrap();
+        said(&mut group, NodeId(2));
+        expected.extend([(Index(index.0 - 1), before), (index, learners)]);
+        before = learners;
+    }
+    assert_eq!(group.members().learners, before);
+    for (index, learners) in expected {
+        assert_eq!(group.members_at(index).learners, learners, "{index:?}");
+    }
+}
+
 /// A sole voter needs no lease rounds, but must still send heartbeats to learners.
 #[test]
 fn who_votes_alone_is_heard_by_learners() {

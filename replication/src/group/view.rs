@@ -101,6 +101,13 @@ impl Group {
         &self.members
     }
 
+    /// The members as of an entry from `first() - 1` on. The group applies a change when it
+    /// commits, so [`Group::members`] can be ahead of data that waits for a transaction.
+    pub fn members_at(&self, index: Index) -> &Members {
+        let next_change = self.replaced_members.iter().find(|(at, _)| *at > index);
+        next_change.map_or(&self.members, |(_, members)| members)
+    }
+
     /// Memory used by entries.
     pub fn bytes(&self) -> usize {
         self.raft.store().bytes()

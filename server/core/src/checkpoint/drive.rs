@@ -163,7 +163,8 @@ impl Checkpoints {
         }
         let ended = store.release.ended(ShardId(shard));
         let ended = ended.filter(|_| !is_injected(Fault::EndUnsaid));
-        let group = group.map(|group| GroupMetadata { members: group.members().clone(), ended });
+        let group =
+            group.map(|group| GroupMetadata { members: group.members_at(index).clone(), ended });
         self.covered_changes = data.stats.changes;
         let (began_at, contents) = data.begin_checkpoint();
         debug_assert_eq!(began_at, index.0);
@@ -208,7 +209,7 @@ impl Checkpoints {
             self.stats.keys_taken = keys_scanned.unwrap_or(self.stats.keys_total);
         }
         let is_released = store.release.point(ShardId(active.shard())) >= active.index();
-        let members = groups.group.map(Group::members);
+        let members = groups.group.map(|group| group.members_at(active.index()));
         if is_released && active.group.as_ref().is_some_and(|group| members != Some(&group.members))
         {
             active.writer.abandon(MEMBERS_CHANGED);
