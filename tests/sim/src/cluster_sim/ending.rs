@@ -1,5 +1,7 @@
 //! Drives one simulation run: start, end of the faults, and final checks.
 
+use base::limits::CATCH_UP_BYTES_PER_SECOND;
+
 use super::configuration::deviates;
 use super::operation::Operation;
 use super::plan::Trouble;
@@ -187,11 +189,14 @@ impl World {
     fn await_equal_replicas(&mut self, awaited: &str) -> Result<(), String> {
         let replica_count = self.machines.len() * self.shards().count();
         let received_max = self.checkpoints_received() + replica_count as u64;
+        let mut rates = self.machines.iter().map(|it| it.config.catch_up_bytes_per_second);
+        let has_low_rate = rates.any(|rate| (1..CATCH_UP_BYTES_PER_SECOND).contains(&rate));
         loop {
             let received = self.checkpoints_received();
             let result = self.run_until(SETTLE_NS_MAX, awaited, World::are_replicas_equal);
             let has_timed_out = result.as_ref().is_err_and(|it| it.starts_with(awaited));
             if !has_timed_out
+                || !has_low_rate
                 || !(received + 1..received_max).contains(&self.checkpoints_received())
             {
                 return result;
