@@ -208,8 +208,11 @@ impl Checkpoints {
             let keys_scanned = data.checkpoint_keys_taken();
             self.stats.keys_taken = keys_scanned.unwrap_or(self.stats.keys_total);
         }
-        let is_released = store.release.point(ShardId(active.shard())) >= active.index();
-        let members = groups.group.map(|group| group.members_at(active.index()));
+        let release_point = store.release.point(ShardId(active.shard()));
+        let is_released = release_point >= active.index();
+        // A change up to the index makes the header wrong. After a later change, a new member
+        // needs a new checkpoint.
+        let members = groups.group.map(|group| group.members_at(release_point));
         if is_released && active.group.as_ref().is_some_and(|group| members != Some(&group.members))
         {
             active.writer.abandon(MEMBERS_CHANGED);
