@@ -107,6 +107,8 @@ open_list! {
         FrozenClientsKeepPlaces,
         /// A peer that reconnects between two ticks is not told this node's address and password.
         QuickRestartUnnoticed,
+        /// A promoted standby takes writes while one of its nodes still applies the source's.
+        PromotedWritesEarly,
     }
 }
 

@@ -322,9 +322,14 @@ impl<'a, W: Write> Promotion<'a, W> {
         &mut self,
         next: impl Fn(&Status, &Status) -> archive::Result<Step>,
     ) -> Result<(Step, Status)> {
-        let primary = self.primary.as_mut().map(Database::status).transpose()?;
+        let primary = self.primary.as_mut().map(Database::status).transpose()?.unwrap_or_default();
         let status = self.standby.status()?;
-        let step = next(&status, &primary.unwrap_or_default()).map_err(Error::msg)?;
+        let step = match next(&status, &primary).map_err(Error::msg)? {
+            Step::Done if status.role.awaits_nodes() || primary.role.awaits_nodes() => {
+                Step::Wait("all nodes of the primary to learn their role".into())
+            }
+            step => step,
+        };
         match (&step, &mut self.primary) {
             (Step::AtStandby(role), _) => {
                 self.data_time = match status.shards.iter().any(|(_, it)| it.stage == Stage::Seek) {

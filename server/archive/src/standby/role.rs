@@ -105,6 +105,12 @@ impl Role {
         (RECORD.into(), Some(serde_json::to_vec(self).expect("a role is plain data").into()))
     }
 
+    /// Whether this is a new primary, of which a node may still act as a standby. Such a node would
+    /// take a client's write for a difference from the source, and would load the shard again.
+    pub fn awaits_nodes(&self) -> bool {
+        self.mode == Mode::Primary && self.revision > 0 && !self.is_confirmed
+    }
+
     pub fn standby(&self) -> Option<&Standby> {
         if let Mode::Standby(standby) = &self.mode { Some(standby) } else { None }
     }

@@ -2,6 +2,8 @@
 //!
 //! The role is a replicated record in shard 0. A *seal* is the object that a promoted standby
 //! writes into the old primary's archive, to fence its writes.
+//!
+//! Invariant: a promoted database takes writes only when no node can apply a batch any more.
 
 use archive::standby::progress::Progress;
 use archive::standby::role::{Mode, Role};
@@ -13,7 +15,7 @@ use engine::command::spec::CommandSpec;
 use engine::error::{CommandError, CommandResult};
 use engine::reply::Reply;
 use engine::system::{SYSTEM_SHARD, Section};
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::version::Version;
 
 use super::{Core, standby, system};
@@ -41,7 +43,8 @@ pub(super) fn refresh(core: &mut Core) {
     let standby_of = &context.config.archive.standby.location;
     let initial = || (!standby_of.is_empty()).then(|| Role::initial(standby_of));
     let role = Role::of(&context.system.released).or_else(initial).unwrap_or_default();
-    context.pause.set_read_only(role.mode != Mode::Primary || standby.is_sealed);
+    let is_too_early = role.awaits_nodes() && !ExtraFault::PromotedWritesEarly.is_injected();
+    context.pause.set_read_only(role.mode != Mode::Primary || is_too_early || standby.is_sealed);
     if role == context.system.role {
         return;
     }

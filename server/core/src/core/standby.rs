@@ -90,7 +90,9 @@ fn split_like_source(core: &mut Core, count: u16) -> Result<(), String> {
 fn schedule_cycle(core: &mut Core) {
     let now_ns = core.context.now.mono_ns;
     if role::update_role_record(core) {
-        core.standby.due_ns = now_ns + step_interval_ns(&core.context) / 10;
+        let do_writes_wait = core.context.system.role.awaits_nodes();
+        core.standby.due_ns =
+            now_ns + if do_writes_wait { RETRY_NS } else { step_interval_ns(&core.context) / 10 };
     }
     let Core { context, standby, checkpoints, .. } = core;
     match context.system.role.standby() {
@@ -160,7 +162,7 @@ fn advance_shard(
         if !replication.may_expire_and_evict(context)
             || !replication.serves(shard)
             || !replication.holds_lease(context, shard)
-            || !replication.has_current_users(context)
+            || !replication.has_current_role(context)
         {
             return false;
         }

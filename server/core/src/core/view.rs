@@ -270,6 +270,22 @@ impl<'a> Inspection<'a> {
         Progress::decode(self.0.store.shards.get(shard.into())?.upstream.as_deref()?)
     }
 
+    /// The revision of the database's role, if that role lets this core take writes.
+    pub fn writing_role(self) -> Option<u64> {
+        let context = &self.0.context;
+        (!context.pause.is_read_only()).then_some(context.system.role.revision)
+    }
+
+    /// The revision of the database's role, if this core would apply a standby's batches to any
+    /// spread shard that it is given.
+    pub fn following_role(self) -> Option<u64> {
+        let Core { context, replication, .. } = self.0;
+        let follows = context.system.role.standby().is_some()
+            && replication.leadership.mode() == crate::replica::leadership::Mode::PerShard
+            && replication.has_current_role(context);
+        follows.then_some(context.system.role.revision)
+    }
+
     pub fn standby_stats(self) -> crate::standby::StandbyStats {
         self.0.standby.stats(&self.0.context, &self.0.checkpoints.archiving.figures)
     }

@@ -14,6 +14,7 @@ use replication::version::Version;
 
 use super::Replication;
 use super::lead::Serving;
+use super::leadership::Mode;
 use super::settings_exchange::Request;
 use super::settings_exchange::SettingsExchange;
 use crate::context::Context;
@@ -196,6 +197,15 @@ impl Replication {
 
     pub(crate) fn has_current_users(&self, context: &Context) -> bool {
         self.leadership.serving() == Serving::Everything || !self.lacks_system_lease(context)
+    }
+
+    /// Whether no newer role of the database can have been confirmed. With spread leaders, even the
+    /// leader of shard 0 needs its lease, since it may lead other shards after its deposition.
+    pub(crate) fn has_current_role(&self, context: &Context) -> bool {
+        match self.leadership.mode() {
+            Mode::PerShard => !self.lacks_system_lease(context),
+            Mode::Standalone | Mode::Single => self.has_current_users(context),
+        }
     }
 }
 

@@ -188,6 +188,9 @@ impl World {
             let node = machine + 1;
             return Err(format!("node {node} wants turn after turn, and does nothing: {reason:?}"));
         }
+        if core == 0 {
+            self.check_role(machine)?;
+        }
         let took_ns = 1_000 + self.rng.below(10_000);
         for effect in effects {
             if let Effect::Close(conn) = effect

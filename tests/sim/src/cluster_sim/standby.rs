@@ -401,6 +401,18 @@ impl Pair {
 }
 
 impl World {
+    /// Call after each turn of core 0. With spread leaders, any node may be given a shard that has
+    /// just taken a client's write, so no node may still follow the source by then.
+    pub(super) fn check_role(&mut self, machine: usize) -> Result<(), String> {
+        let Some(core) = self.inspect(machine, 0) else { return Ok(()) };
+        let (writing, following) = (core.writing_role(), core.following_role());
+        self.newest_writing_role = self.newest_writing_role.max(writing.unwrap_or(0));
+        match following.is_some_and(|revision| revision < self.newest_writing_role) {
+            true => Err(format!("node {} of a new primary still follows its source", machine + 1)),
+            false => Ok(()),
+        }
+    }
+
     /// Whether some node has the role of a standby, as a primary gets it during a switch.
     pub(super) fn is_standby(&self) -> bool {
         let mut nodes = (0..self.machines.len()).filter_map(|machine| self.inspect(machine, 0));
@@ -487,6 +499,23 @@ mod tests {
         assert!(applied_cut(&pair) < newest_cut, "the delay is skipped");
         pass_ms(&mut pair, 2 * DELAY_MS);
         assert!(applied_cut(&pair) >= newest_cut, "{:?} of {newest_cut:?}", applied_cut(&pair));
+    }
+
+    fn switch_with_spread_leaders() -> Result<(), String> {
+        let plan = Plan { spreads: true, ..pair_without_faults(300)?.primary.plan };
+        let mut pair = Pair::new(Plan { redirects: true, ..plan })?;
+        [&mut pair.primary, &mut pair.standby].into_iter().for_each(World::keep_spread);
+        (0..500).try_for_each(|_| pair.tick())?;
+        pair.switch()?;
+        pair.switch()?;
+        (0..100).try_for_each(|_| pair.tick())
+    }
+
+    #[test]
+    fn promoted_standby_takes_writes_only_when_none_of_its_nodes_follows() {
+        switch_with_spread_leaders().unwrap();
+        let found = ExtraFault::PromotedWritesEarly.plant_in(switch_with_spread_leaders);
+        assert!(found.unwrap_err().contains("still follows its source"));
     }
 
     /// Drives a switch up to the demotion, and returns that order.

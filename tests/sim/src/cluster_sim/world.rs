@@ -160,6 +160,8 @@ pub struct World {
     pub is_growing: bool,
     /// The target shard count of an unfinished split.
     pub splits_into: Option<u16>,
+    /// The newest revision of the database's role under which a node has taken writes.
+    pub newest_writing_role: u64,
     /// Corrupt machines that the operator has yet to remove.
     pub to_replace: usize,
     pub incident: Option<super::healing::Incident>,
@@ -256,6 +258,7 @@ impl World {
             joining: None,
             is_growing: plan.grows,
             splits_into: plan.splits.then(|| super::split::new_count(&plan)),
+            newest_writing_role: 0,
             to_replace: 0,
             incident: None,
             is_healing: plan.loses_node,
