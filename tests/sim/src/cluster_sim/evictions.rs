@@ -14,9 +14,9 @@ use crate::features::Feature;
 use crate::sim::node::Node;
 
 /// By machine and shard, when the shard was last seen: the keys evicted so far, the memory of its
-/// data, and `maxmemory`.
+/// data, `maxmemory`, and whether all memory counted because tiering was off.
 #[derive(Default)]
-pub(super) struct Evictions(BTreeMap<(usize, u16), (u64, usize, u64)>);
+pub(super) struct Evictions(BTreeMap<(usize, u16), (u64, usize, u64, bool)>);
 
 impl World {
     /// Call after each turn of the core, with its `maxmemory` before that turn.
@@ -36,13 +36,16 @@ impl World {
         let lower =
             |limit: u64, earlier: u64| if earlier == 0 { limit } else { limit.min(earlier) };
         let mut limit_bytes = lower(limit_after, limit_before);
+        let lacks_tiering = node.core(core).see().config().tiering.mode == Mode::No;
+        let mut counts_all = lacks_tiering;
         for id in (0..host.shards()).filter(|it| host.home_of(*it) == core) {
             if let Some(shard) = node.core(core).see().shard(id) {
-                let after = (shard.stats.evicted, shard.data_bytes(), limit_after);
+                let after = (shard.stats.evicted, shard.data_bytes(), limit_after, lacks_tiering);
                 let before = self.evictions.0.insert((machine, id), after).unwrap_or(after);
                 if before.0 < after.0 {
                     // A shard that is lent right after an eviction is seen only when it returns.
                     (has_evicted, limit_bytes) = (true, lower(limit_bytes, before.2));
+                    counts_all |= before.3;
                 }
                 // One large key, such as a stream, may have been the whole cause.
                 if before.0 + 1 == after.0 {
@@ -54,7 +57,9 @@ impl World {
             return Ok(());
         }
         // A shard counts from some moment between its election and its first command.
-        let measure = |includes_elected| measure(host, node, core, limit_bytes, includes_elected);
+        let measure = |includes_elected| {
+            measure(host, node, core, (limit_bytes, counts_all), includes_elected)
+        };
         // Other cores report their memory late, and may evict at the same time.
         let view_error_bytes = 2 * u64::from(node.cores()) * MEMORY_STEP_BYTES_MIN;
         let is_full = |(counted, share): (u64, u64)| {
@@ -79,7 +84,7 @@ fn measure(
     host: &Machine,
     node: &Node,
     core: u16,
-    limit_bytes: u64,
+    (limit_bytes, counts_all): (u64, bool),
     includes_elected: bool,
 ) -> Option<(u64, u64)> {
     let config = node.core(core).see().config();
@@ -96,7 +101,7 @@ fn measure(
             counted_bytes += fixed_bytes(owner.shard(id)?, &config.tiering);
         }
     }
-    if config.tiering.mode == Mode::No {
+    if counts_all {
         let used_bytes = |core| node.core(core).see().memory_use().used_bytes;
         counted_bytes = (0..node.cores()).map(used_bytes).sum();
     }
