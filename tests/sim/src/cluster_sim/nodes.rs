@@ -174,7 +174,10 @@ impl World {
         let rebuilding_before = rebuilding(node);
         let before = node.core(core).see().handover();
         let limit_before = node.core(core).see().config().maxmemory_bytes;
+        let (revision_before, lacked_lease) = node.core(core).see().users_revision();
         let effects = node.turn(core, began_ns);
+        let has_late_users =
+            lacked_lease && node.core(core).see().users_revision().0 > revision_before;
         let after = node.core(core).see().handover();
         self.outcome.rebuilds += rebuilding(node).saturating_sub(rebuilding_before);
         if core == 0 {
@@ -196,7 +199,7 @@ impl World {
             if let Effect::Close(conn) = effect
                 && let Some((wire, _)) = self.find_wire(machine, conn)
             {
-                self.check_close(machine, wire)?;
+                self.check_close(machine, wire, has_late_users)?;
             }
             self.execute_effect((machine, core), effect, took_ns);
         }

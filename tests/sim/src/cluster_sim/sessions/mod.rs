@@ -54,6 +54,7 @@ pub(super) struct Session {
     pipelines_left: u64,
     may_listen: bool,
     has_listened: bool,
+    has_logged_in: bool,
     has_sent_readonly: bool,
     /// It has sent a pipeline to a node that had a single leader.
     has_used_single_leader: bool,
@@ -132,7 +133,13 @@ impl World {
     }
 
     /// Fails if a node closes the connection of such a client without a documented cause.
-    pub(super) fn check_close(&mut self, machine: usize, wire: u64) -> Result<(), String> {
+    /// `has_late_users`: this turn has brought new system records to a core that had no lease.
+    pub(super) fn check_close(
+        &mut self,
+        machine: usize,
+        wire: u64,
+        has_late_users: bool,
+    ) -> Result<(), String> {
         let Some(connection) = self.wires.get_mut(wire).filter(|it| it.alive[0] && !it.broken)
         else {
             return Ok(());
@@ -144,7 +151,9 @@ impl World {
             || !self.members().contains(&machine);
         let is_explained = is_leaving
             || match role {
-                Role::Session { current: Some(session), .. } => self.may_close(machine, session),
+                Role::Session { current: Some(session), .. } => {
+                    has_late_users && session.has_logged_in || self.may_close(machine, session)
+                }
                 Role::Session { current: None, .. } => true,
                 Role::Publisher(_) | Role::Subscriber(_) => !self.has_only_hand_overs(),
                 Role::Shared(role) => self.may_close_shared(machine, role),
@@ -309,6 +318,7 @@ impl World {
             pipelines_left: 2 + self.rng.below(PIPELINES_MAX),
             may_listen: self.rng.below(3) == 0,
             has_listened: false,
+            has_logged_in: false,
             has_sent_readonly: false,
             has_used_single_leader: false,
             saw_stale_users: false,
@@ -413,6 +423,7 @@ impl Session {
             _ => was_watching,
         };
         self.has_listened |= line.contains("SUBSCRIBE") || line.contains("TRACKING ON");
+        self.has_logged_in |= line.contains("AUTH @");
         self.has_sent_readonly |= line == "READONLY";
         let expected = |frame| Expected { line: line.into(), frame, was_watching };
         self.expected.extend(frames.into_iter().map(expected));
