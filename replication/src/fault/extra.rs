@@ -109,6 +109,8 @@ open_list! {
         QuickRestartUnnoticed,
         /// A promoted standby takes writes while one of its nodes still applies the source's.
         PromotedWritesEarly,
+        /// A node forgets the new address of a member that its own roster does not have yet.
+        NewMemberMoveIgnored,
     }
 }
 

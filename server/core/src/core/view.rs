@@ -245,6 +245,11 @@ impl<'a> Inspection<'a> {
         self.0.replication.spread.goal_of(shard).is_some()
     }
 
+    /// The address of a peer, as the coordinator has told it to this core.
+    pub fn address_of(self, node: NodeId) -> Option<std::net::SocketAddr> {
+        self.0.replication.membership.peer_address(node)
+    }
+
     /// As NODES EVENTS; `None` before the history begins.
     pub fn events(self) -> Option<String> {
         let context = &self.0.context;

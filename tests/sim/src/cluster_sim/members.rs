@@ -188,8 +188,11 @@ impl World {
 
 #[cfg(test)]
 mod tests {
+    use replication::fault::ExtraFault;
+
     use super::super::bounds::MS;
     use super::super::plan::Plan;
+    use super::super::scripted::{check_scene, quiet_plan};
     use super::*;
 
     /// How many of the machine's groups have this many voters.
@@ -220,6 +223,30 @@ mod tests {
         world.run_for(100 * MS)?;
         world.stop(last, true, 200 * MS);
         world.run_until(15_000 * MS, "one voter", |world| groups_with(world, last, 1) == 3)
+    }
+
+    /// A follower without a link to the leader knows a new member only from gossip.
+    #[test]
+    fn all_cores_of_a_lagging_node_follow_the_move_of_a_new_member() {
+        let scene = |seed| {
+            let plan = Plan { shards: 2, cores: 2, named: false, ..quiet_plan(seed) };
+            let mut world = World::with_leader(plan)?;
+            let leader = world.newest_leader().ok_or("no leader")?;
+            let lagging = (leader + 1) % 3;
+            world.wires.cut = [(leader, lagging), (lagging, leader)].into();
+            let has_address = |world: &World| {
+                let address = world.machines[3].address();
+                let node = world.machines[lagging].node().expect("it keeps running");
+                (0..node.cores())
+                    .all(|it| node.core(it).see().address_of(NodeId(4)) == Some(address))
+            };
+            world.add_machine();
+            world.run_until(20_000 * MS, "the first address", has_address)?;
+            world.stop(3, false, 100 * MS);
+            world.machines[3].move_on();
+            world.run_until(20_000 * MS, "the new address", has_address)
+        };
+        check_scene(4, scene, ExtraFault::NewMemberMoveIgnored, "the new address");
     }
 
     #[test]

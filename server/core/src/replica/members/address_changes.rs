@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use replication::fault::ExtraFault;
 use replication::group::NodeId;
 use replication::group::roster::{Roster, RosterEntry, decode_address, encode_address, take};
 use replication::ids::ShardId;
 
 use super::AddressOverride;
 use super::Membership;
+use super::peers::configured_roster;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::ADDRESS_CHANGED;
@@ -37,9 +39,7 @@ impl Replication {
         let mut has_changed = false;
         for (node, address) in self.links.take_reached() {
             context.notify_other_cores(&CoordinatorMessage::Linked(node));
-            let Some(roster_address) = self.roster().get(node).map(|member| member.address) else {
-                continue;
-            };
+            let Some(roster_address) = self.listed_address(context, node) else { continue };
             if roster_address == address {
                 has_changed |= self.membership.address_overrides.remove(&node).is_some();
                 continue;
@@ -57,6 +57,18 @@ impl Replication {
         if has_changed {
             self.broadcast_cluster_view(context);
         }
+    }
+
+    /// A node's address without an override. A lagging replica's roster may not have the node yet.
+    fn listed_address(&self, context: &Context, node: NodeId) -> Option<SocketAddr> {
+        let address_in = |roster: &Roster| roster.get(node).map(|member| member.address);
+        let listed = address_in(self.roster());
+        if ExtraFault::NewMemberMoveIgnored.is_injected() {
+            return listed;
+        }
+        listed
+            .or_else(|| address_in(&self.membership.gossiped_roster))
+            .or_else(|| address_in(&configured_roster(context)?))
     }
 
     /// Resends new addresses to the leader until the roster changes.
@@ -127,6 +139,10 @@ impl Membership {
         let peers = cluster.nodes.iter().filter(|(node, _)| node.0 != context.node.node);
         let peers = peers.map(|(_, address)| *address).collect();
         links.set_named(peers);
+    }
+
+    pub(crate) fn peer_address(&self, node: NodeId) -> Option<SocketAddr> {
+        self.peers.get(&node).copied()
     }
 
     /// The nodes' effective addresses, with overrides applied.

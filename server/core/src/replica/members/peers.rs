@@ -493,7 +493,7 @@ fn reserve_descriptors(context: &mut Context, roster: &Roster) {
 }
 
 /// The roster from the configuration. In tests, a node without replicas still has peers.
-fn configured_roster(context: &Context) -> Option<Roster> {
+pub(super) fn configured_roster(context: &Context) -> Option<Roster> {
     context.config.cluster.as_ref().map(|cluster| cluster.members().roster)
 }
 
