@@ -113,12 +113,13 @@ impl Connections {
         }
     }
 
-    /// The part of [`Connections::bytes`] that must not cause an eviction or a refusal. It holds
-    /// commands that Redis would have left in the socket.
+    /// [`Connections::bytes`], divided into the part that counts towards `maxmemory` and the
+    /// backlogs. Those are commands that Redis would have left in the socket.
     #[inline]
-    pub(crate) fn backlog_bytes(&self) -> usize {
-        let bytes: usize = self.backlogged.iter().map(|id| self.backlog_bytes_of(*id)).sum();
-        bytes.min(BACKLOG_UNCOUNTED_BYTES_MAX)
+    pub(crate) fn memory(&self) -> (usize, usize) {
+        let all_backlogs = self.backlogged.iter().map(|id| self.backlog_bytes_of(*id));
+        let backlog_bytes = all_backlogs.sum::<usize>().min(BACKLOG_UNCOUNTED_BYTES_MAX);
+        (self.bytes - backlog_bytes, backlog_bytes)
     }
 
     /// Forgets the connections whose backlog has run.

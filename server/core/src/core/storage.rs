@@ -346,7 +346,7 @@ impl Core {
             true => self.memory.evict_slice(
                 &mut self.context,
                 &mut self.store,
-                &self.clients.connections,
+                || self.clients.connections.memory(),
                 self.searches.is_indexing_behind,
             ),
             false => self.memory.stop_evicting(),
@@ -376,7 +376,7 @@ impl Core {
     fn run_periodic_checks(&mut self) {
         self.context.housekeeping.schedule_next(self.context.now.mono_ns);
         self.clients.connections.forget_ended_backlogs();
-        self.memory.update_all_usage(&self.context, &self.store, &self.clients.connections);
+        self.memory.update_all_usage(&self.context, &self.store, self.clients.connections.memory());
         self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
         if buggify::takes_rare_path(Point::CheckpointSoon) {
             self.context.local_shards().for_each(|it| self.checkpoints.request_advance(it));

@@ -19,7 +19,7 @@ impl Core {
     pub(crate) fn stats_snapshot(&mut self) -> Snapshot {
         self.record_totals();
         let Core { context, store, memory, replication, waiting, .. } = self;
-        memory.update_all_usage(context, store, &self.clients.connections);
+        memory.update_all_usage(context, store, self.clients.connections.memory());
         let (mut effect_bytes, mut unfreed, mut index_bytes, mut is_backfilling) = (0, 0, 0, false);
         let mut shards = ShardStats::default();
         let (mut databases, mut table_bytes) = ([(0, 0); DATABASE_COUNT], [0; DATABASE_COUNT]);

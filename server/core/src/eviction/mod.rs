@@ -15,7 +15,6 @@ use base::limits::{
 use engine::keyspace::eviction::Evictor;
 use engine::tier::Mode;
 
-use crate::clients::table::Connections;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::store::Store;
@@ -133,12 +132,12 @@ impl Memory {
         }
     }
 
-    /// Updates the sizes of all own shards and of the clients.
+    /// Updates the sizes of all own shards and of the clients. Their backlogs do not count.
     pub(crate) fn update_all_usage(
         &mut self,
         context: &Context,
         store: &Store,
-        connections: &Connections,
+        (client_bytes, backlog_bytes): (usize, usize),
     ) {
         let (mut led_shards, mut followed_bytes) = (0, 0);
         for index in (0..store.shards.count()).filter(|index| context.owns_shard(*index)) {
@@ -153,8 +152,6 @@ impl Memory {
                 self.update_shard_usage(context, store, index as u16);
             }
         }
-        let backlog_bytes = connections.backlog_bytes();
-        let client_bytes = connections.bytes() - backlog_bytes;
         self.account.note_rest(led_shards, followed_bytes + backlog_bytes, client_bytes);
     }
 
@@ -231,12 +228,12 @@ impl Memory {
         &mut self,
         context: &mut Context,
         store: &mut Store,
-        connections: &Connections,
+        measure_clients: impl FnOnce() -> (usize, usize),
         is_indexing_behind: bool,
     ) -> bool {
         let has_limit = self.account.limit_bytes() != 0;
         if has_limit {
-            self.update_all_usage(context, store, connections);
+            self.update_all_usage(context, store, measure_clients());
         }
         if !has_limit || self.account.forbids_eviction() {
             self.eviction_budget = 0;

@@ -161,7 +161,7 @@ pub struct World {
     /// The target shard count of an unfinished split.
     pub splits_into: Option<u16>,
     /// The newest revision of the database's role under which a node has taken writes.
-    pub newest_writing_role: u64,
+    pub(super) newest_writing_role: u64,
     /// Corrupt machines that the operator has yet to remove.
     pub to_replace: usize,
     pub incident: Option<super::healing::Incident>,
