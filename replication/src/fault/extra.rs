@@ -111,6 +111,8 @@ open_list! {
         PromotedWritesEarly,
         /// A node forgets the new address of a member that its own roster does not have yet.
         NewMemberMoveIgnored,
+        /// A leader is assumed to have the scripts that were forwarded to it in an earlier term.
+        OldScriptsSkipped,
     }
 }
 

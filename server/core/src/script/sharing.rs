@@ -77,7 +77,13 @@ impl Scripts {
         relays: bool,
     ) -> Option<Vec<u8>> {
         let (cache, now_ns) = (&self.cache, context.now.mono_ns);
-        let is_leader = self.sharing.leader_target.is_some_and(|(leader, _)| leader == node);
+        // A script that was forwarded in an earlier term of the leader may never have reached it.
+        let leader_target = self.sharing.leader_target;
+        let is_tunnelled = |position| {
+            leader_target.is_some_and(|(leader, since)| {
+                leader == node && (position > since || ExtraFault::OldScriptsSkipped.is_injected())
+            })
+        };
         let send_all_until = cache.position();
         let new_peer = || Peer { start, send_all_until, acked: 0, in_flight: None, skipped: None };
         let peer = self.sharing.peers.entry(node).or_insert_with(new_peer);
@@ -97,7 +103,7 @@ impl Scripts {
                 (cached.load, &cached.script.source);
             let is_wanted = match source {
                 ScriptOrigin::Client => true,
-                ScriptOrigin::Node(from) if from == node && is_leader => {
+                ScriptOrigin::Node(from) if from == node && is_tunnelled(cached.position) => {
                     peer.skipped.get_or_insert((cached.position, 0)).1 = cached.position;
                     false
                 }

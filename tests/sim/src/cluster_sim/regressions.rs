@@ -171,9 +171,11 @@ fn exec_passes_on_a_redirect_that_its_client_has_not_seen() {
     check_scene(2, scene, ExtraFault::RedirectHidden, "EXECABORT");
 }
 
+/// Of `return(redis.call('INCR','a'))`.
+const SHA_OF_SCRIPT: &str = "f26f76ff87324027520b0db04f4c60e34876556f";
+
 #[test]
 fn former_leader_gets_the_script_that_never_ran_there() {
-    const SHA_OF_SCRIPT: &str = "f26f76ff87324027520b0db04f4c60e34876556f";
     let scene = |seed| {
         let mut world = World::with_leader(quiet_plan(seed))?;
         let (first, follower) = (leader(&world), others(leader(&world))[0]);
@@ -189,6 +191,31 @@ fn former_leader_gets_the_script_that_never_ran_there() {
         }
     };
     check_scene(2, scene, ExtraFault::SkippedScriptsUnsent, "NOSCRIPT");
+}
+
+/// The follower has no link to the first leader until that node leads again.
+#[test]
+fn returning_leader_gets_the_script_that_never_ran_there() {
+    let scene = |seed| {
+        let mut world = World::with_leader(quiet_plan(seed))?;
+        let first = leader(&world);
+        let [follower, second] = [1, 2].map(|step| (first + step) % 3);
+        let client = world.open_client(follower);
+        world.run_ok(client, "SET a 0")?;
+        world.wires.cut = [(first, follower), (follower, first)].into();
+        world.wires.cut_ones().into_iter().for_each(|wire| world.break_wire(wire));
+        world.pass_time(5 * MS)?;
+        world.send_commands(client, "EVAL return(redis.call('INCR','a')) 0")?;
+        hand_over(&mut world, second)?;
+        world.next_reply(client)?;
+        hand_over(&mut world, first)?;
+        world.mend()?;
+        match world.run_command(client, &format!("EVALSHA {SHA_OF_SCRIPT} 0"))? {
+            Reply::Integer(2) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    };
+    check_scene(4, scene, ExtraFault::OldScriptsSkipped, "NOSCRIPT");
 }
 
 #[test]

@@ -352,6 +352,9 @@ fn a_pipeline_that_arrives_at_once_neither_evicts_nor_is_refused() {
             assert_eq!(run(driver, 0, &writes), "+OK ".repeat(1000), "{cores} {policy}");
             assert_eq!(run(driver, 0, "DBSIZE"), ":1000 ", "{cores} {policy}");
         }
+        let replies = run(driver, 0, &writes.replacen("; SET key:500 ", "; INFO; SET key:500 ", 1));
+        assert!(!replies.contains("-OOM"), "{cores} {policy}");
+        assert_eq!(run(driver, 0, "DBSIZE"), ":1000 ", "{cores} {policy}");
         // Redis too reads the input of a blocked client, and counts it.
         run(driver, 1, "BLPOP list 0");
         run(driver, 1, &writes);
