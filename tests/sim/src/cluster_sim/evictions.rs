@@ -13,10 +13,20 @@ use super::world::World;
 use crate::features::Feature;
 use crate::sim::node::Node;
 
-/// By machine and shard, when the shard was last seen: the keys evicted so far, the memory of its
-/// data, `maxmemory`, and whether all memory counted because tiering was off.
+/// By machine and shard, what held when the shard was last seen at its home core.
 #[derive(Default)]
-pub(super) struct Evictions(BTreeMap<(usize, u16), (u64, usize, u64, bool)>);
+pub(super) struct Evictions(BTreeMap<(usize, u16), Sighting>);
+
+#[derive(Clone, Copy)]
+struct Sighting {
+    evicted_keys: u64,
+    data_bytes: usize,
+    limit_bytes: u64,
+    /// Without tiering, all memory counts.
+    lacks_tiering: bool,
+    /// The node's memory after the turn in which the shard was then lent.
+    node_bytes_at_loan: Option<u64>,
+}
 
 impl World {
     /// Call after each turn of the core, with its `maxmemory` before that turn.
@@ -38,19 +48,32 @@ impl World {
         let mut limit_bytes = lower(limit_after, limit_before);
         let lacks_tiering = node.core(core).see().config().tiering.mode == Mode::No;
         let mut counts_all = lacks_tiering;
+        let mut node_bytes = used_bytes(node);
         for id in (0..host.shards()).filter(|it| host.home_of(*it) == core) {
-            if let Some(shard) = node.core(core).see().shard(id) {
-                let after = (shard.stats.evicted, shard.data_bytes(), limit_after, lacks_tiering);
-                let before = self.evictions.0.insert((machine, id), after).unwrap_or(after);
-                if before.0 < after.0 {
-                    // A shard that is lent right after an eviction is seen only when it returns.
-                    (has_evicted, limit_bytes) = (true, lower(limit_bytes, before.2));
-                    counts_all |= before.3;
+            let Some(shard) = node.core(core).see().shard(id) else {
+                if let Some(sighting) = self.evictions.0.get_mut(&(machine, id)) {
+                    sighting.node_bytes_at_loan.get_or_insert(used_bytes(node));
                 }
-                // One large key, such as a stream, may have been the whole cause.
-                if before.0 + 1 == after.0 {
-                    last_key_bytes = last_key_bytes.max(before.1.saturating_sub(after.1) as u64);
-                }
+                continue;
+            };
+            let after = Sighting {
+                evicted_keys: shard.stats.evicted,
+                data_bytes: shard.data_bytes(),
+                limit_bytes: limit_after,
+                lacks_tiering,
+                node_bytes_at_loan: None,
+            };
+            let before = self.evictions.0.insert((machine, id), after).unwrap_or(after);
+            if before.evicted_keys < after.evicted_keys {
+                // A shard that is lent right after an eviction is seen only when it returns.
+                (has_evicted, limit_bytes) = (true, lower(limit_bytes, before.limit_bytes));
+                counts_all |= before.lacks_tiering;
+                node_bytes = node_bytes.max(before.node_bytes_at_loan.unwrap_or(0));
+            }
+            // One large key, such as a stream, may have been the whole cause.
+            if before.evicted_keys + 1 == after.evicted_keys {
+                let key_bytes = before.data_bytes.saturating_sub(after.data_bytes);
+                last_key_bytes = last_key_bytes.max(key_bytes as u64);
             }
         }
         if !has_evicted || node.shard_count() != Some(host.shards().into()) {
@@ -58,7 +81,8 @@ impl World {
         }
         // A shard counts from some moment between its election and its first command.
         let measure = |includes_elected| {
-            measure(host, node, core, (limit_bytes, counts_all), includes_elected)
+            let (led_bytes, share) = measure(host, node, core, limit_bytes, includes_elected)?;
+            Some((if counts_all { node_bytes } else { led_bytes }, share))
         };
         // Other cores report their memory late, and may evict at the same time.
         let view_error_bytes = 2 * u64::from(node.cores()) * MEMORY_STEP_BYTES_MIN;
@@ -84,7 +108,7 @@ fn measure(
     host: &Machine,
     node: &Node,
     core: u16,
-    (limit_bytes, counts_all): (u64, bool),
+    limit_bytes: u64,
     includes_elected: bool,
 ) -> Option<(u64, u64)> {
     let config = node.core(core).see().config();
@@ -101,11 +125,11 @@ fn measure(
             counted_bytes += fixed_bytes(owner.shard(id)?, &config.tiering);
         }
     }
-    if counts_all {
-        let used_bytes = |core| node.core(core).see().memory_use().used_bytes;
-        counted_bytes = (0..node.cores()).map(used_bytes).sum();
-    }
     Some((counted_bytes, limit_bytes * led_count / u64::from(host.shards())))
+}
+
+fn used_bytes(node: &Node) -> u64 {
+    (0..node.cores()).map(|core| node.core(core).see().memory_use().used_bytes).sum()
 }
 
 fn fixed_bytes(shard: &Shard, tiering: &Tiering) -> u64 {
