@@ -86,11 +86,11 @@ impl World {
         if self.plan.spreads {
             self.end_spread()?;
         }
-        self.run_until(MEMBERS_NS_MAX, "members", World::are_members_settled)?;
+        self.await_members("members")?;
         self.await_equal_replicas("equal replicas")?;
         self.run_until(CHECKPOINTS_NS_MAX, "checkpoints again", World::are_checkpoints_well)?;
         // Another node may have begun to join during that wait.
-        self.run_until(MEMBERS_NS_MAX, "members that came last", World::are_members_settled)?;
+        self.await_members("members that came last")?;
         self.await_equal_replicas("their replicas")?;
         self.check_versions()?;
         let leases_valid_ns = self.history.leases_hold_ns();
@@ -108,7 +108,7 @@ impl World {
         }
         self.start_all_again()?;
         // A corrupt node may be detected only at this restart.
-        self.run_until(MEMBERS_NS_MAX, "members after a start", World::are_members_settled)?;
+        self.await_members("members after a start")?;
         self.await_equal_replicas("equal replicas after a start")?;
         self.check_versions()?;
         self.audit()?;
@@ -184,16 +184,29 @@ impl World {
         }) && self.do_members_agree(|node, core, shard| node.core(core).see().memory(shard))
     }
 
+    fn await_members(&mut self, awaited: &str) -> Result<(), String> {
+        self.await_catch_up(MEMBERS_NS_MAX, awaited, World::are_members_settled)
+    }
+
+    fn await_equal_replicas(&mut self, awaited: &str) -> Result<(), String> {
+        self.await_catch_up(SETTLE_NS_MAX, awaited, World::are_replicas_equal)
+    }
+
     /// A low `catch-up-bytes-per-second` can need longer than the usual wait for many checkpoints.
     /// So the wait is repeated while checkpoints arrive, up to one for each replica.
-    fn await_equal_replicas(&mut self, awaited: &str) -> Result<(), String> {
+    fn await_catch_up(
+        &mut self,
+        wait_ns: u64,
+        awaited: &str,
+        is_done: fn(&World) -> bool,
+    ) -> Result<(), String> {
         let replica_count = self.machines.len() * self.shards().count();
         let received_max = self.checkpoints_received() + replica_count as u64;
         let mut rates = self.machines.iter().map(|it| it.config.catch_up_bytes_per_second);
         let has_low_rate = rates.any(|rate| (1..CATCH_UP_BYTES_PER_SECOND).contains(&rate));
         loop {
             let received = self.checkpoints_received();
-            let result = self.run_until(SETTLE_NS_MAX, awaited, World::are_replicas_equal);
+            let result = self.run_until(wait_ns, awaited, is_done);
             let has_timed_out = result.as_ref().is_err_and(|it| it.starts_with(awaited));
             if !has_timed_out
                 || !has_low_rate
