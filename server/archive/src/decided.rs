@@ -116,12 +116,35 @@ impl Entries {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use replication::ids::{Incarnation, Index, Lsn, ShardId};
     use replication::log::record::Fragment;
 
     use super::RecordKind::{Entry, Vote};
     use super::*;
+
+    pub fn record_header(
+        kind: RecordKind,
+        incarnation: u64,
+        term: u64,
+        index: u64,
+    ) -> RecordHeader {
+        RecordHeader {
+            kind,
+            fragment: Fragment { first: true, last: true },
+            lsn: Lsn(1),
+            incarnation: Incarnation(incarnation),
+            durable: Lsn(0),
+            term: Term(term),
+            index: Index(index),
+            shard: ShardId(0),
+            participants: 0,
+            decided: Index(0),
+            is_encrypted: false,
+            payload_len: 0,
+            previous_crc: 0,
+        }
+    }
 
     /// Whether entry 1 of `term` is still decided after a start whose records are missing.
     fn survives_missing_start(vote_before: Option<u64>, term: u64, vote_after: u64) -> bool {
@@ -132,21 +155,7 @@ mod tests {
         ];
         let mut entries = Entries::default();
         for (kind, incarnation, term) in records.into_iter().flatten() {
-            let header = RecordHeader {
-                kind,
-                fragment: Fragment { first: true, last: true },
-                lsn: Lsn(1),
-                incarnation: Incarnation(incarnation),
-                durable: Lsn(0),
-                term: Term(term),
-                index: Index(1),
-                shard: ShardId(0),
-                participants: 0,
-                decided: Index(0),
-                is_encrypted: false,
-                payload_len: 0,
-                previous_crc: 0,
-            };
+            let header = record_header(kind, incarnation, term, 1);
             entries.add_record(&header, b"", u64::MAX).unwrap();
         }
         entries.decide(1);

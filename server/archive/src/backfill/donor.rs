@@ -153,14 +153,19 @@ impl Scan {
             let shard = self.starts.read_record(files, &self.input, log, &mut self.entries)?;
             shard.into_iter().for_each(|shard| self.collect(shard));
         }
-        // A decided index says nothing about entries that an unread record may have replaced.
-        let logs = self.tails.iter().zip(&self.input.cores);
-        let complete = logs.filter(|(tail, view)| tail.lsn() >= view.appended);
-        for (shard, index) in Vec::from_iter(complete.flat_map(|(_, view)| view.points.clone())) {
+        for (shard, index) in Vec::from_iter(self.final_points()) {
             self.entries[usize::from(shard)].decide(index);
             self.collect(shard.into());
         }
         Ok(false)
+    }
+
+    /// The decided index of each shard whose log has been read to its end. Elsewhere, an unread
+    /// record may have replaced entries.
+    fn final_points(&self) -> impl Iterator<Item = (u16, u64)> {
+        let logs = self.tails.iter().zip(&self.input.cores);
+        let complete = logs.filter(|(tail, view)| tail.lsn() >= view.appended);
+        complete.flat_map(|(_, view)| view.points.iter().copied())
     }
 
     /// Adds the decided entries that continue the shard's part, and drops the others.
@@ -190,21 +195,31 @@ impl Scan {
         Ok(())
     }
 
-    /// Whether this node has the next missing entry, but does not know yet that it is decided.
+    /// Whether this node has the next missing entry, and may yet learn that it is decided. A
+    /// replica that has jumped past the entry, to a checkpoint or a vacancy, never learns that.
     fn awaits_decision(&self) -> bool {
         let Request { shard, wanted } = &self.request;
-        let wanted = wanted.get(shard).filter(|it| !it.is_empty());
+        let Some(&index) = wanted.get(shard).filter(|it| !it.is_empty()).map(|it| it.start())
+        else {
+            return false;
+        };
+        let has_jumped = self.final_points().any(|(id, decided)| id == *shard && decided >= index);
         let entries = self.entries.get(usize::from(*shard));
-        wanted.zip(entries).is_some_and(|(wanted, entries)| entries.is_undecided(*wanted.start()))
+        !has_jumped && entries.is_some_and(|it| it.is_undecided(index))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use replication::ids::Lsn;
+    use replication::log::LogIdentity;
+    use replication::log::record::RecordKind;
+
     use super::*;
     use crate::archiver::Archiver;
     use crate::catalogue::{Head, Position, log_name};
-    use crate::node::{OpenCheckpoint, Policy};
+    use crate::decided::tests::record_header;
+    use crate::node::{CoreView, OpenCheckpoint, Policy};
     use crate::store::MemoryStore;
 
     struct NoFiles;
@@ -227,17 +242,9 @@ mod tests {
         }
     }
 
-    /// Whether a follower with four shards declines a request in an archive of two shards.
-    fn declines(cluster: u128) -> bool {
-        let store = MemoryStore::default();
-        let shards = vec![Position::default(); 2];
-        let catalogue = Catalogue { cluster: format!("{:032x}", 1), shards, ..Default::default() };
-        let head = object::seal(&log_name(0), &Head { cuts: Vec::new(), catalogue }, b"");
-        store.create(&log_name(0), &head).unwrap();
-        let folder = format!("{PREFIX}0/");
-        store.create(&format!("{folder}{REQUEST}"), b"").unwrap();
+    fn follower_input(cluster: u128) -> StepInput {
         let (parent, copy_id) = Default::default();
-        let input = StepInput {
+        StepInput {
             cluster,
             shard_count: 4,
             is_grouped: true,
@@ -250,7 +257,19 @@ mod tests {
             unix_ms: 0,
             nonce: 0,
             split: None,
-        };
+        }
+    }
+
+    /// Whether a follower with four shards declines a request in an archive of two shards.
+    fn declines(cluster: u128) -> bool {
+        let store = MemoryStore::default();
+        let shards = vec![Position::default(); 2];
+        let catalogue = Catalogue { cluster: format!("{:032x}", 1), shards, ..Default::default() };
+        let head = object::seal(&log_name(0), &Head { cuts: Vec::new(), catalogue }, b"");
+        store.create(&log_name(0), &head).unwrap();
+        let folder = format!("{PREFIX}0/");
+        store.create(&format!("{folder}{REQUEST}"), b"").unwrap();
+        let input = follower_input(cluster);
         let mut archiver = Archiver::default();
         archiver.peers.local_node = 7;
         assert!(archiver.step(&store, &mut NoFiles, &input).is_err());
@@ -261,5 +280,25 @@ mod tests {
     fn node_that_joined_after_a_split_declines_a_request_of_its_own_cluster() {
         assert!(declines(1));
         assert!(!declines(2));
+    }
+
+    /// Whether a donor postpones its answer, if its log ends with the wanted entry 5.
+    fn postpones_answer(decided_index: u64) -> bool {
+        let log = LogIdentity { cluster: 1, node: 2, core: 0 };
+        let points = vec![(0, decided_index)];
+        let view = CoreView { log, segment: 1, durable: Lsn(0), appended: Lsn(0), points };
+        let input = StepInput { cores: vec![view], ..follower_input(1) };
+        let request = Request { shard: 0, wanted: [(0, 5..=9)].into() };
+        let mut scan = Scan::new(&mut NoFiles, (String::new(), request), input, 0).unwrap();
+        let header = record_header(RecordKind::Entry, 1, 1, 5);
+        scan.entries[0].add_record(&header, b"", 0).unwrap();
+        assert!(!scan.read(&mut NoFiles).unwrap());
+        assert_eq!(scan.parts.len(), usize::from(decided_index == 5));
+        scan.awaits_decision()
+    }
+
+    #[test]
+    fn replica_that_has_jumped_past_an_undecided_entry_answers_at_once() {
+        assert_eq!([4, 5, 8].map(postpones_answer), [true, false, false]);
     }
 }
