@@ -113,6 +113,8 @@ open_list! {
         NewMemberMoveIgnored,
         /// A leader is assumed to have the scripts that were forwarded to it in an earlier term.
         OldScriptsSkipped,
+        /// A change of leader fails a script that only waits for its shards.
+        WaitingScriptFails,
     }
 }
 

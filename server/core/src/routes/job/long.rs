@@ -9,6 +9,7 @@ use engine::error::CommandError;
 use engine::keyspace::Shard;
 use engine::settings::NO_MEMORY;
 use lua::Callee;
+use replication::fault::ExtraFault;
 
 use super::BUSY;
 use super::large;
@@ -264,8 +265,8 @@ impl Core {
             }
         }
         let busy = self.jobs.busy_shards(&self.context);
-        let Core { context, replication, .. } = &*self;
-        let is_ending = context.lifecycle.is_draining() || replication.handover.is_draining();
+        let is_handing_over = self.replication.handover.is_draining();
+        let is_ending = self.context.lifecycle.is_draining() || is_handing_over;
         for _ in 0..self.jobs.jobs.len() {
             let Some(long_job) = self.jobs.jobs.pop_front() else { break };
             if long_job.is_on_thread {
@@ -283,6 +284,23 @@ impl Core {
                 large::abort_and_requeue(self, long_job);
                 continue;
             }
+            // A script that only waits for its shards runs at the next leader instead.
+            let awaits_shards =
+                matches!(long_job.hand, ShardHold::Wants(_) | ShardHold::Fetches { .. });
+            let since_ns = match long_job.hand {
+                ShardHold::Holds { since_ns, .. } => since_ns,
+                _ => long_job.began_ns,
+            };
+            let is_overdue = self.context.now.mono_ns >= since_ns + SCRIPT_GRACE_NS;
+            if awaits_shards
+                && long_job.is_script()
+                && !long_job.is_killed
+                && (is_stale || is_handing_over && is_overdue)
+                && !ExtraFault::WaitingScriptFails.is_injected()
+            {
+                large::abort_and_requeue(self, long_job);
+                continue;
+            }
             let error = match &long_job.hand {
                 _ if long_job.is_killed
                     && long_job.job.callee.as_ref().is_some_and(Callee::is_function) =>
@@ -291,9 +309,7 @@ impl Core {
                 }
                 _ if long_job.is_killed => KILLED,
                 _ if long_job.is_script()
-                    && (is_stale
-                        || (is_ending || long_job.is_recalled)
-                            && self.context.now.mono_ns >= long_job.began_ns + SCRIPT_GRACE_NS) =>
+                    && (is_stale || (is_ending || long_job.is_recalled) && is_overdue) =>
                 {
                     INTERRUPTED
                 }
