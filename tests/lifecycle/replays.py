@@ -113,7 +113,10 @@ def run_workload(stack: ExitStack, seed: int) -> None:
     Server(stack, f"{place}-restored", f"{flags} --dir {place}-restored", cgroup).await_data(digest)
     follows = f"{flags} --dir {place}-standby --archive {place}-west --standby-of {place}-archive"
     cgroup = limit(stack, f"{place}-standby", int(ALLOWANCE * running) + 2 * object_bytes)
-    standby = Server(stack, f"{place}-standby", follows, cgroup).await_data(digest)
+    follower = Server(stack, f"{place}-standby", follows, cgroup)
+    # A standby's shards advance separately, so one key does not show that all have caught up.
+    until("the standby to have the same data", lambda: follower.ask("DEBUG DIGEST") == digest)
+    standby = follower.await_data(digest)
     shares = f"restart {restart / running:.2f}, standby {standby / running:.2f}"
     print(f"  peak {running // 10**6} MB; {shares}", flush=True)
 

@@ -79,10 +79,11 @@ fn replay_frees_replaced_collections() {
     assert_restart_fits(copy, "CONFIG SET maxmemory 20mb => OK");
 }
 
-/// A client's large value is shared by its request, its log entry and its key.
+/// A client's large value is shared by its request, its log entry and its key. The value is large
+/// beside the read buffers of two cores, which take up to 14 MB.
 #[test]
 fn replay_copies_no_large_string() {
-    let command = format!("SET k {}", "v".repeat(24 << 20));
+    let command = format!("SET k {}", "v".repeat(48 << 20));
     let write = |client: &mut Client| (0..2).for_each(|_| _ = client.run(&command).unwrap());
     for flags in ["--cores 1", "--cores 2"] {
         assert_restart_fits_with(flags, write, "SAVE => OK");
