@@ -115,6 +115,8 @@ open_list! {
         OldScriptsSkipped,
         /// A change of leader fails a script that only waits for its shards.
         WaitingScriptFails,
+        /// A stopping standby applies its source's writes during its own archive's final cut.
+        StandbyIgnoresFinalCut,
     }
 }
 

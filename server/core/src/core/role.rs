@@ -109,6 +109,7 @@ pub(super) fn update_role_record(core: &mut Core) -> bool {
 fn store_role(core: &mut Core, role: &Role) {
     let Core { context, store, replication, .. } = core;
     if replication.may_edit_system(context, store)
+        && !replication.handover.holds_writes_for_final_cut()
         && store.log_full_error().is_none()
         && let Some(shard_data) = store.shards.get_mut(SYSTEM_SHARD.into())
         && shard_data.cluster_version >= Version::SETTINGS.0

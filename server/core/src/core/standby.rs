@@ -185,7 +185,8 @@ fn advance_shard(
             return is_committed;
         }
         let is_log_full = replication.membership.log_shortage(store).is_some();
-        if *budget == 0 || has_backpressure || is_log_full || store.is_reserved(shard) {
+        let is_held = store.is_reserved(shard) || replication.handover.holds_writes_for_final_cut();
+        if *budget == 0 || has_backpressure || is_log_full || is_held {
             return false;
         }
         if let Some(batch) = batches.pop_front() {

@@ -473,6 +473,36 @@ mod tests {
         assert_eq!(pair.standby.last_value, 0);
     }
 
+    fn stop_standby_of_busy_primary() -> Result<(), String> {
+        let mut pair = pair_without_faults(300)?;
+        let busy_tick = |pair: &mut Pair| {
+            pair.primary.left = 6;
+            pair.primary.wake_clients();
+            pair.tick()
+        };
+        (0..300).try_for_each(|_| busy_tick(&mut pair))?;
+        (0..3).for_each(|machine| pair.standby.add_to_all(machine, || QueuedInput::Shutdown));
+        for _ in 0..500 {
+            busy_tick(&mut pair)?;
+            for machine in pair.standby.machines.iter_mut().filter(|it| !it.is_up()) {
+                // Cancels the machine's next boot.
+                machine.start += 1;
+            }
+            if pair.standby.machines.iter().all(|it| !it.is_up()) {
+                let is_archived = pair.standby.is_archived()?;
+                return is_archived.then_some(()).ok_or("the stop has left writes out".into());
+            }
+        }
+        Err("the stop waits in vain".into())
+    }
+
+    #[test]
+    fn stopping_standby_archives_all_that_it_has_applied() {
+        stop_standby_of_busy_primary().unwrap();
+        let found = ExtraFault::StandbyIgnoresFinalCut.plant_in(stop_standby_of_busy_primary);
+        assert!(found.unwrap_err().contains("the stop"));
+    }
+
     #[test]
     fn cut_from_the_future_waits_only_for_the_delay() {
         const DELAY_MS: u64 = 2_000;
