@@ -218,44 +218,55 @@ fn returning_leader_gets_the_script_that_never_ran_there() {
     check_scene(4, scene, ExtraFault::OldScriptsSkipped, "NOSCRIPT");
 }
 
+/// Returns a cluster in which a command on more than eight elements counts as large.
+fn world_with_large_sets(seed: u64) -> Result<World, String> {
+    let mut world = World::new(quiet_plan(seed))?;
+    for machine in 0..3 {
+        world.machines[machine].config.large.command_elements = 8;
+        world.stop(machine, false, 1);
+    }
+    world.pass_time(3_000 * MS)?;
+    Ok(world)
+}
+
 /// Both commands become long jobs in one turn. The first keeps the shard on a slow thread.
-#[test]
-fn script_that_waits_for_a_shard_runs_at_the_next_leader() {
+fn hand_over_with_waiting_script(seed: u64, entry: fn(usize) -> usize) -> Result<(), String> {
     const TRANSACTION: &str =
         "MULTI; EVAL return(redis.call('INCR','{set}')) 0; SUNION set set; EXEC";
-    let scene = |seed| {
-        let mut world = World::new(quiet_plan(seed))?;
-        for machine in 0..3 {
-            world.machines[machine].config.large.command_elements = 8;
-            world.stop(machine, false, 1);
-        }
-        world.pass_time(3_000 * MS)?;
-        let first = leader(&world);
-        let [reader, waiting] = [(); 2].map(|()| world.open_client(first));
-        world.run_command(waiting, "SADD set a b c d e f g h i j k l m n o p")?;
-        world.machines[first].disk_slow_until_ns = world.now_ns + MS;
-        world.send_commands(reader, "SUNION set set")?;
-        world.send_commands(waiting, TRANSACTION)?;
-        world.pass_time(55 * MS)?;
-        hand_over(&mut world, others(first)[0])?;
-        (0..3).try_for_each(|_| world.next_reply(waiting).map(drop))?;
-        match world.next_reply(waiting)? {
-            Reply::Many(replies) if replies[0] == Reply::Integer(1) => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    };
+    let mut world = world_with_large_sets(seed)?;
+    let first = leader(&world);
+    let [reader, waiting] = [first, entry(first)].map(|machine| world.open_client(machine));
+    world.run_command(waiting, "SADD set a b c d e f g h i j k l m n o p")?;
+    // The leader is paused, so that it receives both commands together and in this order.
+    world.machines[first].paused_until_ns = world.now_ns + 10 * MS;
+    world.machines[first].disk_slow_until_ns = world.now_ns + 11 * MS;
+    world.send_commands(reader, "SUNION set set")?;
+    world.send_commands(waiting, TRANSACTION)?;
+    world.pass_time(60 * MS)?;
+    hand_over(&mut world, others(first)[0])?;
+    (0..3).try_for_each(|_| world.next_reply(waiting).map(drop))?;
+    match world.next_reply(waiting)? {
+        Reply::Many(replies) if replies[0] == Reply::Integer(1) => Ok(()),
+        other => Err(format!("{other:?}")),
+    }
+}
+
+#[test]
+fn script_that_waits_for_a_shard_runs_at_the_next_leader() {
+    let scene = |seed| hand_over_with_waiting_script(seed, |leader| leader);
+    check_scene(8, scene, ExtraFault::WaitingScriptFails, "TRYAGAIN");
+}
+
+#[test]
+fn forwarded_script_that_waits_for_a_shard_runs_at_the_next_leader() {
+    let scene = |seed| hand_over_with_waiting_script(seed, |leader| others(leader)[1]);
     check_scene(8, scene, ExtraFault::WaitingScriptFails, "TRYAGAIN");
 }
 
 #[test]
 fn script_that_outlasts_its_followers_election_causes_no_eviction() {
     let scene = |seed| {
-        let mut world = World::new(quiet_plan(seed))?;
-        for machine in 0..3 {
-            world.machines[machine].config.large.command_elements = 8;
-            world.stop(machine, false, 1);
-        }
-        world.pass_time(3_000 * MS)?;
+        let mut world = world_with_large_sets(seed)?;
         let first = leader(&world);
         let (writer, value) = (world.open_client(first), "v".repeat(1_000));
         (0..400).try_for_each(|it| world.run_ok(writer, &format!("SET {it} {value}")))?;
