@@ -6,7 +6,7 @@ use super::decimal;
 use super::gorilla::{self, Encoder};
 use super::stats::{Buckets, Sample, Stats, is_ascending};
 use crate::defrag::relocate_fields;
-use crate::table::alloc_size;
+use crate::table::{alloc_size, prefetch_slice};
 use crate::value::stream::sorted::Item;
 
 const RAW: u8 = 0;
@@ -86,6 +86,8 @@ impl Chunk {
 
     /// As [`Chunk::summary`] for each bucket, in ascending order. `None` unless that is cheap.
     pub fn summaries(&self, buckets: Buckets, needs_extremes: bool) -> Option<Vec<Stats>> {
+        // The position of each block depends on the previous one, so its cache misses would add up.
+        prefetch_slice(&self.bytes);
         // Integers have at most 50 bits, so only the long chunks of earlier releases can overflow.
         let only_sums = !needs_extremes && self.len() <= SEALED_LEN_MAX;
         let bucket_count = (self.last_time - self.first_time) / buckets.duration;
