@@ -160,7 +160,6 @@ GATE = [
         "cargo clippy --workspace --all-targets -- -D warnings",
         after=[*FOR_GATE, "tidy"],
     ),
-    Job("exports", COMPUTE, "tests/exports/run", ["clippy"]),
     *(
         simulation(f"simulation of {name}", f"{FIXED_SEED} --seeds {count} {flags}")
         for name, (flags, count, _) in SIMULATIONS.items()

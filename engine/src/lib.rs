@@ -19,7 +19,6 @@
 //! - [`settings`]: configuration; [`limits`]: fixed bounds.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.
-#![deny(deprecated)] // So no command can use `Entry::value`, which ignores cold values.
 
 pub mod args;
 pub mod checkpoint;

@@ -240,9 +240,6 @@ pub const fn takes_rare_path(_point: Point) -> bool {
 #[cfg(any(test, feature = "planted-faults"))]
 pub use run::{begin, end, takes_rare_path};
 
-#[doc(hidden)]
-pub use crate::compat::buggify::*;
-
 #[cfg(any(test, feature = "planted-faults"))]
 mod run {
     use std::cell::{Cell, RefCell};

@@ -574,6 +574,3 @@ pub(crate) fn is_any_planted() -> bool {
 pub const fn is_injected(_fault: Fault) -> bool {
     false
 }
-
-#[doc(hidden)]
-pub use crate::compat::fault::*;

@@ -14,7 +14,6 @@
 //! - [`group`]: a shard's Raft group.
 //! - [`release`]: which entries are released: transactions over several shards, and what a crash
 //!   leaves of them.
-//! - `compat`: deprecated exports of earlier releases.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.
 
@@ -22,7 +21,6 @@ pub mod buggify;
 pub mod checkpoint;
 mod checksum;
 pub mod cipher;
-mod compat;
 pub mod fault;
 pub mod group;
 pub mod ids;

@@ -15,6 +15,7 @@
 //! | 9 | time series, sketches, suggestions, synonyms, index options; splits with an archive |
 //! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
 //! | 11 | notices of long turns; LOADING; removals of ranges; logged cuts of spread leaders |
+//! | 12 | entries in parts; leases on users; kills of a user's clients on all nodes |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -31,7 +32,7 @@ impl Version {
     /// The oldest version that this binary supports.
     pub const OLDEST: Version = Version(1);
     /// The newest supported version, which new clusters use.
-    pub const NEWEST: Version = Version(11);
+    pub const NEWEST: Version = Version(12);
     /// Adds short entry heads.
     pub const SHORT_HEADS: Version = Version(2);
     /// Adds streams and hash field expiry.
@@ -168,9 +169,6 @@ impl fmt::Display for UnsupportedVersion {
 }
 
 impl std::error::Error for UnsupportedVersion {}
-
-#[doc(hidden)]
-pub use crate::compat::version::*;
 
 #[cfg(test)]
 mod tests {

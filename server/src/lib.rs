@@ -3,27 +3,18 @@
 //! # Layout
 //! - [`startup`]: from flags to running cores. [`glue`]: a core as the runtime drives it.
 //! - [`endpoint`]: the HTTP port for metrics and health checks.
-//! - `compat`: deprecated exports of earlier releases.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
-mod compat;
 pub mod endpoint;
 pub mod glue;
 pub mod startup;
 
-pub use ::runtime::process;
-pub use base::{acl, machine, placement, resp};
-pub use server_core::{clients, context, crossing, eviction, mesh, metrics, script, store};
-
-// Modules of the same three crates, to which `compat` adds former paths.
-#[doc(inline)]
-pub use compat::modules::{
-    admin, checkpoint, config, connection, core, dispatch, limits, links, pubsub, replica, runtime,
-    tunnel,
+pub use ::runtime::{self, process};
+pub use base::{acl, config, limits, machine, placement, resp};
+pub use server_core::{
+    admin, checkpoint, connection, core, links, mesh, metrics, replica, script, store,
 };
-#[doc(hidden)]
-pub use compat::modules::{commit, memory};
 
 /// The data directory.
 pub mod storage {

@@ -8,9 +8,7 @@
 //! - `tests/server`: a standalone server. `tests/cluster`: clusters.
 //! - `tests/models`: model checks, without a server.
 //! - `clients`: client libraries of other languages.
-//! - `compat`: deprecated exports of earlier releases.
 
-mod compat;
 pub mod differential;
 pub mod fuzz;
 pub mod transcript;

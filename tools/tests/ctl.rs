@@ -352,18 +352,18 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
     let address = cluster.servers[leader].as_ref().unwrap().address();
     let (at, port) = (address.to_string(), address.port().to_string());
     let (code, said) = ctl(&["nodes", "--at", &at]);
-    assert!(code == 0 && said.contains("cluster version=11"), "{said}");
+    assert!(code == 0 && said.contains("cluster version=12"), "{said}");
     let (code, said) = ctl(&["status", "--port", &port]);
     assert!(
-        code == 0 && said.contains("cluster version   11; this program applies 1-11"),
+        code == 0 && said.contains("cluster version   12; this program applies 1-12"),
         "{said}"
     );
-    for version in [&[][..], &["11"]] {
+    for version in [&[][..], &["12"]] {
         let (code, said) = ctl(&[&["raise-version", "--at", &at][..], version].concat());
         assert_eq!((code, said.as_str()), (0, "OK\n"));
     }
-    let (code, said) = ctl(&["raise-version", "12", "--at", &at]);
-    assert!(code == 2 && said.contains("supports versions 1 to 11, not 12"), "{said}");
+    let (code, said) = ctl(&["raise-version", "13", "--at", &at]);
+    assert!(code == 2 && said.contains("supports versions 1 to 12, not 13"), "{said}");
 }
 
 #[test]

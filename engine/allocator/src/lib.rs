@@ -9,14 +9,12 @@
 use std::alloc::{GlobalAlloc, Layout};
 
 pub use libmimalloc_sys as ffi;
-pub use mimalloc::MiMalloc;
 
 /// Every block has this alignment: `MI_MAX_ALIGN_SIZE` in `build.rs`.
 const BLOCK_ALIGN: usize = 8;
 
-/// The global allocator: [`MiMalloc`], with a faster path for ordinary alignments.
+/// The global allocator: mimalloc, with a faster path for ordinary alignments.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Allocator;
 
 impl Allocator {

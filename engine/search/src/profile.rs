@@ -8,13 +8,11 @@ use crate::rows::Partial;
 use crate::words::{Words, unsupported};
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Profile {
     pub root: Clause,
 }
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Clause {
     /// Redis's name for the kind of iterator.
     pub kind: &'static str,

@@ -15,13 +15,11 @@ use crate::words::Words;
 
 /// The options of FT.SPELLCHECK.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Spelling {
     pub dictionaries: Vec<Dictionary>,
 }
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Dictionary {
     pub name: Vec<u8>,
     /// The caller fills these in. Each has text cells: words in lower case, each followed by its
@@ -32,7 +30,6 @@ pub struct Dictionary {
 }
 
 /// A word that the index lacks.
-#[non_exhaustive]
 pub struct Correction<'a> {
     pub word: &'a [u8],
     /// Each with the share of the documents that have it, best first.

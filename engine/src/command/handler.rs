@@ -4,7 +4,6 @@ use super::call::{Run, ServerCommand};
 
 /// A row names one with `run: Handler(Name)`. The server's `dispatch/handlers.rs` runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Handler {
     Loading,
 }

@@ -9,7 +9,6 @@ use super::spec::CommandSpec;
 use super::table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Property {
     // Work, where the flags and the number of keys do not tell it.
     /// Its work is not bounded by its keys, or it copies values into the log.

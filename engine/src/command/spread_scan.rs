@@ -22,7 +22,6 @@ const DROPPED_BITS: u32 = 31 - POSITION_BITS;
 
 /// The next step of a scan.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct ScanStep {
     pub shard: usize,
     /// The scan began during this start of this node. So a copy of the shard here has every key

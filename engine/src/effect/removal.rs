@@ -19,7 +19,6 @@ const RANKS: u8 = 1;
 const MATCHES: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Removal<'a> {
     /// The members of a sorted set from this rank on.
     Ranks { start: usize, count: usize },

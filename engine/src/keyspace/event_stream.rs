@@ -33,7 +33,6 @@ thread_local! {
 
 /// Deliberate bugs for the simulator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum EventFault {
     TrimsEarly,
     LossUncounted,
@@ -51,7 +50,6 @@ impl EventFault {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EventCounts {
     /// Events that were removed at the length limit, read or not.
     pub trimmed: u64,
@@ -68,7 +66,6 @@ impl std::ops::Add for EventCounts {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EventStreams {
     /// Empty if there are no streams.
     pub classes: Classes,

@@ -58,7 +58,6 @@ pub(super) const SEARCH_COMMAND: &[u8] = b"quoring-search";
 
 /// What a file says about search indexes.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct SearchState {
     /// The commands that define Quoring's indexes, aliases, synonyms and dictionaries. Unchecked.
     pub commands: Vec<Vec<Vec<u8>>>,

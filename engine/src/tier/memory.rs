@@ -14,7 +14,6 @@ use crate::settings::Settings;
 pub struct MemoryVolume(Arc<Mutex<State>>);
 
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct State {
     pub files: BTreeMap<String, Vec<u8>>,
     /// The number of reads that fail next.

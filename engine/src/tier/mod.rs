@@ -67,7 +67,6 @@ thread_local! {
 
 /// The setting `tiering`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Mode {
     #[default]
     No,
@@ -88,7 +87,6 @@ impl Mode {
 
 /// What the thread that holds a shard may do with value files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Blocking {
     /// It is a core.
     Never,
@@ -100,7 +98,6 @@ pub enum Blocking {
 }
 
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Tiering {
     /// `None` without a data directory.
     pub store: Option<Arc<ValueStore>>,

@@ -7,7 +7,6 @@ use crate::keyspace::{Entry, Shard};
 
 /// The state of some values. That of several is the greatest of theirs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Residency {
     /// The key is missing, or its value is not needed.
     Unneeded,

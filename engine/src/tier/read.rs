@@ -19,7 +19,6 @@ const ATTEMPTS: usize = 3;
 const MALFORMED: &str = "the value cannot be decoded";
 
 /// The read of one key's value, and then its result.
-#[non_exhaustive]
 pub struct Read {
     pub key: Box<[u8]>,
     pub reference: Reference,

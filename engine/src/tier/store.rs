@@ -89,7 +89,6 @@ pub struct ValueFile {
 
 /// Sums over files.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Usage {
     pub files: u64,
     pub missing_files: u64,

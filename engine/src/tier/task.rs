@@ -20,7 +20,6 @@ pub(super) enum Work {
 }
 
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct TaskReport {
     pub written_bytes: u64,
     pub scrubbed_bytes: u64,

@@ -445,6 +445,3 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(array_at(bytes, at))
 }
-
-#[doc(hidden)]
-pub use crate::compat::checkpoint_file::*;

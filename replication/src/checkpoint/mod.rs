@@ -23,6 +23,3 @@ pub use catalogue::{Decision, Found, decide};
 pub use file::{CheckpointIdentity, FileError, GroupMetadata, Summary};
 pub use reader::{CheckpointReader, CheckpointSource};
 pub use writer::{Abandoned, CheckpointWriter, FileOperation, Outcome};
-
-#[doc(hidden)]
-pub use crate::compat::checkpoint::*;

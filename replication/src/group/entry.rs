@@ -241,9 +241,6 @@ impl From<&Entry> for eraftpb::Entry {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::group_entry::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

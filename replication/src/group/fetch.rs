@@ -126,6 +126,3 @@ impl Group {
         self.raft.raft.prs().get(member.0).map_or(u64::MAX, |progress| progress.next_idx)
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::group_fetch::*;

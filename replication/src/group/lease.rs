@@ -131,9 +131,6 @@ pub fn lease_ns(timeout_ns: u64) -> u64 {
     timeout_ns - timeout_ns * 2 * DRIFT_PER_MILLE / 1000
 }
 
-#[doc(hidden)]
-pub use crate::compat::group_lease::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

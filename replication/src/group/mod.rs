@@ -472,6 +472,3 @@ fn read_index_context(kind: u8, number: u64) -> Vec<u8> {
     context.extend_from_slice(&number.to_le_bytes());
     context
 }
-
-#[doc(hidden)]
-pub use crate::compat::group::*;

@@ -256,9 +256,6 @@ pub fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     Some(*first)
 }
 
-#[doc(hidden)]
-pub use crate::compat::group_roster::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -447,6 +447,3 @@ fn checksum_seed(from: &[u8; HELLO_BYTES], to: &[u8; HELLO_BYTES]) -> u32 {
         [from, to].into_iter().flat_map(|hello| CHECKSUMMED_RANGES.map(|part| &hello[part]));
     parts.fold(0, crc32c::crc32c_append)
 }
-
-#[doc(hidden)]
-pub use crate::compat::link_hello::*;

@@ -62,7 +62,6 @@ pub struct JoinerCapabilities {
 
 /// The size of a joining machine. Older binaries send zeros, and ignore it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Capacity {
     pub disk_bytes: u64,
     pub memory_bytes: u64,
@@ -286,9 +285,6 @@ fn read_node_list(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
     let [count] = take(rest)?;
     (0..count).map(|_| Some(NodeId(u64::from_le_bytes(take(rest)?)))).collect()
 }
-
-#[doc(hidden)]
-pub use crate::compat::link_join_protocol::*;
 
 #[cfg(test)]
 mod tests {

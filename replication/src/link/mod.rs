@@ -22,8 +22,6 @@ pub mod join_protocol;
 pub mod outbox;
 pub mod proof;
 pub mod start;
-#[doc(hidden)]
-pub use crate::compat::link::*;
 
 #[cfg(test)]
 mod tests;

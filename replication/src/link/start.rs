@@ -95,9 +95,6 @@ impl KnownStart {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::link_start::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

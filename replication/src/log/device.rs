@@ -54,7 +54,6 @@ pub struct DeviceState {
 
 /// What a core does for the journal now.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum JournalStep {
     Write(LogOperation),
     WakeAt(u64),

@@ -23,7 +23,6 @@ const PIECE_HEADER_BYTES: usize = 22;
 
 /// The file's first block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct JournalHeader {
     pub cluster: u128,
     pub node: u64,
@@ -34,7 +33,6 @@ pub struct JournalHeader {
 
 /// Whole records of a core's log, and their place in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Piece<'a> {
     pub core: u16,
     pub segment: u64,
@@ -44,7 +42,6 @@ pub struct Piece<'a> {
 
 /// Consecutive records of a core's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecordRange {
     pub core: u16,
     pub first: Lsn,
@@ -52,7 +49,6 @@ pub struct RecordRange {
 }
 
 /// The valid parts of a journal file.
-#[non_exhaustive]
 pub struct JournalContents<'a> {
     pub header: JournalHeader,
     pub pieces: Vec<Piece<'a>>,

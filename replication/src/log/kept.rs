@@ -96,9 +96,6 @@ impl RetainedTerms {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::log_kept::*;
-
 #[cfg(test)]
 mod tests {
     use super::super::record::Fragment;

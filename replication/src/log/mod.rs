@@ -48,6 +48,3 @@ pub use writer::{
     EntryRef, FollowerRetention, GroupEntryRef, LogFailed, LogOperation, LogWriter, Readable,
     Shortage,
 };
-
-#[doc(hidden)]
-pub use crate::compat::log::*;

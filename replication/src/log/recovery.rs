@@ -535,6 +535,3 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
 
 #[cfg(test)]
 mod tests;
-
-#[doc(hidden)]
-pub use crate::compat::log_recovery::*;

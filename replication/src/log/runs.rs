@@ -171,9 +171,6 @@ impl SparseIndex {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::log_runs::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -80,7 +80,6 @@ fn is_superseded((shard, index, _): &(ShardId, Index, Lsn), is_covered: IsCovere
 
 /// What recovery would learn from the records before a resume point.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LogSummary {
     pub(super) position: LogPosition,
     pub(super) crc: u32,

@@ -540,6 +540,3 @@ impl LogWriter {
 
 #[cfg(test)]
 mod tests;
-
-#[doc(hidden)]
-pub use crate::compat::log_writer::*;

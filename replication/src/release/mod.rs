@@ -386,6 +386,3 @@ impl Undecided {
         });
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::release::*;

@@ -425,6 +425,3 @@ impl<P> Resolver<P> {
         Contradiction::Half { shard, index, missing: missing.shard, missing_index: missing.index }
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::release_resolve::*;

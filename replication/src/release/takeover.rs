@@ -103,9 +103,6 @@ fn has_part(
         && abort_points[shard_index].is_none_or(|abort_from| part.index < abort_from)
 }
 
-#[doc(hidden)]
-pub use crate::compat::release_takeover::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

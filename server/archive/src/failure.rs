@@ -13,7 +13,6 @@ const NEEDS_KEY: &str = "It needs the key";
 
 /// Stored data is gone for good. Any other error of a store may be transient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Loss {
     Missing,
     Corrupt,

@@ -17,13 +17,12 @@
 //! - [`standby`]: a database that follows an archive, and its promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
 //! - [`online_split`], [`split`]: the same archive with more shards, without or with a restart.
-//! - [`failure`]: the kinds of errors. `compat`: deprecated exports of earlier releases.
+//! - [`failure`]: the kinds of errors.
 
 pub mod archiver;
 pub mod backfill;
 mod base;
 pub mod catalogue;
-mod compat;
 mod decided;
 mod draft;
 mod earlier;

@@ -116,6 +116,3 @@ pub fn newest_checkpoint(
     };
     files.into_iter().filter_map(parse_for_shard).max().filter(|(index, _)| *index >= min_index)
 }
-
-#[doc(hidden)]
-pub use crate::compat::node::*;

@@ -20,7 +20,6 @@ use crate::{Result, object};
 
 /// The moment of a split, on which all nodes agree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SplitPoint {
     /// The new number of shards, and the index after which each of their logs begins.
     pub shards: usize,
@@ -32,7 +31,6 @@ pub struct SplitPoint {
 
 /// A node's last split, as its archiver needs it.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct LoggedSplit {
     pub point: SplitPoint,
     /// The index after which the old shards' logs begin.
@@ -43,7 +41,6 @@ pub struct LoggedSplit {
 
 /// A split in the catalogue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ArchivedSplit {
     /// The last cut of the old shards, and its log object.
     pub cut: u64,

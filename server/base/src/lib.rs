@@ -6,12 +6,10 @@
 //! - [`resp`]: the parser of client requests. [`acl`]: users and permissions.
 //! - [`placement`]: the core of each shard. [`directory`]: the description of a data directory.
 //! - [`refusal`]: the refusals on which tools act. [`loading`]: an incomplete database.
-//! - `compat`: deprecated exports of earlier releases.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
 pub mod acl;
-mod compat;
 pub mod config;
 pub mod directory;
 pub mod limits;

@@ -572,6 +572,3 @@ pub const JOURNAL_FLUSH_NS: u64 = 250_000_000;
 
 /// On a fast device, each core reports its shortest log write this often.
 pub const LATENCY_REPORT_NS: u64 = 100_000_000;
-
-#[doc(hidden)]
-pub use crate::compat::limits::*;

@@ -5,7 +5,6 @@
 pub const REMOVED_REPLY: &str = "READONLY This node was removed from the cluster";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RefusalKind {
     /// A change is under way, and the same request may succeed later.
     Busy,

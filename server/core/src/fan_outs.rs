@@ -159,6 +159,3 @@ impl FanOuts {
         waiting.enter(connection, Waiting::Answer);
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::crossing_fan_outs::*;

@@ -10,14 +10,12 @@
 //!   [`context`].
 //! - Plain data: [`mesh`] messages between cores, [`metrics`], a client's [`connection`], and the
 //!   [`completion`] of background work.
-//! - `compat`: deprecated exports of earlier releases.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
 pub mod admin;
 pub mod checkpoint;
 pub mod clients;
-mod compat;
 pub mod completion;
 pub mod connection;
 pub mod context;
@@ -35,6 +33,3 @@ mod routes;
 pub mod script;
 mod standby;
 pub mod store;
-
-#[doc(hidden)]
-pub use crate::compat::root::*;

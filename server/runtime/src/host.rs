@@ -289,9 +289,6 @@ fn write_atomically(temporary: &Path, path: &Path, text: &str) -> io::Result<()>
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-#[doc(hidden)]
-pub use crate::compat::host::*;
-
 #[cfg(test)]
 mod tests {
     use base::machine::known_peers::InMemoryPeers;

@@ -23,7 +23,6 @@
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
 //!   [`newest`]: detection of lost segments. [`disk`]: blocking reads at start, locks.
 //!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server, or [`growth`].
-//! - `compat`: deprecated exports of earlier releases.
 //!
 //! Invariant: an operation owns its buffer until its completion has been collected; a ring is
 //! closed
@@ -37,7 +36,6 @@
 mod buffers;
 mod cgroups;
 pub mod choice;
-mod compat;
 pub mod config;
 mod connections;
 mod contention;

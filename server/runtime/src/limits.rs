@@ -190,6 +190,3 @@ pub const CONTENTION_DEMAND_NS_MIN: u64 = 5_000_000;
 
 /// A processor counts as shared for this long after the core has waited for it.
 pub const CONTENTION_MEMORY_NS: u64 = 10_000_000_000;
-
-#[doc(hidden)]
-pub use crate::compat::limits::*;

@@ -263,6 +263,3 @@ pub(super) fn random_nonce() -> Result<[u8; 32], String> {
     second.copy_from_slice(&random()?.to_le_bytes());
     Ok(nonce)
 }
-
-#[doc(hidden)]
-pub use crate::compat::startup_join_requests::*;

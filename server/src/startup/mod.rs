@@ -584,6 +584,3 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
         ..runtime::Config::default()
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::startup::*;

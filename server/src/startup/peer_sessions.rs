@@ -350,9 +350,6 @@ impl Drop for PeerSession {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::startup_peer_sessions::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

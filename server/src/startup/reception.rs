@@ -162,6 +162,3 @@ fn info(why: &str, role: &str, mode: &str, version: &str) -> String {
     );
     format!("${}\r\n{text}", text.len())
 }
-
-#[doc(hidden)]
-pub use crate::compat::startup_reception::*;

@@ -187,9 +187,6 @@ impl KnownPeers for PersistedPeers {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::known_peers::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

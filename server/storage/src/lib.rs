@@ -12,7 +12,6 @@
 //! - [`split`]: increases the shard count at startup. [`parents`]: recovery after an online split.
 //! - [`archive`]: archive stores. [`http`]: the client for S3, key services and issuers.
 //! - [`issuers`]: token issuers' keys. [`audit_log`]: the audit log writer.
-//! - `compat`: deprecated exports of earlier releases.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
@@ -21,7 +20,6 @@ pub mod archive;
 pub mod audit_log;
 pub mod checkpoint_files;
 pub mod checkpoints;
-mod compat;
 pub mod http;
 pub mod issuers;
 pub mod journal;
@@ -44,6 +42,3 @@ pub mod split;
 pub mod values;
 
 pub use base::directory::{catalogue, error, identity, orders, origin};
-
-#[doc(hidden)]
-pub use crate::compat::root::*;

@@ -9,7 +9,6 @@ use std::str::FromStr;
 
 /// A feature that no other crate names is a constant of [`Features`] instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Feature {
     /// Active once cores have shared a write.
     Journal,

@@ -6,10 +6,8 @@
 //! - `scenario`: a plan of either simulator, with its features.
 //! - [`planted`]: deliberate bugs, which show that the simulators would find real ones.
 //! - `rot`: every byte of a data directory damaged, one at a time.
-//! - `compat`: deprecated exports of earlier releases.
 
 pub mod cluster_sim;
-mod compat;
 pub mod features;
 #[cfg(test)]
 mod invariants;

@@ -240,9 +240,6 @@ fn are_doubles_close(redis: &Node, ours: &Node, margin: f64) -> bool {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::differential_known::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -65,6 +65,3 @@ fn queries_for(kind: &Node, key: &[u8], scope: Scope) -> Vec<Words> {
     }
     queries
 }
-
-#[doc(hidden)]
-pub use crate::compat::differential_state::*;

@@ -14,16 +14,12 @@ use super::owner::write_as_owner_of;
 use super::server_flags::ServerFlags;
 
 #[derive(clap::Subcommand)]
-#[non_exhaustive]
 pub enum Action {
     /// Create a new data key for future writes
-    #[non_exhaustive]
     Rotate(ServerFlags),
     /// Rewrap the data keys of the node and its archive with the current --encryption-key
-    #[non_exhaustive]
     Rewrap(ServerFlags),
     /// Rewrite all files of a stopped node with a new data key, and drop the earlier keys
-    #[non_exhaustive]
     Retire {
         /// The node's --dir
         directory: PathBuf,

@@ -256,6 +256,3 @@ fn cause_of(why: &anyhow::Error) -> String {
 fn is_retryable(why: &anyhow::Error) -> bool {
     RefusalKind::Busy.is_in(&why.root_cause().to_string())
 }
-
-#[doc(hidden)]
-pub use crate::compat::ctl_shards::*;

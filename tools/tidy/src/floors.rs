@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::imports::{is_compat, is_within, module_of, used_paths};
+use crate::imports::{is_within, module_of, used_paths};
 
 pub const FOLDER: &str = "engine/src/";
 
@@ -56,8 +56,7 @@ const UPWARD_USES: &[(&str, &str)] = &[
 
 /// Checks the engine's files, given by their paths below [`FOLDER`] and their texts.
 pub fn check(files: &BTreeMap<String, String>, out: &mut Vec<String>) {
-    let is_checked =
-        |file: &&String| !is_compat(file) && *file != "lib.rs" && !file.contains("test");
+    let is_checked = |file: &&String| *file != "lib.rs" && !file.contains("test");
     let sources: BTreeMap<String, (&str, &str)> = (files.iter().filter(|it| is_checked(&it.0)))
         .map(|(file, text)| (module_of(file), (&**file, without_tests(text))))
         .collect();

@@ -70,13 +70,12 @@ pub fn check(
 ) {
     let modules: BTreeSet<String> = files.keys().map(|file| module_of(file)).collect();
     let mut imports = BTreeMap::new();
-    // `compat` names every layer, and `check_compat` keeps it out of all of them.
-    for (file, text) in files.iter().filter(|(file, _)| !is_compat(file)) {
+    for (file, text) in files {
         let module = module_of(file);
         let paths = used_paths(&module, text, &modules);
         let layer = module.split("::").next().unwrap_or_default();
         let allowed = layers.iter().find(|(name, _)| *name == layer).map_or("", |(_, to)| to);
-        for path in paths.iter().filter(|path| !is_within(path, "compat")) {
+        for path in &paths {
             let mut allowed = allowed.split(' ').chain([layer]);
             if !layers.is_empty() && !allowed.any(|outer| is_within(path, outer)) {
                 out.push(format!("{folder}{file}: {layer} must not use {path}"));
@@ -84,30 +83,13 @@ pub fn check(
         }
         // A module sorts after its parent.
         let owner = |path: &String| modules.iter().rfind(|module| is_within(path, module)).cloned();
-        let owners = paths.iter().filter_map(owner).filter(|it| !is_within(it, "compat"));
+        let owners = paths.iter().filter_map(owner);
         imports.insert(module, owners.collect());
     }
     for cycle in find_cycles(&imports).iter().filter(|cycle| cycle.len() > CYCLE_FILES_MAX) {
         let (count, names) = (cycle.len(), cycle.join(", "));
         out.push(format!("{folder}: {count} files import each other in a circle: {names}"));
     }
-}
-
-/// A file may re-export its former names from `compat`, but must not use them.
-pub fn check_compat(path: &str, text: &str, out: &mut Vec<String>) {
-    let is_reexport = |line: &str| line.trim_start().starts_with("pub use") && line.ends_with("*;");
-    for (number, line) in text.lines().enumerate() {
-        if line.contains(concat!("crate::", "compat")) && !is_reexport(line) && !is_compat(path) {
-            out.push(format!(
-                "{path}:{}: compat is only for callers of earlier releases",
-                number + 1
-            ));
-        }
-    }
-}
-
-pub(crate) fn is_compat(file: &str) -> bool {
-    file.split('/').any(|part| part == "compat" || part == "compat.rs")
 }
 
 pub(crate) fn module_of(file: &str) -> String {
@@ -199,17 +181,6 @@ mod tests {
     fn lower_folders_use_nothing_of_a_route() {
         let count = |file| findings(&[(file, "use crate::routes::trip::state::Trips;")]).len();
         assert_eq!(["core/turn.rs", "mesh/message.rs", "replica/mod.rs"].map(count), [0, 1, 1]);
-    }
-
-    #[test]
-    fn compat_may_be_reexported_but_not_used() {
-        let reexport = concat!("pub use crate::", "compat::store::*;");
-        let files = [("store/mod.rs", reexport), ("compat.rs", "pub use crate::core::Core;")];
-        let mut out = findings(&files);
-        check_compat("store/mod.rs", reexport, &mut out);
-        assert!(out.is_empty());
-        check_compat("store/mod.rs", concat!("use crate::", "compat::store::Away;"), &mut out);
-        assert_eq!(out, ["store/mod.rs:1: compat is only for callers of earlier releases"]);
     }
 
     #[test]

@@ -35,13 +35,6 @@ impl Entry {
         }
     }
 
-    /// # Panics
-    /// If the value is cold.
-    #[deprecated = "a value may be on disk: use `try_value`, `resident` or `with_value`"]
-    pub fn value(&self) -> ValueRef<'_> {
-        self.resident().expect("the value is in memory")
-    }
-
     /// The reply of TYPE.
     pub fn type_name(&self) -> &'static str {
         self.resident()

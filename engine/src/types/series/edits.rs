@@ -28,7 +28,6 @@ const INCLUDES_LAST: u64 = 2;
 const HAS_OFFSETS: u64 = 3;
 
 /// A logged edit, for the change feed.
-#[non_exhaustive]
 pub enum Change {
     Put {
         time: i64,

@@ -25,7 +25,6 @@ const REQUEST: &str = "request";
 
 /// The node's place in its cluster. The caller updates it before each step.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Peers {
     pub local_node: u64,
     pub other_nodes: Vec<u64>,

@@ -57,7 +57,6 @@ pub struct Force {
 
 /// A database's data and its `maxmemory`, which is 0 for no limit.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct MemoryUse {
     pub used_bytes: u64,
     pub limit_bytes: u64,

@@ -126,6 +126,3 @@ fn check_size(bytes: usize) -> Result<(), CommandError> {
         ))),
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::acl_changes::*;

@@ -190,6 +190,3 @@ fn database(digits: &[u8]) -> Result<i32, Why> {
     let number: i64 = str::from_utf8(digits).ok().and_then(|it| it.parse().ok()).ok_or(SYNTAX)?;
     i32::try_from(number).ok().filter(|number| *number >= 0).ok_or(NO_SUCH_DATABASE)
 }
-
-#[doc(hidden)]
-pub use crate::compat::acl_selector::*;

@@ -6,16 +6,6 @@ use super::flags::ConfigError;
 const LEVELS: &[&str] = &["off", "error", "warn", "info", "debug", "trace"];
 const DEFAULT: &str = "info";
 
-/// Modules that log, and had another name in version 0.2.
-const RENAMED_MODULES: [(&str, &str); 6] = [
-    ("lead::primary", "lead::single_leader"),
-    ("lead::standing", "lead::transitions"),
-    ("members::hanging", "members::hung_disk"),
-    ("members::moves", "members::address_changes"),
-    ("spread::verdict", "spread::admission"),
-    ("store::lack", "store::shortage"),
-];
-
 /// Validates a filter: a level, or levels per module. The library would take any other word for a
 /// module name, and silence all other modules.
 pub fn log_filter(value: Option<&str>) -> Result<&str, ConfigError> {
@@ -43,8 +33,7 @@ pub fn log_targets(filter: &str) -> String {
         Some(module) => CRATES.map(|prefix| format!("{prefix}{module}")).join(","),
         None => directive.to_owned(),
     };
-    let filter =
-        RENAMED_MODULES.iter().fold(filter.replace(' ', ""), |it, (old, new)| it.replace(old, new));
+    let filter = filter.replace(' ', "");
     Vec::from_iter(filter.split(',').map(translate)).join(",")
 }
 
@@ -58,9 +47,6 @@ mod tests {
         let selects =
             |it: &str| it.strip_suffix("=debug").is_some_and(|it| module_path!().starts_with(it));
         assert!(targets.starts_with("warn,") && targets.split(',').any(selects), "{targets}");
-        assert!(
-            log_targets("server::store::lack=off").contains("server_core::store::shortage=off")
-        );
     }
 
     #[test]

@@ -488,6 +488,3 @@ impl Config {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::config::*;

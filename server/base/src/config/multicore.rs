@@ -12,7 +12,6 @@ use super::totals::NodeTotals;
 const CPUS_MAX: usize = 8192;
 
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Multicore {
     /// The CPUs for the cores, ascending. Empty: the server chooses.
     pub cpus: Vec<usize>,

@@ -359,9 +359,6 @@ fn push(word: &mut Vec<u8>, character: char) {
     word.extend(character.encode_utf8(&mut [0; 4]).bytes());
 }
 
-#[doc(hidden)]
-pub use crate::compat::config_redis_conf::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,7 +24,6 @@ pub enum ValueWork {
     Search(Box<ArchiveSearch>),
 }
 
-#[non_exhaustive]
 pub struct ValueRead {
     pub read: Read,
     pub limits: EncodingLimits,
@@ -34,7 +33,6 @@ pub struct ValueRead {
     pub is_retry: bool,
 }
 
-#[non_exhaustive]
 pub struct Collection {
     pub collector: Collector,
     pub store: Arc<ValueStore>,
@@ -44,7 +42,6 @@ pub struct Collection {
     pub result: Result<(), String>,
 }
 
-#[non_exhaustive]
 pub struct ArchiveSearch {
     /// All of one shard.
     pub keys: Vec<Box<[u8]>>,

@@ -31,7 +31,6 @@ pub trait Heap: Sync {
 
 /// Why a running server could not start again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RestartObstacle {
     EncryptionKey,
     Configuration,
@@ -64,7 +63,6 @@ impl RestartObstacle {
 
 /// The clients of a node, over all its cores.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct ClientCounts {
     /// Those that count towards `maxclients`.
     pub served: AtomicUsize,

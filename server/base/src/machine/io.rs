@@ -37,7 +37,6 @@ pub enum Port {
 
 /// The bytes of the [`Output::HandOver`] of an established client, whose state travels in a mesh
 /// message. They name that state. A client's own input can only follow them.
-#[non_exhaustive]
 pub struct MovedClient;
 
 impl MovedClient {

@@ -238,6 +238,3 @@ impl KnownPeers for InMemoryPeers {
         Ok(())
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::machine_known_peers::*;

@@ -23,6 +23,3 @@ pub mod rdb_transfer;
 pub mod split;
 pub mod tls;
 pub mod toml_fault;
-
-#[doc(hidden)]
-pub use crate::compat::machine::*;

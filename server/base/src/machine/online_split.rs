@@ -14,7 +14,6 @@ use crate::placement::home_of;
 
 /// A proposed split. It is the same on all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OnlineSplit {
     /// The revision of the roster. Each attempt has its own.
     pub revision: u64,
@@ -28,7 +27,6 @@ pub struct OnlineSplit {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SplitHistory {
     /// The node takes no write until it knows whether the cluster has decided on this split.
     pub promised: Option<OnlineSplit>,

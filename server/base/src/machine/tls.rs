@@ -110,6 +110,3 @@ pub const HELLO_BEGIN: [u8; 2] = [0x16, 0x03];
 
 pub const TLS_AT_PLAIN_PORT: &str =
     "the client speaks TLS at a plain port: connect to tls-port, or without TLS";
-
-#[doc(hidden)]
-pub use crate::compat::machine_tls::*;

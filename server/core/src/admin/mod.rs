@@ -50,6 +50,3 @@ pub mod tokens;
 pub mod transaction;
 pub mod users;
 pub mod wait;
-
-#[doc(hidden)]
-pub use crate::compat::admin::*;

@@ -284,6 +284,3 @@ pub(crate) fn record_denial(context: &mut Context, refusal: &Refusal) {
         context.auth.acl_log.add(refusal.clone(), context.now.unix_us / 1000, entries_max);
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::admin_permissions::*;

@@ -172,9 +172,6 @@ impl ActiveCheckpoint {
 
 pub(super) const SHARD_UNLOADED: &str = "the shard is being unloaded or reloaded";
 
-#[doc(hidden)]
-pub use crate::compat::checkpoint_round::*;
-
 #[cfg(test)]
 mod tests {
     use engine::hash::Hasher64;

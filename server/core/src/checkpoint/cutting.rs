@@ -147,6 +147,3 @@ impl CutWatch {
 pub(crate) fn max_cut_gap_ns(context: &Context) -> u64 {
     CUTS_MISSED_MAX * context.config.archive.cut_ms * 1_000_000
 }
-
-#[doc(hidden)]
-pub use crate::compat::checkpoint_cutting::*;

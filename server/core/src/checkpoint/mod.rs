@@ -305,9 +305,6 @@ pub struct LogFileCheck {
     is_log_end_recorded: bool,
 }
 
-#[doc(hidden)]
-pub use crate::compat::checkpoint::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

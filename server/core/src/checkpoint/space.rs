@@ -385,9 +385,6 @@ impl Checkpoints {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::checkpoint_space::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

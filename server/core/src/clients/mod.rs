@@ -266,6 +266,3 @@ const PROTECTED_MODE_ERROR: &[u8] =
     b"-DENIED No password is set, and protected-mode is on: clients are accepted from this \
       machine only. From there run CONFIG SET requirepass, or start the server again with \
       --protected-mode no if the network itself is closed.\r\n";
-
-#[doc(hidden)]
-pub use crate::compat::clients::*;

@@ -199,9 +199,6 @@ pub(crate) fn with_inline_args<T>(
     result
 }
 
-#[doc(hidden)]
-pub use crate::compat::clients_read_ahead::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

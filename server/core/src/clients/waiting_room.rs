@@ -13,8 +13,8 @@ use base::limits::TOKEN_CHECKS_PER_TURN_MAX;
 use base::machine::io::ConnId;
 use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
+use engine::keyspace::Shards;
 use engine::keyspace::waiters::Waiter;
-use engine::keyspace::{Shard, Shards};
 
 use crate::clients::forwards::Forwards;
 use crate::clients::table::Connections;
@@ -92,8 +92,6 @@ pub struct WaitingRoom {
     /// Clients moved out of `for_trip` because a long script holds one of their shards.
     pub for_script: Vec<(ConnId, ShardSet)>,
     pub forwards: Forwards,
-    #[deprecated = "it stays empty, since the store keeps such shards"]
-    pub resting: Vec<Box<Shard>>,
     shard_queues: Vec<VecDeque<QueuedWork>>,
     /// Shards with keys whose next client cannot be served until the running trip is over.
     deferred_shards: ShardSet,
@@ -345,6 +343,3 @@ impl WaitingRoom {
         self.ready.pop_front()
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::clients_waiting_room::*;

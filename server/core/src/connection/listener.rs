@@ -96,6 +96,3 @@ pub fn client_at(core: u16, ConnId { index, generation }: ConnId) -> Client {
 pub fn conn_of(Client { index, generation, .. }: Client) -> ConnId {
     ConnId { index, generation }
 }
-
-#[doc(hidden)]
-pub use crate::compat::connection_listener::*;

@@ -568,6 +568,3 @@ impl Connection {
             && config.replica_ports().any(|port| port == self.local.port())
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::connection::*;

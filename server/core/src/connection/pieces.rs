@@ -61,6 +61,3 @@ impl Connection {
         Some((spec, piece))
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::connection_pieces::*;

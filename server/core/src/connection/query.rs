@@ -111,9 +111,6 @@ impl From<Vec<u8>> for QueryBuffer {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::connection_query::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -64,9 +64,6 @@ pub fn with_rest(command: OwnedArgs, deadline_ns: Option<u64>, now_ns: u64) -> O
     OwnedArgs::from_words(indexed_args.map(arg))
 }
 
-#[doc(hidden)]
-pub use crate::compat::connection_timeout::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

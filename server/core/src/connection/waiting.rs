@@ -175,6 +175,3 @@ impl AckCounts {
         (!local.is_empty(), others.len() as i64)
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::connection_waiting::*;

@@ -103,23 +103,6 @@ pub struct Context {
     pub(crate) busy_nodes: Arc<BusyNodes>,
     /// The descriptors that this node reserves for each of `maxclients`, including tunnels.
     pub(crate) descriptors_per_client: usize,
-
-    #[deprecated = "a core neither reads nor writes this"]
-    pub is_spread: bool,
-    #[deprecated = "a core neither reads nor writes this"]
-    pub mesh_pressed: bool,
-    #[deprecated = "a core neither reads nor writes this"]
-    pub was_pressed: bool,
-    #[deprecated = "a core neither reads nor writes this"]
-    pub next_housekeeping_ns: u64,
-    #[deprecated = "a core neither reads nor writes this"]
-    pub more_housekeeping: bool,
-    #[deprecated = "a core neither reads nor writes this"]
-    pub draining: bool,
-    #[deprecated = "a core neither reads nor writes this"]
-    pub stopped: bool,
-    #[deprecated = "a core neither reads nor writes this"]
-    pub failure: Option<String>,
 }
 
 /// The core that does node-wide work.
@@ -150,7 +133,6 @@ impl Context {
         node.is_some_and(|node| self.recently_busy_nodes().contains(&node.0))
     }
 
-    #[expect(deprecated)]
     pub fn new(
         id: u16,
         node: LogIdentity,
@@ -195,14 +177,6 @@ impl Context {
             node_memory_bytes: None,
             has_blocking_clients: false,
             is_ordering_disabled: false,
-            is_spread: false,
-            mesh_pressed: false,
-            was_pressed: false,
-            next_housekeeping_ns: 0,
-            more_housekeeping: false,
-            draining: false,
-            stopped: false,
-            failure: None,
             config,
         }
     }

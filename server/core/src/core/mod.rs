@@ -303,6 +303,3 @@ fn build_release_points(start: &CoreStart) -> ReleaseTracker {
     }
     release
 }
-
-#[doc(hidden)]
-pub use crate::compat::core::*;

@@ -447,10 +447,7 @@ impl Core {
             Message::Journaled(range) => self.on_journaled(range),
             Message::HasBlockingClients => context.has_blocking_clients = true,
             Message::HasReaders => context.has_readers = true,
-            #[expect(deprecated)]
-            Message::CheckHeap | Message::LogLatency { .. } => {}
-            #[expect(deprecated)]
-            Message::Full { from, full } => replication.membership.on_core_full(from, full),
+            Message::CheckHeap => {}
             Message::Drained(drained) => replication.handover.record_drained(*drained),
             Message::Silent { node } => self.on_follower_timeout(node),
             Message::Quiet { from, quiet } => replication.handover.on_quiet(context, from, quiet),
@@ -470,7 +467,7 @@ impl Core {
             Message::News { from, news: update } => {
                 pubsub.on_update(context, &mut store.shards, clients, (from, *update))
             }
-            Message::Scripts(update) => self.on_script_message(*update),
+            Message::Scripts(update) => self.scripts.on_news(&mut self.context, *update),
             Message::Jobs(update) => self.jobs.on_update(context, *update),
             Message::Search(message) => self.on_search_message(*message),
             Message::System(update) => system::on_update(self, *update),

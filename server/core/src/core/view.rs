@@ -334,6 +334,3 @@ impl<'a> Inspection<'a> {
         format!("left: {pending_work:?}, at {}: {times_ns:?}", self.0.context.now.mono_ns)
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::core_view::*;

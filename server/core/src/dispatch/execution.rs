@@ -411,6 +411,3 @@ fn run_system_command(
     core.complete_operation(HeldReply::Group { connection, part }, &[SYSTEM_SHARD]);
     system::end_edits(core, connection, ticket);
 }
-
-#[doc(hidden)]
-pub use crate::compat::dispatch_execution::*;

@@ -10,7 +10,6 @@ use crate::core::loading::loading_command;
 pub(super) fn run(core: &mut Core, connection: &mut Connection, handler: Handler, args: Args<'_>) {
     match handler {
         Handler::Loading => loading_command(core, connection, args),
-        _ => unreachable!("{handler:?} has no arm here"),
     }
 }
 

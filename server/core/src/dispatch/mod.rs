@@ -25,6 +25,3 @@ pub(crate) mod sync;
 mod transactions;
 mod users;
 pub mod waiting;
-
-#[doc(hidden)]
-pub use crate::compat::dispatch::*;

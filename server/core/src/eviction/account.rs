@@ -369,9 +369,6 @@ impl MemoryAccount {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::eviction_account::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -594,6 +594,3 @@ impl Links {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::links::*;

@@ -475,7 +475,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
         links.told_out = None;
         let known_start = StartId { count, chance: 9 }.into();
         greeted(&mut links, index, &Hello { known_start, ..of_start(6, 2) });
-        assert_eq!(links.told_out, Some(crate::mesh::members::Out::Outdated));
+        assert_eq!(links.told_out, Some(crate::mesh::members::ExclusionReason::Outdated));
         assert!(links.known_peers.is_outdated());
     }
 }

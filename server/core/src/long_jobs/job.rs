@@ -6,7 +6,6 @@ use base::machine::io::ConnId;
 use base::placement::ShardSet;
 use engine::args::OwnedArgs;
 use engine::command::spec::CommandSpec;
-use engine::keyspace::Shard;
 use lua::{Callee, Run};
 
 use crate::connection::publication::Publication;
@@ -110,8 +109,6 @@ pub struct LongJob {
     pub command: OwnedArgs,
     pub job: Box<Job>,
     pub hand: ShardHold,
-    #[deprecated = "in a core it stays empty, since the store keeps the shards of jobs"]
-    pub shards: Vec<Box<Shard>>,
     pub period: LeaderEpoch,
     pub was_leader: bool,
     pub began_ns: u64,
@@ -209,6 +206,3 @@ impl LongJob {
         if let ShardHold::Holds { held, .. } = &self.hand { held.clone() } else { ShardSet::new() }
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::jobs_job::*;

@@ -103,6 +103,3 @@ impl Alignment {
         other.required.iter().enumerate().for_each(|(shard, index)| self.require(shard, *index));
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::mesh_alignment::*;

@@ -47,6 +47,3 @@ pub enum ArchiveCommand {
     Base,
     Rehearse,
 }
-
-#[doc(hidden)]
-pub use crate::compat::mesh_archive::*;

@@ -139,9 +139,6 @@ impl CutMessage {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::mesh_cuts::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

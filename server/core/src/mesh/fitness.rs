@@ -60,6 +60,3 @@ pub struct FitnessRanking {
     /// No majority has space, so writes that may grow are refused.
     pub is_quorum_disk_full: bool,
 }
-
-#[doc(hidden)]
-pub use crate::compat::mesh_fitness::*;

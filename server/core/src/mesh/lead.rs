@@ -112,8 +112,6 @@ pub enum CoordinatorMessage {
     /// A peer has this many shards. Any core may send this.
     HeardShards(u16),
     StopForSplit,
-    #[deprecated = "`Around` says whether a majority has no space"]
-    Full(bool),
 }
 
 /// A hand-over step ordered by the coordinator.
@@ -166,6 +164,3 @@ pub enum FailoverRequest {
     },
     Abort,
 }
-
-#[doc(hidden)]
-pub use crate::compat::mesh_lead::*;

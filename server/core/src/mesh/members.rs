@@ -272,9 +272,6 @@ impl MembershipChange {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::mesh_members::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

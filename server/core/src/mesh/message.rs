@@ -100,19 +100,10 @@ pub enum Message {
     HasReaders,
     /// A client of this node has blocked on a key.
     HasBlockingClients,
-    #[deprecated(note = "the cores share their latencies through `Host::log_device`")]
-    LogLatency {
-        ns: u64,
-    },
     /// The state of the sender's log.
     Disk {
         from: u16,
         report: super::fitness::DiskReport,
-    },
-    #[deprecated = "use `Disk`"]
-    Full {
-        from: u16,
-        full: bool,
     },
     /// The sender, and what it uses of the volume that all cores share.
     DiskUsage(Box<(u16, super::disk_usage::DiskUsage)>),
@@ -281,6 +272,3 @@ pub struct MemoryReport {
     pub is_offload_exhausted: bool,
     pub is_offload_blocked: bool,
 }
-
-#[doc(hidden)]
-pub use crate::compat::mesh_message::*;

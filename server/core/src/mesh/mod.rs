@@ -25,6 +25,3 @@ pub(crate) mod split;
 pub mod spread;
 pub mod standby;
 pub mod system;
-
-#[doc(hidden)]
-pub use crate::compat::mesh::*;

@@ -36,6 +36,3 @@ pub enum PushBody {
     /// Lines of MONITOR.
     Commands(Arc<[u8]>),
 }
-
-#[doc(hidden)]
-pub use crate::compat::mesh_notifications::*;

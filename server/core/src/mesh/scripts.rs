@@ -16,20 +16,6 @@ pub enum ScriptMessage {
     Flushed {
         stamp: Option<u64>,
     },
-    #[deprecated = "use `JobUpdate`"]
-    Blocking {
-        core: u16,
-        blocks: bool,
-    },
-    #[deprecated = "use `JobUpdate`"]
-    Occupied(crate::mesh::routing::job::Occupation),
-    #[deprecated = "use `JobUpdate`"]
-    Recalled(u16),
-    #[deprecated = "use `JobUpdate`"]
-    Vacated {
-        core: u16,
-        trip: u64,
-    },
 }
 
 /// The arrival of a script in the cache.
@@ -99,6 +85,3 @@ pub struct RunningFunction {
     pub command: OwnedArgs,
     pub duration_ms: u64,
 }
-
-#[doc(hidden)]
-pub use crate::compat::mesh_scripts::*;

@@ -204,9 +204,6 @@ fn read_nodes(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
     (0..count).map(|_| read_u64(rest).filter(|number| *number > 0).map(NodeId)).collect()
 }
 
-#[doc(hidden)]
-pub use crate::compat::mesh_spread::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

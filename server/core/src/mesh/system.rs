@@ -37,6 +37,3 @@ pub struct SettingsChange {
     /// For the client's core at once, so that the rest of its transaction sees them.
     pub previewed: Vec<(String, Vec<u8>)>,
 }
-
-#[doc(hidden)]
-pub use crate::compat::mesh_system::*;

@@ -88,9 +88,6 @@ impl ArchiveStats {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::metrics_archive::*;
-
 #[cfg(test)]
 mod tests {
     use archive::catalogue::{Base, Point, Range};

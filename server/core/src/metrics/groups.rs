@@ -117,6 +117,3 @@ impl CatchUpStats {
         self.checkpoints += other.checkpoints;
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::metrics_groups::*;

@@ -108,9 +108,6 @@ impl HeavyKeys {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::metrics_hotkeys::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

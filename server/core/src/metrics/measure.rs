@@ -221,9 +221,6 @@ pub struct Timing {
     pub(crate) is_sample: bool,
 }
 
-#[doc(hidden)]
-pub use crate::compat::metrics_measure::*;
-
 #[cfg(test)]
 mod tests {
     use engine::args::OwnedArgs;

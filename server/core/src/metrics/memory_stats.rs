@@ -146,9 +146,6 @@ pub(super) fn human_bytes(bytes: u64) -> String {
     format!("{size:.2}{}", UNITS[unit])
 }
 
-#[doc(hidden)]
-pub use crate::compat::metrics_memory_stats::*;
-
 #[cfg(test)]
 mod tests {
     use super::human_bytes;

@@ -34,6 +34,3 @@ pub mod standby;
 pub mod stats;
 pub(crate) mod tiering;
 pub mod turns;
-
-#[doc(hidden)]
-pub use crate::compat::metrics::*;

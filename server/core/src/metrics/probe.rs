@@ -24,6 +24,3 @@ pub enum ProbeResponse {
     /// The text, and the sum that was given.
     Info(String, Box<Snapshot>),
 }
-
-#[doc(hidden)]
-pub use crate::compat::metrics_probe::*;

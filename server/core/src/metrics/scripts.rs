@@ -61,6 +61,3 @@ impl ScriptStats {
         )
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::metrics_scripts::*;

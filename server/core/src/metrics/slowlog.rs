@@ -41,7 +41,6 @@ pub struct SlowEntry {
 pub struct Slowlog {
     entries: VecDeque<SlowEntry>,
     entries_max: usize,
-    total_pushed: u64,
 }
 
 impl Slowlog {
@@ -53,19 +52,6 @@ impl Slowlog {
         self.entries_max
     }
 
-    /// Ids increase per core, and are unique because `id % cores` is the core.
-    #[deprecated = "the cores of a node share one sequence of ids"]
-    pub fn push(
-        &mut self,
-        slow: &SlowCommand,
-        amount: u64,
-        client: &Connection,
-        core: u16,
-        cores: usize,
-    ) {
-        self.add(self.total_pushed * cores as u64 + u64::from(core), slow, amount, client);
-    }
-
     pub(crate) fn add(&mut self, id: u64, slow: &SlowCommand, amount: u64, client: &Connection) {
         self.entries.push_front(SlowEntry {
             id,
@@ -75,7 +61,6 @@ impl Slowlog {
             address: client.peer.to_string(),
             client_name: client.name.clone(),
         });
-        self.total_pushed += 1;
         self.entries.truncate(self.entries_max);
     }
 

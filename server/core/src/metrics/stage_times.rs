@@ -87,6 +87,3 @@ impl StageStats {
         text + &format!("stage_log_wait_ms:{log_ms}\r\nstage_quorum_wait_ms:{quorum_ms}\r\n")
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::metrics_stage_times::*;

@@ -283,12 +283,9 @@ impl PendingBatch {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::metrics_stages::*;
-
 #[cfg(test)]
 mod tests {
-    use super::BatchNews::{AllDropped, Closed, Released};
+    use super::BatchEvent::{AllDropped, Closed, Released};
     use super::*;
 
     #[test]

@@ -195,9 +195,6 @@ impl Directory {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::pubsub_directory::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -94,6 +94,3 @@ impl Observers {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::pubsub_listeners::*;

@@ -112,6 +112,3 @@ impl TrackingTable {
 fn entry_bytes(key: &[u8]) -> usize {
     alloc_size(size_of::<Readers>()) + alloc_size(key.len() + 2 * size_of::<usize>())
 }
-
-#[doc(hidden)]
-pub use crate::compat::pubsub_tracked::*;

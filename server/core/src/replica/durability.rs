@@ -211,9 +211,6 @@ impl Replicas {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::replica_durability::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

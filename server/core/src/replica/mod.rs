@@ -145,6 +145,3 @@ impl Replication {
         self.leadership.mode() == Mode::PerShard
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::replica::*;

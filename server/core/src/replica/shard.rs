@@ -189,6 +189,3 @@ impl Aside {
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     entry.payload.len() + size_of::<Entry>()
 }
-
-#[doc(hidden)]
-pub use crate::compat::replica_shard::*;

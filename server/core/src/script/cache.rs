@@ -188,6 +188,3 @@ impl Cache {
 fn entry_bytes(script: &Script) -> usize {
     size_of::<(Script, Sha, CachedScript)>() + script.source.len() + script.code.bytes()
 }
-
-#[doc(hidden)]
-pub use crate::compat::script_cache::*;

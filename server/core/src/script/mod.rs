@@ -31,8 +31,6 @@ use lua::{Callee, Sandbox, Sha, sha_of};
 use source::{count_keys, parse_sha, split_shebang};
 use top_level::TopLevelHost;
 
-#[doc(hidden)]
-pub use crate::compat::script::*;
 use crate::context::Context;
 use crate::long_jobs::LongJobs;
 use crate::long_jobs::job::{Job, RunningScript};
@@ -57,13 +55,6 @@ pub struct Scripts {
     spare_job: Option<Box<Job>>,
     undone_jobs: u64,
     pub log: Log,
-
-    #[deprecated = "a core keeps its `LongJobs` apart from its scripts"]
-    pub long: LongJobs,
-    #[deprecated = "a core's `LongJobs` track this"]
-    pub blocking: Vec<u16>,
-    #[deprecated = "a core's `LongJobs` count these"]
-    pub large_commands: u64,
 }
 
 impl Scripts {
@@ -243,7 +234,6 @@ impl Scripts {
                 }
             }
             ScriptMessage::Flushed { stamp } => self.cache.flush(stamp),
-            former => self.on_former_update(context, &former),
         }
     }
 

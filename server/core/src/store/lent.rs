@@ -45,6 +45,3 @@ pub struct LentShards {
     /// Shards whose membership change is tried again as soon as they are between entries.
     pub(crate) deferred_changes: ShardSet,
 }
-
-#[doc(hidden)]
-pub use crate::compat::store_lent::*;

@@ -43,8 +43,6 @@ pub struct Store {
     /// State kept for shards that are lent to other cores.
     pub away: LentShards,
     pub(crate) custody: custody::Custody,
-    #[deprecated = "a private part of the store has the reservations"]
-    pub reserved: reserved::Reserved,
     /// Per shard: whether changes are forbidden now. Empty with a single leader.
     pub frozen: Vec<bool>,
     /// The newest export whose client is gone. Kept for shards that were lent out at the time.
@@ -72,7 +70,6 @@ pub struct Store {
 }
 
 impl Store {
-    #[expect(deprecated)]
     pub fn new(
         shards: Shards,
         log: Option<LogWriter>,
@@ -85,7 +82,6 @@ impl Store {
             custody: custody::Custody::new(shards.count()),
             shards,
             away: LentShards::default(),
-            reserved: Default::default(),
             frozen: Vec::new(),
             abandoned_export: None,
             graves: Vec::new(),
@@ -201,6 +197,3 @@ impl Store {
         budget == 0
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::store::*;

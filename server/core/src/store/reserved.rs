@@ -41,6 +41,3 @@ impl Store {
             && self.shards.get(shard.into()).is_some_and(|shard_data| shard_data.effects.is_empty())
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::store_reserved::*;

@@ -152,6 +152,3 @@ fn is_confirmation(reply: &Reply) -> bool {
     let Reply::Many(parts) = reply else { return false };
     matches!(&parts[..], [Reply::Bulk(kind), _, Reply::Integer(_)] if kind == b"subscribe")
 }
-
-#[doc(hidden)]
-pub use crate::compat::cluster_sim_client::*;

@@ -330,6 +330,3 @@ impl World {
         self.mend()
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::cluster_sim_faults::*;

@@ -430,8 +430,5 @@ fn describe_cycle(cycle: &[(usize, Dependency)], ops: &[ClientOp]) -> String {
     text
 }
 
-#[doc(hidden)]
-pub use crate::compat::cluster_sim_graph::*;
-
 #[cfg(test)]
 mod tests;

@@ -465,6 +465,3 @@ fn to_client_op(record: &Record) -> Option<ClientOp> {
         format!("connection {connection}{node}, {asked_ms:.6} ms to {until}: {transaction:?}");
     Some(ClientOp { name, asked_ns: record.asked_ns, fate: status, puts, sights: observations })
 }
-
-#[doc(hidden)]
-pub use crate::compat::cluster_sim_history::*;

@@ -103,6 +103,3 @@ impl World {
         Ok(())
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::cluster_sim_holders::*;

@@ -93,9 +93,6 @@ fn describe_file(node: &Node, core: u16, name: &str) -> String {
     format!("the {} {name}", if is_received { "received" } else { "own" })
 }
 
-#[doc(hidden)]
-pub use crate::compat::cluster_sim_spoiling::*;
-
 #[cfg(test)]
 mod tests {
     use replication::fault::{Fault, plant};

@@ -127,6 +127,3 @@ impl Wires {
         self.all.iter().filter(|(_, wire)| cut(wire)).map(|(id, _)| *id).collect()
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::cluster_sim_wires::*;

@@ -125,6 +125,3 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Reply, usize)>, String> {
     };
     Ok(Some((reply, used)))
 }
-
-#[doc(hidden)]
-pub use crate::compat::sim_client::*;

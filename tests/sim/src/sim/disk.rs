@@ -547,6 +547,3 @@ impl SegmentSource for LogSource<'_> {
         Ok(())
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::sim_disk::*;

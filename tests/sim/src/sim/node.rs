@@ -589,6 +589,3 @@ fn deliver(core: &mut Core, input: QueuedInput) {
         }
     });
 }
-
-#[doc(hidden)]
-pub use crate::compat::sim_node::*;

@@ -130,6 +130,3 @@ impl InstantNode {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::sim_quiet::*;

@@ -70,7 +70,6 @@ pub(super) struct Profile {
 
 /// What a command takes from a profile. Each includes the earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Scope {
     Archive,
     Login,

@@ -52,6 +52,3 @@ impl UpstreamObserver {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::connection_tunnel_listens::*;

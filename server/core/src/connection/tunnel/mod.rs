@@ -209,6 +209,3 @@ impl Tunnel {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::connection_tunnel::*;

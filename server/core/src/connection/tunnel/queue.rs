@@ -522,6 +522,3 @@ fn visible_tail_bytes(item: &ProxiedCommand) -> usize {
 
 #[cfg(test)]
 mod tests;
-
-#[doc(hidden)]
-pub use crate::compat::connection_tunnel_queue::*;

@@ -179,9 +179,6 @@ impl Scanner {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::connection_tunnel_scanner::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

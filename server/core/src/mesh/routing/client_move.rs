@@ -4,7 +4,6 @@ use base::machine::io::ConnId;
 
 use crate::connection::Connection;
 
-#[non_exhaustive]
 pub enum MoveMessage {
     /// The source has suspended a client.
     Offer {

@@ -29,8 +29,6 @@ pub struct Delegation {
     pub acl_revision: u64,
     pub client_id: u64,
     pub addresses: (SocketAddr, SocketAddr),
-    #[deprecated = "it stays empty, since the client's own core writes its logs"]
-    pub client_name: Vec<u8>,
     /// `None` until the executing core sends the delegation back.
     pub result: Option<DelegationResult>,
 }

@@ -216,6 +216,3 @@ pub struct SubscriptionChange {
 pub(crate) fn total_count(answers: &[CoreResponse]) -> u64 {
     answers.iter().map(|it| if let CoreResponse::Count(count) = it { *count } else { 0 }).sum()
 }
-
-#[doc(hidden)]
-pub use crate::compat::mesh_core_request::*;

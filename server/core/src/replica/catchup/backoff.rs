@@ -28,9 +28,6 @@ impl Backoff {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::replica_catchup_backoff::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -170,6 +170,3 @@ pub struct IncomingTransfer {
     step: Step,
     last_received_ns: u64,
 }
-
-#[doc(hidden)]
-pub use crate::compat::replica_catchup::*;

@@ -56,9 +56,6 @@ impl RateLimiter {
     }
 }
 
-#[doc(hidden)]
-pub use crate::compat::replica_catchup_pace::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

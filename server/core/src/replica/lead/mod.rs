@@ -346,6 +346,3 @@ pub struct Growth {
     /// The entry count of this core's shards after the final empty entries.
     final_entry_count: Option<u64>,
 }
-
-#[doc(hidden)]
-pub use crate::compat::replica_lead::*;

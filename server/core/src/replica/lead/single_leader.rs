@@ -66,8 +66,6 @@ impl Replication {
                 self.membership.on_exclusion(&mut self.links, reason)
             }
             CoordinatorMessage::HandOver(step) => self.on_handover_step(context, step),
-            #[expect(deprecated)]
-            CoordinatorMessage::Full(is_full) => self.membership.set_quorum_disk_full(is_full),
             CoordinatorMessage::AllQuiet => self.handover.on_all_quiet(),
             CoordinatorMessage::HeardShards(count) => {
                 self.membership.on_split_decided(context, count)

@@ -169,10 +169,6 @@ impl Membership {
         self.fitness.disks_by_core.insert(core, report);
     }
 
-    pub(crate) fn set_quorum_disk_full(&mut self, is_full: bool) {
-        self.view.ranking.is_quorum_disk_full = is_full;
-    }
-
     /// Records a peer's fitness report, which expires unless it is repeated.
     pub(crate) fn on_fitness(&mut self, context: &Context, node: NodeId, message: &[u8]) {
         let fitness = &mut self.fitness;

@@ -229,6 +229,3 @@ impl Membership {
         self.fitness.meter.on_turn(turn_ns, durable, appended);
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::replica_members::*;

@@ -368,19 +368,19 @@ impl Replication {
         let takes_more = request.shards < shards && request.applied.most >= Version::LOADING;
         if request.shards != 0 && request.shards != shards && !takes_more {
             let requested = request.shards;
-            return join_protocol::Answer::Wait(format!(
+            return join_protocol::JoinResponse::Wait(format!(
                 "the cluster has {shards} shards, not {requested}: leave out --shards"
             ));
         }
         let local_timeout_ms = context.config.election_timeout_ms as u16;
         if let Some(error) = request.differs_in_timeout(local_timeout_ms) {
-            return join_protocol::Answer::Wait(error);
+            return join_protocol::JoinResponse::Wait(error);
         }
         if let Some(error) = request.lacks_version(self.roster().version) {
-            return join_protocol::Answer::Wait(error);
+            return join_protocol::JoinResponse::Wait(error);
         }
         if let Some(cluster) = self.welcome(context, request.directory) {
-            return join_protocol::Answer::Welcome(Welcome {
+            return join_protocol::JoinResponse::Welcome(Welcome {
                 node: cluster.node,
                 epoch: cluster.epoch,
                 shards,
@@ -401,7 +401,9 @@ impl Replication {
             return refusal;
         }
         match self.obey_members(context, store, MembershipChange::Add { address, directory }) {
-            Ok(NodeId(node)) => join_protocol::Answer::Wait(format!("it becomes node {node}")),
+            Ok(NodeId(node)) => {
+                join_protocol::JoinResponse::Wait(format!("it becomes node {node}"))
+            }
             Err(error) => {
                 forward_join(&mut self.links, &self.leadership, address, directory);
                 let is_new = |members: &Members| {
@@ -414,7 +416,7 @@ impl Replication {
                         self.check_join(context, &members, address, directory).err()
                     })
                     .unwrap_or(error);
-                join_protocol::Answer::Wait(format!("node {}: {error}", context.node.node))
+                join_protocol::JoinResponse::Wait(format!("node {}: {error}", context.node.node))
             }
         }
     }

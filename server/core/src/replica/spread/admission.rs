@@ -171,6 +171,3 @@ impl Membership {
             && self.view.discovery.announcements.contains_key(&node)
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::replica_spread_admission::*;

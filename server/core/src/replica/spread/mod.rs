@@ -182,6 +182,3 @@ impl Spread {
         std::mem::take(&mut self.searches)
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::replica_spread::*;

@@ -108,7 +108,6 @@ fn scripts_of(transaction: &Transaction) -> impl Iterator<Item = (&'static Comma
     })
 }
 
-#[expect(deprecated)]
 pub(crate) fn send(
     core: &mut Core,
     connection: &mut Connection,
@@ -131,7 +130,6 @@ pub(crate) fn send(
         acl_revision: core.context.system.released.revision(),
         client_id: connection.client_id,
         addresses: (connection.peer, connection.local),
-        client_name: Vec::new(),
         result: None,
     });
     core.delegations.sent += 1;

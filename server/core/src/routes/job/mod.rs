@@ -202,7 +202,6 @@ impl Core {
         self.scripts.learn(job, |hints| hints.record_run(used_undeclared));
     }
 
-    #[expect(deprecated)]
     pub(crate) fn new_long_job(
         &self,
         conn: ConnId,
@@ -217,7 +216,6 @@ impl Core {
             command: OwnedArgs::copy_of(args),
             job,
             hand: ShardHold::Empty,
-            shards: Vec::new(),
             period: self.replication.leadership.epoch(),
             was_leader: self.replication.leadership.leads(),
             began_ns: self.context.now.mono_ns,

@@ -43,6 +43,3 @@ impl FollowerLiveness {
         has_timed_out && !std::mem::replace(&mut activity.is_dismissed, true)
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::tunnel_silence::*;

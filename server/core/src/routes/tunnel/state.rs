@@ -53,10 +53,6 @@ pub(super) struct Fence {
 pub const ATTEMPTS_FROM: u64 = 1 << 63;
 
 impl Tunnels {
-    pub fn len(&self) -> usize {
-        self.clients.len()
-    }
-
     pub fn is_empty(&self) -> bool {
         self.clients.is_empty()
     }

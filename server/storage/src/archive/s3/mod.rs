@@ -30,8 +30,6 @@ use md5::{Digest, Md5};
 use signature::{encode_query, sign};
 use ureq::http::HeaderMap;
 
-#[doc(hidden)]
-pub use crate::compat::archive_s3::*;
 use crate::http::{Client, Failure, Reply, Request, retry_within};
 
 /// S3's maximum page size for listings.
