@@ -538,6 +538,9 @@ pub const MARK_BYTES_MAX: usize = 64;
 /// A follower's lease on ACL users, in election timeouts. A dead node delays changes this long.
 pub const SYSTEM_LEASE_TIMEOUTS: u64 = 2;
 
+/// How long a follower still serves reads after that lease has ended. It covers a failover.
+pub const SYSTEM_LEASE_GRACE_NS: u64 = 5_000_000_000;
+
 /// System records in one message to a follower that lacks them.
 pub const SYSTEM_PIECE_BYTES: usize = 256 << 10;
 

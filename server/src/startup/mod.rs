@@ -141,7 +141,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         let cores = lock.as_ref().and_then(|_| core_directories(&config.dir).ok());
         cores.inspect(|cores| drop(journal::replay(&config.dir, cores)));
     };
-    let users = startup_auth::check_users(&config, &starts[0].system);
+    let users = startup_auth::check_users(&config, &starts[0].system, starts[0].node);
     let users = users.inspect_err(|_| remove_journal())?;
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
@@ -227,13 +227,13 @@ fn open_directory(
     journal::replay(&config.dir, &core_directories(&config.dir)?)?;
     let mut prepared = InitialState::from_directory(config)?;
     standby::check_data(config, &prepared.recovered.shards)?;
-    if let Some(identity) = prepared.identity.as_ref().filter(|_| has_run_before) {
-        standby::look_for_seal(config, &prepared.recovered.shards, identity.cluster)?;
-    }
     if lock.is_copy() && !config.is_member() {
         copies::mark(&config.dir)?;
     }
     config.archive.policy.copy_id = copies::id_of(&config.dir)?;
+    if let Some(identity) = prepared.identity.as_ref().filter(|_| has_run_before) {
+        standby::look_for_seal(config, &prepared.recovered.shards, identity.log(0))?;
+    }
     if let Some(nodes) = tls.nodes.as_ref().filter(|_| config.has_port_for_nodes()) {
         nodes.prepare()?;
     }

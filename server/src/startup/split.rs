@@ -118,7 +118,7 @@ fn archive_to_continue(
     identity: &Identity,
     shards: &Shards,
 ) -> Result<Option<String>, String> {
-    let settings = with_cluster_settings(config, shards, identity.cluster).archive;
+    let settings = with_cluster_settings(config, shards, identity.log(0)).archive;
     // A leader completes the archive before it decides on a split.
     if !settings.is_on() || identity.decided_split().is_some() {
         return Ok(settings.is_on().then_some(settings.location));

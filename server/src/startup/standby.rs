@@ -6,10 +6,8 @@ use std::time::{Duration, Instant};
 use archive::seal::Seal;
 use archive::standby::role::{Mode, Role};
 use base::config::shared::node::NodeSettings;
-use base::config::shared::{ClusterSettings, RECORD};
-use base::directory::public_id;
 use engine::keyspace::Shards;
-use engine::system::Section;
+use replication::log::LogIdentity;
 
 use crate::config::{Config, Durability};
 use crate::storage::archive::{NEEDS_KEY, source};
@@ -68,14 +66,13 @@ pub fn check_data(config: &Config, shards: &Shards) -> Result<(), StartError> {
 }
 
 /// Looks for the seal of a forced promotion, so that a replaced primary acknowledges no write.
-/// `cluster` is the id of the data.
 pub fn look_for_seal(
     config: &mut Config,
     shards: &Shards,
-    cluster: u128,
+    identity: LogIdentity,
 ) -> Result<(), StartError> {
     let records = shards.get(0).map(|shard| shard.system.records());
-    let effective = with_cluster_settings(config, shards, cluster);
+    let effective = with_cluster_settings(config, shards, identity);
     let is_primary = records.and_then(Role::of).is_none_or(|role| role.mode == Mode::Primary);
     if !is_primary || !effective.archive.is_on() {
         return Ok(());
@@ -112,12 +109,14 @@ pub fn look_for_seal(
 }
 
 /// The configuration that the cores will run with.
-pub(super) fn with_cluster_settings(config: &Config, shards: &Shards, cluster: u128) -> Config {
-    let records = shards.get(0).map(|shard| shard.system.records());
+pub(super) fn with_cluster_settings(
+    config: &Config,
+    shards: &Shards,
+    identity: LogIdentity,
+) -> Config {
     let (mut effective, mut settings) = (config.clone(), NodeSettings::new(config));
-    let record = records.and_then(|it| it.get(Section::Settings, RECORD));
-    if let Some(record) = record.filter(|_| config.has_port_for_nodes()) {
-        settings.cluster = ClusterSettings::decode(Some(record), public_id(cluster));
+    if let Some(first) = shards.get(0) {
+        settings.load(&mut effective, first.system.records(), identity);
         settings.apply(&mut effective);
     }
     effective

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use engine::args::OwnedArgs;
 use engine::command::table::find_command;
 use engine::system::Records;
+use replication::log::LogIdentity;
 
 use crate::acl::check::Request;
+use crate::acl::lines::UserLines;
 use crate::acl::table::{Users, WRONG_PASSWORD};
 use crate::acl::user::{DEFAULT, User};
 use crate::config::Config;
+use crate::config::shared::node::NodeSettings;
 use crate::storage::identity;
 
 const NOT_LOADED: &str = "LOADING This node has yet to load its users";
@@ -63,14 +66,18 @@ impl StartupAuth {
 }
 
 /// Compares the stored users with the configuration, once the data are loaded. Returns all.
-pub fn check_users(config: &Config, records: &Records) -> Result<Users, String> {
-    let mut users = config.users();
+pub fn check_users(config: &Config, records: &Records, node: LogIdentity) -> Result<Users, String> {
+    let (mut users, mut effective) = (config.users(), config.clone());
+    let mut settings = NodeSettings::new(config);
+    settings.load(&mut effective, records, node);
+    settings.apply_password(&mut effective, &mut users);
+    users.preview(&UserLines::new(&config.access.users, node, 0), records);
     users.set_records(records);
     let names = users.overruled_names().join(", ");
     if !names.is_empty() {
         tracing::warn!(
             "these stored ACL users differ from the configuration, and override it: {names}. \
-             ACL SETUSER or ACL LOAD changes them"
+             An edit of their lines, ACL SETUSER or ACL LOAD changes them"
         );
     }
     if users.is_open() {
@@ -104,10 +111,11 @@ mod tests {
     #[test]
     fn stored_default_user_satisfies_protected_mode() {
         let config = Config { bind: vec![[0; 4].into()], ..Config::default() };
+        let node = identity::Identity::default().log(0);
         let mut shard = Shard::new(0, Hasher64::new([1; 4]));
-        assert!(check_users(&config, shard.system.records()).is_err());
+        assert!(check_users(&config, shard.system.records(), node).is_err());
         let off = Record::of(User::new(DEFAULT, Default::default())).edit(DEFAULT);
         shard.edit_system(&config.engine_settings(), Section::Users, vec![off]).unwrap();
-        assert!(check_users(&config, shard.system.records()).is_ok());
+        assert!(check_users(&config, shard.system.records(), node).is_ok());
     }
 }

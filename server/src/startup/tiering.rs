@@ -76,7 +76,7 @@ fn check_memory(
         NodeSettings::default().inherit_tiering(config, first.system.records());
     }
     let result = check(config.clone())
-        .or_else(|_| check(with_cluster_settings(config, shards, identity.cluster)));
+        .or_else(|_| check(with_cluster_settings(config, shards, identity.log(0))));
     if result.is_err() && shares_tiering(config) {
         tracing::warn!("turning tiering on, since the data exceeds maxmemory");
         config.adopt_tiering();

@@ -280,7 +280,7 @@ fn nodes_stop_in_good_order_while_others_write() {
 /// Without a majority nothing is acknowledged, and no read is answered as if there was one.
 #[test]
 fn a_node_alone_acknowledges_nothing() {
-    let mut cluster = Cluster::start(3).unwrap();
+    let mut cluster = Cluster::start_with(3, &["--replica-serve-stale-data", "yes"]).unwrap();
     let leader = cluster.leader().unwrap();
     for place in (0..3).filter(|place| *place != leader) {
         cluster.kill(place).unwrap();

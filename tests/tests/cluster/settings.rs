@@ -229,3 +229,54 @@ fn peers_that_connect_during_config_set_get_the_text_of_the_password() {
         admin.await_reply("CONFIG GET requirepass", "new").unwrap();
     }
 }
+
+#[test]
+fn edited_user_applies_everywhere_once_and_a_dropped_password_stays() {
+    let old = "--requirepass p --user a on >old --user b on >old";
+    let mut cluster = start([old; 3]);
+    // The reply follows the nodes' first lines.
+    (0..3).for_each(|place| {
+        converse(
+            &mut client(&cluster, place),
+            "AUTH p; CONFIG SET timeout 500; CONFIG SET timeout 0",
+        )
+    });
+    restart(&mut cluster, 0, "--user a on >new");
+    await_everywhere(&cluster, "AUTH a new", "OK");
+    await_everywhere(&cluster, "AUTH b old", "WRONGPASS");
+    converse(&mut client(&cluster, 1), "AUTH p; ACL SETUSER a resetpass >command => OK");
+    for place in 1..3 {
+        restart(&mut cluster, place, &format!("--user a on >new --user at{place} on >p"));
+        await_everywhere(&cluster, &format!("AUTH at{place} p"), "OK");
+    }
+    for place in 0..3 {
+        let client = &mut client(&cluster, place);
+        converse(client, "PING => NOAUTH Authentication required.; AUTH p => OK");
+        converse(client, "CONFIG SET timeout 600 => OK; AUTH a command => OK");
+    }
+    await_everywhere(&cluster, "PING", "NOAUTH");
+}
+
+#[test]
+fn node_without_a_leader_stops_reading_and_still_answers_its_operator() {
+    let mut cluster = start([""; 3]);
+    let survivor = (cluster.leader().unwrap() + 1) % 3;
+    converse(&mut client(&cluster, survivor), "ACL SETUSER u on >p ~* +@all => OK; SET k v => OK");
+    let mut reader = client(&cluster, survivor);
+    converse(&mut reader, "AUTH u p; READONLY");
+    reader.await_reply("GET k", "v").unwrap();
+    (0..3).filter(|place| *place != survivor).for_each(|place| cluster.kill(place).unwrap());
+    reader.await_reply("GET k", "MASTERDOWN").unwrap();
+    for refusal in ["MASTERDOWN", "LOADING"] {
+        let mut reader = client(&cluster, survivor);
+        converse(&mut reader, "AUTH default any => OK; PING => PONG; READONLY => OK");
+        assert!(reader.run("INFO server").unwrap().flat().contains("run_id"));
+        for command in ["GET k", "SCAN 0", "EVAL_RO return(1) 0", "FT.SEARCH index *"] {
+            let reply = reader.run(command).unwrap().flat();
+            assert!(reply.starts_with(refusal), "{command}: {reply}");
+        }
+        let explicit = "local-settings replica-serve-stale-data replica-serve-stale-data yes";
+        converse(&mut reader, &format!("CONFIG SET {explicit} => OK; GET missing => nil"));
+        restart(&mut cluster, survivor, "");
+    }
+}

@@ -38,6 +38,7 @@ mod reports;
 mod resident;
 mod restarts;
 mod restores;
+mod revocations;
 mod rights;
 mod s3;
 mod scripts;

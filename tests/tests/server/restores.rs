@@ -386,14 +386,14 @@ fn undo_flush_restores_indexes_and_their_aliases() {
 }
 
 #[test]
-fn tools_keep_other_files_and_warn_of_a_missing_password() {
+fn tools_keep_other_files_and_warn_of_missing_settings() {
     let (site, server, _client) = filled();
     std::fs::write(site.path("notes"), "not a dump").unwrap();
     assert!(site.run(&server, "export @notes", false).contains("is not an RDB file"));
     assert_eq!(std::fs::read(site.path("notes")).unwrap(), b"not a dump");
     (0..2).for_each(|_| _ = site.run(&server, "export @dump --format redis-8.8", true));
     site.run(&server, "archive mark @archive now", true);
-    assert!(site.ctl("restore @archive --latest --dir @new", true).contains("NO PASSWORD"));
+    assert!(site.ctl("restore @archive --latest --dir @new", true).contains("other settings"));
 }
 
 #[test]

@@ -3,6 +3,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use engine::hash::Hasher64;
+use engine::keyspace::Shard;
+use engine::system::Section;
+use server::acl::changes::CurrentUsers;
+use server::acl::file;
+use server::acl::record::Record;
+use server::acl::table::Users;
 use tests::harness::cases::{converse, everywhere, with_cores};
 use tests::harness::server::ctl;
 use tests::harness::{Client, Server};
@@ -75,10 +82,11 @@ fn requirepass_and_commands_take_turns() {
     let directory = tempfile::tempdir().unwrap();
     for (password, script) in [
         ("a", "AUTH a => OK; ACL SETUSER default -flushall => OK; AUTH a => OK".into()),
+        ("", format!("PING => {NO_AUTH}; AUTH a => OK; CONFIG RESET requirepass => OK")),
         ("", "PING => PONG".into()),
         ("b", format!("AUTH a => {WRONG}; AUTH b; ACL SETUSER default <b >c; AUTH b => {WRONG}")),
         ("b", format!("AUTH b => {WRONG}; AUTH c => OK; CONFIG SET requirepass b; AUTH b => OK")),
-        ("", format!("PING => {NO_AUTH}; AUTH c; CONFIG SET requirepass ; RESET; PING => PONG")),
+        ("", format!("PING => {NO_AUTH}; AUTH b; CONFIG SET requirepass ; RESET; PING => PONG")),
         (
             "d",
             format!("AUTH c => {WRONG}; AUTH d; ACL SETUSER default nopass; RESET; PING => PONG"),
@@ -89,7 +97,7 @@ fn requirepass_and_commands_take_turns() {
 }
 
 #[test]
-fn aclfile_fills_in_once_and_is_loaded_and_saved() {
+fn aclfile_is_loaded_and_saved() {
     let directory = tempfile::tempdir().unwrap();
     let (file, data) = (directory.path().join("users.acl"), directory.path().join("data"));
     let flags = ["--aclfile", file.to_str().unwrap()];
@@ -98,14 +106,14 @@ fn aclfile_fills_in_once_and_is_loaded_and_saved() {
     during_one_start(&data, &flags, "ACL DELUSER b => 1; ACL SETUSER c => OK; AUTH a abc => OK");
     write("user a on >new\nuser b on nopass\nuser d\n");
     let script = format!(
-        "ACL USERS => a c d default; AUTH a new => {WRONG}; ACL LOAD => OK; \
+        "ACL USERS => a b c d default; AUTH a abc => {WRONG}; ACL LOAD => OK; \
          ACL USERS => a b d default; ACL SETUSER a <new >abc => OK; ACL SAVE => OK"
     );
     during_one_start(&data, &flags, &script);
     let first = format!("user a on sanitize-payload #{HASH} resetchannels -@all\n");
     assert!(std::fs::read_to_string(&file).unwrap().starts_with(&first));
     write("");
-    during_one_start(&data, &flags, "ACL LOAD; ACL USERS => a b d default");
+    during_one_start(&data, &flags, "ACL SETUSER e; ACL LOAD; ACL USERS => default e");
     write("user a\nuser b on hunter2\n");
     let said = Server::refuses(&data, &flags).unwrap();
     assert!(said.contains("users.acl:2: Syntax error") && !said.contains("hunter2"), "{said}");
@@ -127,21 +135,15 @@ fn users_come_from_both_forms_of_file_and_from_flags() {
 
 #[test]
 fn deleted_users_are_forgotten_except_those_of_the_configuration() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("users.acl");
-    let names: Vec<_> =
-        (0..server::limits::ACL_DELETIONS_KEPT).map(|it| format!("u{it}")).collect();
-    std::fs::write(&file, format!("user kept\nuser {}", names.join("\nuser "))).unwrap();
-    let (data, script) =
-        (directory.path().join("data"), "ACL SETUSER old; ACL DELUSER old kept => 2");
-    during_one_start(&data, &["--aclfile", file.to_str().unwrap()], script);
-    let script = format!("ACL DELUSER {} => 1024; ACL DELUSER none => 0", names.join(" "));
-    during_one_start(&data, &["--user", "kept"], &script);
-    during_one_start(
-        &data,
-        &["--user", "kept", "--user", "old", "--user", "u0"],
-        "ACL USERS => default old",
-    );
+    let users = Users::new(&file::parse("", "user kept", Default::default()).unwrap(), None, None);
+    let mut shard = Shard::new(0, Hasher64::new([1; 4]));
+    let names = (0..server::limits::ACL_DELETIONS_KEPT).map(|it| format!("u{it}"));
+    for (generation, name) in (1..).zip(["kept".into(), "old".into()].into_iter().chain(names)) {
+        let deleted = Record { generation, ..Record::default() }.edit(name.as_bytes());
+        shard.edit_system(&Default::default(), Section::Users, vec![deleted]).unwrap();
+    }
+    let current = CurrentUsers { users: &users, records: shard.system.records() };
+    assert_eq!(current.delete_users([].into_iter()).unwrap(), [(b"old"[..].into(), None)]);
 }
 
 #[test]

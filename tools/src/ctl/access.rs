@@ -3,8 +3,8 @@
 use super::client::{Link, Server, Value};
 
 /// For a directory that has left its cluster or its archive.
-pub const SETTINGS_NOTE: &str = "Settings do not come with the data. Give the server its \
-    --requirepass, or it may require NO PASSWORD; likewise --maxmemory and other limits.";
+pub const SETTINGS_NOTE: &str = "The password and the users come with the data. Give the server \
+    its other settings, such as --maxmemory.";
 
 /// Whether a new connection needs no login. False if the server does not say.
 pub fn is_open(server: &Server) -> bool {

@@ -12,7 +12,7 @@ use engine::shared::SharedBytes;
 use engine::system::{SYSTEM_SHARD, Section};
 
 use super::progress::{NOT_JOINED, Progress, Stage};
-use super::role::{Mode, RECORD, Role, TIERING_RECORD, Token};
+use super::role::{Mode, PASSWORD_RECORD, RECORD, Role, TIERING_RECORD, Token};
 use crate::Result;
 use crate::catalogue::Cut;
 use crate::limits::BATCH_BYTES;
@@ -173,7 +173,8 @@ impl Lane {
                 (Change::System(_), None) => return Err(format!("unknown record. {UPGRADE}")),
                 (Change::System(_), Some(section))
                     if !COPIED_SECTIONS.contains(&section)
-                        && (section, effect.key) != (Section::Settings, TIERING_RECORD) => {}
+                        && !(section == Section::Settings
+                            && [TIERING_RECORD, PASSWORD_RECORD].contains(&effect.key)) => {}
                 (Change::Cut { .. }, _) => {}
                 _ if progress.stage == Stage::Seek => {}
                 _ => {

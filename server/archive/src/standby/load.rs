@@ -11,7 +11,7 @@ use engine::system::Section;
 use super::follower::Input;
 use super::lane::{COPIED_SECTIONS, Lane};
 use super::progress::{Progress, Stage};
-use super::role::TIERING_RECORD;
+use super::role::{PASSWORD_RECORD, TIERING_RECORD};
 use crate::Result;
 use crate::failure::Loss;
 use crate::limits::BATCH_BYTES;
@@ -103,6 +103,9 @@ impl Load {
         lane.progress.token = token.filter(|token| Some(token.id) == awaited_id);
         if self.shard != 0 {
             return;
+        }
+        if let Some(record) = system.get(Section::Settings, PASSWORD_RECORD) {
+            lane.open_batch.edit_system(Section::Settings, PASSWORD_RECORD, Some(record));
         }
         for section in COPIED_SECTIONS {
             let local = input.system.table(section).iter();

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub const RECORD: &[u8] = b"role";
 /// Exists while the primary has tiering. It is the only setting that a standby copies.
 pub const TIERING_RECORD: &[u8] = b"tiering";
+/// The record with the hash of the primary's `requirepass`. Standbys copy it.
+pub const PASSWORD_RECORD: &[u8] = b"password";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {

@@ -3,7 +3,8 @@
 //! - [`user`]: passwords and selectors. [`selector`]: one permission set, with its [`commands`].
 //! - [`check`]: a command against a user. [`log`]: denials. [`failures`]: failed logins.
 //! - [`record`]: a user as it is stored. [`table`]: a core's users. [`changes`]: new records.
-//! - [`file`]: users of the configuration. [`password`]: hashes. [`error`]: invalid rules.
+//! - [`file`]: users of the configuration. [`lines`]: their edits.
+//! - [`password`]: hashes. [`error`]: invalid rules.
 //! - [`method`]: a user's way to log in. [`token`]: JWTs and IAM tokens.
 
 pub mod changes;
@@ -12,6 +13,7 @@ pub mod commands;
 pub mod error;
 pub mod failures;
 pub mod file;
+pub mod lines;
 pub mod log;
 pub mod method;
 pub mod password;

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::system::{Bytes, Edit, Records, Section};
+use engine::system::{Bytes, Records, Section};
 
+use super::lines::UserLines;
 use super::password::{Hash, Passwords};
 use super::record::Record;
 use super::user::{DEFAULT, RESCUE, RESCUE_GENERATION, User};
@@ -16,17 +17,17 @@ pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or us
 
 #[derive(Clone)]
 pub struct Users {
-    /// Whether this core has already stored the configured users.
-    pub has_stored_configured: bool,
     configured: BTreeMap<Vec<u8>, Arc<User>>,
     stored: BTreeMap<Bytes, Stored>,
+    /// Edits of the configuration that apply here before they are stored.
+    previews: BTreeMap<Bytes, Preview>,
     /// With `requirepass` applied.
     default: Arc<User>,
     /// The emergency user. It accepts no password, except at a node where `quoring-ctl rescue` was
     /// run.
     rescue: Arc<User>,
     pub(super) requirepass: Option<Hash>,
-    requirepass_at_start: Option<Hash>,
+    pub(super) requirepass_at_start: Option<Hash>,
     /// The `password_changes` of `default` at the last CONFIG SET of `requirepass`.
     requirepass_set_at: Option<u64>,
 }
@@ -35,6 +36,12 @@ pub struct Users {
 struct Stored {
     record: Bytes,
     user: Option<Arc<User>>,
+}
+
+#[derive(Clone)]
+struct Preview {
+    replaced: Bytes,
+    record: Bytes,
 }
 
 impl Users {
@@ -47,7 +54,7 @@ impl Users {
                 .map(|it| (it.name.clone(), Arc::new(it.clone())))
                 .collect(),
             stored: BTreeMap::new(),
-            has_stored_configured: configured.is_empty(),
+            previews: BTreeMap::new(),
             default: Arc::new(User::unlimited(DEFAULT, Passwords::Any)),
             rescue: Arc::new(rescue),
             requirepass: requirepass.map(Hash::of),
@@ -101,10 +108,26 @@ impl Users {
         candidates.find(|user| user.passwords.accept(&given) & user.is_enabled)
     }
 
+    /// Lets edited lines apply from the next [`Users::set_records`] on, each until the record of
+    /// its user changes. So a revoked password is refused from the start, also on a full disk.
+    pub fn preview(&mut self, lines: &UserLines, records: &Records) {
+        let preview = |(name, record): (Bytes, Option<Bytes>)| {
+            let replaced = records.get(Section::Users, &name)?.clone();
+            Some((name, Preview { replaced, record: record? }))
+        };
+        self.previews = lines.user_edits(self, records).into_iter().filter_map(preview).collect();
+    }
+
+    pub fn end_preview(&mut self) {
+        self.previews.clear();
+    }
+
     /// Decodes only the changed records.
     pub fn set_records(&mut self, records: &Records) {
+        self.previews.retain(|name, it| records.get(Section::Users, name) == Some(&it.replaced));
         let mut previous = std::mem::take(&mut self.stored).into_iter().peekable();
         let entry = |(name, record): (&Bytes, &Bytes)| {
+            let record = self.previews.get(name).map_or(record, |preview| &preview.record);
             while previous.next_if(|(old, _)| old < name).is_some() {}
             previous.next_if(|(old, it)| old == name && it.record == *record).unwrap_or_else(|| {
                 let user = Record::decode(name, record).user.map(Arc::new);
@@ -133,13 +156,6 @@ impl Users {
     pub fn password_changes(&self, records: &Records) -> u64 {
         let stored = records.get(Section::Users, DEFAULT).map(|record| &record[..]);
         self.record(DEFAULT, stored).password_changes
-    }
-
-    /// Names and records of the configuration's users that have no record yet.
-    pub fn configured_records(&self, records: &Records) -> Vec<Edit> {
-        let new =
-            self.configured.iter().filter(|(name, _)| records.get(Section::Users, name).is_none());
-        new.map(|(name, user)| self.configured_record(user).edit(name)).collect()
     }
 
     /// Users whose stored record differs from the configuration.

@@ -84,6 +84,17 @@ impl Durability {
     }
 }
 
+/// `replica-serve-stale-data`: what a follower without a lease on the users answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum StaleReads {
+    /// Reads of data during a short grace, and all other commands.
+    Auto,
+    /// Everything, without a bound in time.
+    Yes,
+    /// Only commands that describe the node.
+    No,
+}
+
 /// Who may use DEBUG, as in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum DebugAccess {
@@ -217,7 +228,7 @@ pub struct Config {
     pub busy_blocks_node: bool,
     pub script_stall_limit_ms: u64,
     pub large: Large,
-    pub serves_stale_data: bool,
+    pub stale_reads: StaleReads,
     pub archive: archive::Archive,
     pub encryption: encryption::Encryption,
     /// 40 digits, unique per run.
@@ -365,7 +376,7 @@ impl Default for Config {
             busy_blocks_node: false,
             script_stall_limit_ms: crate::limits::SCRIPT_STALL_MS,
             large: Large::default(),
-            serves_stale_data: true,
+            stale_reads: StaleReads::Auto,
             archive: archive::Archive::default(),
             encryption: encryption::Encryption::default(),
             lone_address: None,

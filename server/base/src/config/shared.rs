@@ -2,9 +2,11 @@
 //! node submits a [`Report`] of its configuration. A value comes from CONFIG SET (an [`Order`]), or
 //! from the configuration files of the voters.
 //!
-//! `node` has one node's side: the values that it reports, and those that it applies.
+//! `node` has one node's side: the values that it reports, and those that it applies. A standalone
+//! server follows the same rules as the only voter. `password` passes the password on to copies.
 
 pub mod node;
+pub mod password;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +28,8 @@ pub const ARCHIVE: &str = "archive";
 pub const MAXMEMORY: &str = "maxmemory";
 pub const TIERING: &str = "tiering";
 const OFF: &str = "no";
+/// These return to their default only by a command, since that opens a server or ends a backup.
+const PROTECTIONS: [&str; 3] = [PASSWORD, ARCHIVE, ENCRYPTION_REQUIRED];
 /// S3 connection settings. A node configured with the cluster's archive keeps its own.
 pub const ARCHIVE_CONNECTION: [&str; 6] = [
     "archive-endpoint",
@@ -55,6 +59,12 @@ pub struct ClusterSettings {
     /// The `password_changes` of the user `default` at the last CONFIG SET of `requirepass`.
     password_changes: Option<u64>,
     pub nodes: BTreeMap<u64, Report>,
+    /// The hash that this copy has last seen as its source's password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source_password: Option<String>,
+    /// Present if a standalone server has written the record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standalone: Option<Standalone>,
     /// The settings that a voter's file has changed since the last `reconcile`.
     #[serde(skip)]
     edited: BTreeSet<&'static str>,
@@ -68,6 +78,15 @@ struct Entry {
     /// What the nodes' files contained when `value` was chosen. These are not new edits, so they do
     /// not replace `value` even if all files agree.
     known: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Standalone {
+    /// Tells the directory from its copies, which must not inherit its archive.
+    copy_id: String,
+    /// CONFIG SET has raised the configured `durability` to `sync`.
+    is_synced: bool,
 }
 
 /// A node's own configuration.
@@ -227,7 +246,8 @@ impl ClusterSettings {
     /// Chooses the initial values, and adopts new values on which all voters' files agree.
     ///
     /// Files that name nothing also agree once the only node with a value is replaced or removed.
-    /// So a setting returns to its default only if an edit completes that agreement.
+    /// So a setting returns to its default only if an edit completes that agreement, and only if no
+    /// protection is lost.
     pub fn reconcile(&mut self, electorate: &Electorate) {
         let edited = std::mem::take(&mut self.edited);
         if !electorate.voters.iter().all(|node| self.nodes.contains_key(node)) {
@@ -249,7 +269,11 @@ impl ClusterSettings {
                 let is_by_membership = agreed == *default
                     && !edited.contains(name)
                     && !is_injected(Fault::MembershipResetsSettings);
-                if entry.value != agreed && (entry.known.contains(&agreed) || is_by_membership) {
+                let is_protected = agreed == *default
+                    && is_protection(name, &entry.value)
+                    && !is_injected(Fault::MembershipResetsSettings);
+                let is_kept = entry.known.contains(&agreed) || is_by_membership || is_protected;
+                if entry.value != agreed && is_kept {
                     entry.known = [agreed].into();
                 } else {
                     self.password_changes.take_if(|_| name == PASSWORD && entry.value != agreed);
@@ -379,6 +403,14 @@ impl Report {
         if config.tiering.mode != Mode::No && (1..total_bytes).contains(&config.maxmemory_bytes) {
             (self.has_tiering, self.exceeded_limit) = (true, Some(config.maxmemory_bytes));
         }
+    }
+}
+
+/// Whether a return from this value to the default would open the server, or delete backups.
+pub fn is_protection(name: &str, value: &str) -> bool {
+    match name {
+        ARCHIVE_WINDOW => parse_duration(value).ok() > parse_duration(default_of(name)).ok(),
+        _ => PROTECTIONS.contains(&name) && value != default_of(name),
     }
 }
 

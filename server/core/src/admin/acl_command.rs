@@ -8,6 +8,7 @@ use base::acl::check::{Reason, Request};
 use base::acl::commands::{all_categories, categories};
 use base::acl::error::quoting;
 use base::acl::file;
+use base::acl::lines::UserLines;
 use base::acl::method::Method;
 use base::acl::selector::Selector;
 use base::acl::table::Users;
@@ -23,6 +24,7 @@ use super::audit::audit_admin_command;
 use super::command_command::shown_subcommands;
 use super::permissions::{FORBIDDEN_DESTINATION, check_indirect_keys, forbidden_destination};
 use super::tokens::warn_if_unknown_issuer;
+use super::users::applied_lines;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::fan_outs::{FanOuts, ReplyKind};
@@ -56,7 +58,11 @@ pub(crate) fn acl_command(
             "dryrun" => dry_run(context, shards, users, reply, args, db),
             "genpass" => generate_password(context, reply, args.get(2)),
             "log" => acl_log(fan_outs, args.get(2)),
-            "save" => save(context, users).map(|()| reply.ok()),
+            "save" => save(context, users).map(|()| {
+                let saved = Vec::from_iter(users.all().into_iter().map(|user| (**user).clone()));
+                let lines = applied_lines(context, &saved).into();
+                fan_outs.ask(CoreRequest::UsersSaved(lines), ReplyKind::Ok)
+            }),
             "getuser" => match users.get(args.at(2)) {
                 Some(user) => return write_user(reply, user),
                 None => return reply.null(),
@@ -71,12 +77,12 @@ pub(crate) fn acl_command(
     });
 }
 
-/// The records that SETUSER, DELUSER or LOAD has to write.
+/// The records that SETUSER, DELUSER or LOAD has to write, and the lines that LOAD has read.
 pub fn changes_of(
     context: &Context,
     subcommand: &str,
     args: Args<'_>,
-) -> Result<Changes, CommandError> {
+) -> Result<(Changes, Option<UserLines>), CommandError> {
     let current = CurrentUsers { users: &context.auth.users, records: context.system.records() };
     match subcommand {
         "setuser" => {
@@ -84,13 +90,14 @@ pub fn changes_of(
             let changes = current.set_user(name, rules, context.config.access.reading)?;
             let method = rules.iter_from(0).filter_map(parse_login_rule).last();
             method.iter().for_each(|method| warn_if_unknown_issuer(context, name, method));
-            Ok(changes)
+            Ok((changes, None))
         }
-        "deluser" => current.delete_users(args.iter_from(2)),
+        "deluser" => Ok((current.delete_users(args.iter_from(2))?, None)),
         _ => {
             let users = read_file(context)?;
             users.iter().for_each(|user| warn_if_unknown_issuer(context, &user.name, &user.method));
-            current.load(users)
+            let lines = applied_lines(context, &users);
+            Ok((current.load(users)?, Some(lines)))
         }
     }
 }

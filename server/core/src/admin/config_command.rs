@@ -25,7 +25,8 @@ pub(crate) fn config_command(
     args: Args<'_>,
     in_exec: bool,
 ) {
-    let is_cluster_wide = replication.shares_settings(context);
+    let is_cluster_wide =
+        replication.shares_settings(context) || !context.config.has_port_for_nodes();
     match subcommand {
         "get" => config_get(context, connection, args),
         "set" => config_set(context, fan_outs, connection, args, (is_cluster_wide, in_exec)),
@@ -108,6 +109,7 @@ fn config_set(
         return reply_set_error(connection, name, reason);
     }
     let mut change = SettingsChange::default();
+    let is_standalone = !context.config.has_port_for_nodes();
     for (name, value) in changes {
         context.audit_client("setting-changed", connection, |line| line.text("name", &name));
         let setting = settings::find_cluster_row(&name).filter(|setting| {
@@ -117,13 +119,14 @@ fn config_set(
             setting.map(|setting| (setting.name.into(), Some(setting.shared_value(&candidate)))),
         );
         // The cluster gets only a password's hash. This node keeps the text for CONFIG REWRITE.
-        if setting.is_none() || name == settings::PASSWORD {
+        if setting.is_none() || name == settings::PASSWORD || is_standalone {
             change.local.push((name, value));
         } else if in_exec {
             change.previewed.push((name, value));
         }
     }
-    if !change.cluster.is_empty() {
+    let changes_durability = candidate.durability != context.config.durability;
+    if !change.cluster.is_empty() || is_standalone && changes_durability {
         return fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::OUTCOME);
     }
     change.local.iter().for_each(|(name, value)| context.host.note_setting(name, value));
@@ -132,9 +135,11 @@ fn config_set(
 
 fn config_reset(args: Args<'_>, is_cluster_wide: bool) -> Result<SettingsChange, String> {
     if !is_cluster_wide {
-        return Err("ERR CONFIG RESET needs a cluster of version 8. Elsewhere a restart resets \
+        return Err(
+            "ERR CONFIG RESET needs version 8 of the cluster. Until then a restart resets \
                     all settings"
-            .into());
+                .into(),
+        );
     }
     let reset = |arg: &[u8]| match settings::find_cluster_row(&String::from_utf8_lossy(arg)) {
         Some(setting) => Ok((setting.name.into(), None)),

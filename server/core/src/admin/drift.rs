@@ -29,7 +29,7 @@ pub(super) fn node_fields(context: &Context, node: u64) -> String {
 /// NODES SETTINGS: a line for each setting in which a node differs from the cluster.
 pub(super) fn describe(context: &Context) -> String {
     let (cluster_settings, mut text) = (&context.system.settings.cluster, String::new());
-    if !cluster_settings.is_complete() {
+    if !cluster_settings.is_complete() || !context.config.has_port_for_nodes() {
         return format!("{}\r\n", RefusalKind::NoClusterSettings.text());
     }
     let cluster_value =
@@ -68,6 +68,6 @@ pub(super) fn info(context: &Context) -> String {
     format!(
         "quoring_settings_shared:{}\r\nquoring_settings_drift:{drift}\r\n\
          quoring_settings_unmet:{unmet}\r\n",
-        u8::from(cluster_settings.is_complete())
+        u8::from(cluster_settings.is_complete() && context.config.has_port_for_nodes())
     )
 }

@@ -1,54 +1,29 @@
-//! Stores ACL users in the system keyspace, and applies changes to connected clients (ADR 44).
+//! Applies the stored ACL users to this core and its connected clients (ADR 44).
 
 use std::sync::Arc;
 
-use base::acl::record::Record;
+use base::acl::lines::UserLines;
 use base::acl::table::Users;
 use base::acl::user::User;
 use base::machine::io::ConnId;
 use engine::command::spec::flag::SYSTEM;
-use engine::error::CommandError;
-use engine::system::{SYSTEM_SHARD, Section};
 
 use super::permissions::refresh_login;
 use crate::clients::Clients;
 use crate::connection::session::SessionChange;
 use crate::context::Context;
-use crate::replica::Replication;
-use crate::store::Store;
 
-/// On the leader's core 0, stores the configured users that have no record yet.
-pub(crate) fn store_configured_users(
-    context: &mut Context,
-    store: &mut Store,
-    replication: &Replication,
-) {
-    if context.auth.users.has_stored_configured
-        || context.pause.is_read_only()
-        || !replication.may_edit_system(context, store)
-        || replication.membership.log_shortage(store).is_some()
-    {
-        return;
-    }
-    let system_shard = store.shards.get_mut(SYSTEM_SHARD.into());
-    let Some(system_shard) =
-        system_shard.filter(|system_shard| !system_shard.system.awaits_version)
-    else {
-        return;
-    };
-    let mut edits = context.auth.users.configured_records(system_shard.system.records());
-    let all_count = edits.len();
-    edits.retain(|edit| !(system_shard.system.awaits_login_rules && Record::has_login_rule(edit)));
-    context.auth.users.has_stored_configured = edits.len() == all_count;
-    if edits.is_empty() {
-        return;
-    }
-    if let Err(CommandError(error)) =
-        system_shard.edit_system(&context.settings, Section::Users, edits)
-    {
-        tracing::warn!("the configured users apply only to this node: {}", error.escape_ascii());
-    }
-    store.touch_changed(context, &[SYSTEM_SHARD]);
+/// Lets the edits of the configured users apply at once, before the leader has stored them.
+pub(crate) fn preview_lines(context: &mut Context, start: u64) {
+    let lines = UserLines::new(&context.config.access.users, context.node, start);
+    context.auth.users.preview(&lines, &context.system.released);
+    context.auth.unrecorded_lines = Some(lines);
+    context.auth.start = start;
+}
+
+/// The lines of the `aclfile` after ACL SAVE or ACL LOAD of these users.
+pub(crate) fn applied_lines(context: &Context, users: &[User]) -> UserLines {
+    UserLines::new(users, context.node, context.auth.start).already_applied()
 }
 
 /// Applies the committed user records to all clients. Returns the clients to disconnect. Clients
@@ -58,7 +33,11 @@ pub(crate) fn apply_user_records(
     clients: &mut Clients,
     stale_users: Option<Users>,
 ) -> Vec<ConnId> {
-    context.auth.users.set_records(&context.system.released);
+    let (auth, records) = (&mut context.auth, &context.system.released);
+    if auth.unrecorded_lines.take_if(|lines| lines.are_recorded(records)).is_some() {
+        auth.users.end_preview();
+    }
+    auth.users.set_records(records);
     context.bars_logins = super::loading::unfinished(context).is_some();
     let mut to_disconnect = Vec::new();
     for connection in clients.connections.iter_mut() {

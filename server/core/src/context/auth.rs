@@ -1,6 +1,7 @@
 //! A core's authentication state: ACL users, tokens, failed logins and the ACL LOG.
 
 use base::acl::failures::Failures;
+use base::acl::lines::UserLines;
 use base::acl::log::Log;
 use base::acl::table::Users;
 
@@ -10,6 +11,10 @@ use crate::connection::login::Login;
 
 pub struct Auth {
     pub users: Users,
+    /// This node's configured users, until the committed records remember them.
+    pub unrecorded_lines: Option<UserLines>,
+    /// The number of this start of the node.
+    pub start: u64,
     pub failed_logins: Failures,
     pub acl_log: Log,
     pub tokens: Tokens,
@@ -19,6 +24,8 @@ impl Auth {
     pub(super) fn new(users: Users) -> Auth {
         Auth {
             users,
+            unrecorded_lines: None,
+            start: 0,
             failed_logins: Failures::default(),
             acl_log: Log::default(),
             tokens: Tokens::default(),

@@ -1,9 +1,10 @@
 //! Applies settings changed by CONFIG or by the cluster to a core's components (ADR 60).
 
 use archive::standby::role::{Role, TIERING_RECORD};
+use base::config::Durability;
 use base::config::archive::{EVERY_MS_DEFAULT, EVERY_RECORD};
 use base::config::settings::PASSWORD;
-use base::config::shared::{ClusterSettings, RECORD, display_value};
+use base::config::shared::{Order, RECORD, display_value};
 use base::machine::io::Output;
 use engine::system::{SYSTEM_SHARD, Section};
 use engine::tier::Mode;
@@ -14,15 +15,20 @@ use crate::checkpoint::archiving::copies::{COPY_RECORD, CopyRecord};
 use crate::context::Context;
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester};
 use crate::mesh::system::SettingsChange;
+use crate::replica::settings::{REPORT_INTERVAL_NS, settings_edits};
 
 /// Applies values validated by CONFIG SET. Cluster-wide settings take precedence.
 pub(crate) fn apply_values(core: &mut Core, values: &[(String, Vec<u8>)]) {
     let old_keepalive_s = core.context.config.tcp_keepalive_s;
     set_config_values(core, values);
+    apply_shared_values(core, old_keepalive_s);
+}
+
+fn apply_shared_values(core: &mut Core, old_keepalive_s: u32) {
     let context = &mut core.context;
     for (name, value) in context.system.settings.apply(&mut context.config) {
         if context.is_coordinator() {
-            tracing::info!(name, value, "applied a cluster setting");
+            tracing::info!(name, value, "applied a stored setting");
         }
     }
     inherit_tiering(context);
@@ -37,6 +43,9 @@ pub(crate) fn on_change_request(
     change: &SettingsChange,
     requester: Requester,
 ) -> CoreResponse {
+    if !core.context.config.has_port_for_nodes() {
+        return change_standalone(core, change, requester);
+    }
     if requester.core == core.context.id && !change.previewed.is_empty() {
         let old_keepalive_s = core.context.config.tcp_keepalive_s;
         set_config_values(core, &change.previewed);
@@ -49,16 +58,98 @@ pub(crate) fn on_change_request(
     CoreResponse::Later
 }
 
-/// Applies the cluster settings in newly committed system records.
+/// A standalone server needs no agreement, so each core applies the change at once. Core 0 responds
+/// when it is stored.
+fn change_standalone(
+    core: &mut Core,
+    change: &SettingsChange,
+    requester: Requester,
+) -> CoreResponse {
+    let old_keepalive_s = core.context.config.tcp_keepalive_s;
+    set_config_values(core, &change.local);
+    decide_alone(core, &change.cluster);
+    apply_shared_values(core, old_keepalive_s);
+    if !core.context.is_coordinator() || core.context.config.durability == Durability::None {
+        return CoreResponse::Done;
+    }
+    core.replication.settings.unstored.push(requester);
+    CoreResponse::Later
+}
+
+/// CONFIG REWRITE has changed the node's file.
+pub(crate) fn on_rewritten(core: &mut Core) {
+    core.context.system.settings.on_rewritten(&core.context.config);
+    if !core.context.config.has_port_for_nodes() {
+        decide_alone(core, &Order::new());
+    }
+}
+
+fn decide_alone(Core { context, replication, .. }: &mut Core, order: &Order) {
+    let password_changes = context.auth.users.password_changes(&context.system.released);
+    let node = context.node.node;
+    context.system.settings.decide_alone(&context.config, node, order, password_changes);
+    replication.system.wake_by(0);
+}
+
+/// On core 0 of a standalone server: stores its settings, and responds to the clients that wait.
+pub(super) fn store_standalone(core: &mut Core) {
+    let config = &core.context.config;
+    let progress = match config.has_port_for_nodes() || config.durability == Durability::None {
+        true => Ok(true),
+        false => write_standalone_records(core),
+    };
+    match progress {
+        Ok(true) => {}
+        Ok(false) => return core.replication.system.wake_by(0),
+        Err(_) => core.replication.system.wake_by(core.context.now.mono_ns + REPORT_INTERVAL_NS),
+    }
+    let result = progress.map(drop).map_err(|why| {
+        format!("The change is in effect, but a restart would undo it until it is stored: {why}")
+    });
+    for requester in std::mem::take(&mut core.replication.settings.unstored) {
+        core.send_response(requester, CoreResponse::outcome(result.clone()));
+    }
+}
+
+/// Returns whether the committed records have the settings.
+fn write_standalone_records(core: &mut Core) -> Result<bool, String> {
+    let Core { context, store, replication, .. } = core;
+    let (settings, released) = (&context.system.settings, &context.system.released);
+    let may_edit = replication.may_edit_system(context, store)
+        && !replication.handover.holds_writes_for_final_cut();
+    let full_error = store.log_full_error();
+    let Some(shard) = store.shards.get_mut(SYSTEM_SHARD.into()) else {
+        let is_awaited = !replication.settings.unstored.is_empty();
+        is_awaited.then(|| store.custody.recall(SYSTEM_SHARD));
+        return Ok(false);
+    };
+    let has_record = shard.system.records().get(Section::Settings, RECORD).is_some();
+    if !has_record && !settings.are_worth_storing() || shard.cluster_version < Version::SETTINGS.0 {
+        return Ok(true);
+    }
+    let edits = settings_edits(context, shard, &settings.cluster);
+    let records = shard.system.records();
+    if edits.iter().all(|(name, value)| records.get(Section::Settings, name) == value.as_ref()) {
+        return Ok(records.revision() == released.revision());
+    } else if let Some(error) = full_error {
+        return Err(error.into());
+    } else if may_edit {
+        let result = shard.edit_system(&context.settings, Section::Settings, edits);
+        result.map_err(|error| error.0.escape_ascii().to_string())?;
+        store.touch_changed(context, &[SYSTEM_SHARD]);
+    }
+    Ok(false)
+}
+
+/// Applies the stored settings in newly committed system records.
 pub(super) fn on_system_records(core: &mut Core) {
+    let context = &mut core.context;
+    let previous = context.system.settings.cluster.clone();
+    context.system.settings.load(&mut context.config, &context.system.released, context.node);
     if inherit_tiering(&mut core.context) {
         apply_values(core, &[]);
     }
     let context = &mut core.context;
-    let record = context.system.released.get(Section::Settings, RECORD);
-    let Some(record) = record.filter(|_| context.config.has_port_for_nodes()) else { return };
-    let cluster_settings = ClusterSettings::decode(Some(record), context.public_id());
-    let previous = std::mem::replace(&mut context.system.settings.cluster, cluster_settings);
     let cluster_settings = &context.system.settings.cluster;
     if previous == *cluster_settings {
         return;
@@ -73,12 +164,15 @@ pub(super) fn on_system_records(core: &mut Core) {
         {
             let file = display_value(name, local_report.file_value(name));
             let cluster = display_value(name, cluster_settings.value(name).unwrap_or_default());
-            tracing::warn!(
-                name,
-                file,
-                cluster,
-                "this node's configuration differs from the cluster's. See `quoring-ctl status`"
-            );
+            let advice = match context.config.has_port_for_nodes() {
+                true => {
+                    "this node's configuration differs from the cluster's. See `quoring-ctl status`"
+                }
+                false => {
+                    "the stored value stays in effect. To drop it, send CONFIG RESET with its name"
+                }
+            };
+            tracing::warn!(name, file, cluster, "{advice}");
         }
     }
     apply_values(core, &[]);

@@ -25,6 +25,13 @@ use crate::replica::settings::REPORT_INTERVAL_NS;
 
 const SYSTEM_SHARD_INDEX: usize = SYSTEM_SHARD as usize;
 
+/// Applies the recovered records, and the edits of the configuration since the last start.
+pub(super) fn initialize(core: &mut Core) {
+    settings::on_system_records(core);
+    users::preview_lines(&mut core.context, core.checkpoints.incarnation.0.into());
+    apply_records(core, false);
+}
+
 /// Begins an edit, with shard 0 held by this core. Returns the ticket that holds the reply.
 #[cold]
 pub(crate) fn begin_edits(core: &mut Core, connection: &mut Connection) -> u64 {
@@ -95,6 +102,8 @@ fn publish(core: &mut Core) {
     }
     let has_unsent_scripts = share_scripts(core);
     publish_records(core, has_unsent_scripts);
+    core.replication.drive_user_lines(&mut core.context, &mut core.store);
+    settings::store_standalone(core);
     if core.replication.replicas.is_grouped() {
         core.replication.system.wake_by(core.context.now.mono_ns + REPORT_INTERVAL_NS);
         settings::drive(core);
@@ -138,7 +147,6 @@ fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool 
 
 fn publish_records(core: &mut Core, has_unsent_scripts: bool) {
     let Core { context, store, replication, .. } = core;
-    users::store_configured_users(context, store, replication);
     let local_records = store
         .shards
         .get_mut(SYSTEM_SHARD_INDEX)
@@ -201,7 +209,7 @@ pub(super) fn on_update(
 }
 
 /// Applies new system records. No connection may be taken out of the table during this call.
-pub(super) fn apply_records(core: &mut Core, was_stale: bool) {
+fn apply_records(core: &mut Core, was_stale: bool) {
     let revision = core.context.system.released.revision();
     tracing::debug!(core = core.context.id, revision, was_stale, "system records updated");
     let previous_users = was_stale.then(|| core.context.auth.users.clone());

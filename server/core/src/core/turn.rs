@@ -264,7 +264,7 @@ impl Core {
         self.context.outcomes = crate::context::outcomes::AppliedOutcomes::new(incarnation, cores);
         self.context.system.released = records;
         self.scripts.follow(&self.context);
-        system::apply_records(&mut self, false);
+        system::initialize(&mut self);
         self.replication.init_membership(&mut self.context);
         split::initialize(&mut self);
         cold::on_settings(&mut self);

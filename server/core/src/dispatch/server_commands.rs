@@ -61,6 +61,10 @@ impl Core {
             Command::Echo => connection.reply(|reply| reply.bulk(args.at(1))),
             Command::Select => select(connection, args),
             Command::Acl if spec.has(SYSTEM) => users::change_users(self, connection, name, args),
+            // The next start would take the outdated users in the file for an edit.
+            Command::Acl if name == "save" && !replication.has_current_users(context) => {
+                connection.reply(|reply| reply.error(crate::replica::system::NO_LEASE))
+            }
             Command::Acl => acl_command(context, &store.shards, fan_outs, connection, name, args),
             Command::Auth => auth(context, connection, args, in_exec),
             Command::Hello => hello(context, replication, connection, args, in_exec),

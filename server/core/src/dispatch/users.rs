@@ -1,10 +1,12 @@
 //! Commands that change users.
 
+use base::acl::lines::UserLines;
 use base::acl::password::Hash;
 use base::acl::record::Record;
 use engine::args::Args;
-use engine::error::CommandError;
+use engine::error::{CommandError, CommandResult};
 use engine::system::{SYSTEM_SHARD, Section};
+use replication::version::Version;
 
 use crate::admin::acl_command::changes_of;
 use crate::admin::audit::audit_users;
@@ -41,7 +43,7 @@ pub(super) fn change_users(
             return connection.reply(|reply| reply.ok());
         }
     }
-    let result = changes.and_then(|edits| {
+    let result = changes.and_then(|(edits, loaded)| {
         let count = edits.iter().filter(|(_, record)| record.is_some()).count();
         let system_shard = core.store.shards.get(SYSTEM_SHARD.into());
         if system_shard.is_some_and(|system_shard| system_shard.system.awaits_login_rules)
@@ -50,6 +52,7 @@ pub(super) fn change_users(
             return Err(VERSION_TOO_OLD);
         }
         system::edit(core, Section::Users, edits.clone())?;
+        remember_lines(core, loaded)?;
         audit_users(&core.context, connection, subcommand, args, &edits);
         for record in edits.iter().filter_map(|(_, record)| record.as_ref()).filter(|_| may_repeat)
         {
@@ -62,4 +65,17 @@ pub(super) fn change_users(
         Ok(_) => reply.ok(),
         Err(CommandError(text)) => reply.error(text),
     });
+}
+
+/// Logs the lines that ACL LOAD has read, or that the node has none, together with the change. The
+/// next start can then tell an edit from an unchanged file.
+fn remember_lines(core: &mut Core, loaded: Option<UserLines>) -> CommandResult {
+    let records = core.context.system.records();
+    let unrecorded = core.context.auth.unrecorded_lines.as_ref();
+    let empty = unrecorded.filter(|lines| lines.is_empty() && lines.are_first(records));
+    let version = core.store.shards.get(SYSTEM_SHARD.into()).map(|shard| shard.cluster_version);
+    match loaded.as_ref().or(empty).filter(|_| version >= Some(Version::REVOCATIONS.0)) {
+        Some(lines) => system::edit(core, Section::Settings, lines.digest_edits(records)),
+        None => Ok(()),
+    }
 }

@@ -21,6 +21,8 @@ pub struct Freshness {
     pub confirmed: u64,
     /// Until then, the leader acknowledges no change that this node lacks.
     pub leased_until_ns: u64,
+    /// A recent time at which this node led, and so had the newest records. Else 0.
+    pub led_at_ns: u64,
     /// At a follower: newer records are on their way.
     pub is_behind: bool,
     /// At a follower: its cached scripts are still on their way to a new leader.

@@ -13,6 +13,7 @@
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
+//! - `user_lines`: edits of the configured users.
 //! - [`events`]: the cluster's event history. `apply_limit`: a follower's read point.
 
 mod alignment;
@@ -38,6 +39,7 @@ pub mod shard;
 pub mod spread;
 mod stall_warnings;
 pub mod system;
+mod user_lines;
 pub mod work;
 
 use catchup::CatchUp;

@@ -3,11 +3,15 @@
 //!
 //! Invariant: a request is answered only when every node has its result or has lost its lease.
 
+use archive::standby::role::Role;
+use base::acl::lines::UserLines;
 use base::config::settings::PASSWORD;
+use base::config::shared::password::PASSWORD_RECORD;
 use base::config::shared::{ClusterSettings, Electorate, Order, RECORD, Report};
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use engine::error::CommandError;
-use engine::system::{SYSTEM_SHARD, Section};
+use engine::keyspace::Shard;
+use engine::system::{Edit, SYSTEM_SHARD, Section};
 use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::version::Version;
@@ -15,8 +19,7 @@ use replication::version::Version;
 use super::Replication;
 use super::lead::Serving;
 use super::leadership::Mode;
-use super::settings_exchange::Request;
-use super::settings_exchange::SettingsExchange;
+use super::settings_exchange::{Basis, Request, SettingsExchange};
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::SETTINGS;
@@ -35,11 +38,12 @@ const USERS_CHANGED_ERROR: &str =
     "Users changed while this node was cut off. Nothing was done; try again";
 
 #[derive(serde::Serialize, serde::Deserialize)]
-enum Message {
+pub(super) enum Message {
     Submit(Report, Order),
     Confirmed(u64),
     /// The text of a password that CONFIG SET gives the cluster. It is never stored.
     Password(Vec<u8>),
+    UserLines(UserLines),
 }
 
 impl Replication {
@@ -129,14 +133,19 @@ impl Replication {
             self.replicas.get(SYSTEM_SHARD).filter(|system_replica| system_replica.is_executing())
         else {
             self.settings.submissions.clear();
-            self.settings.reconciled_members = None;
+            self.settings.reconciled = None;
             return;
         };
         let members = system_replica.group.members();
         let mut voters: Vec<u64> = members.voters.iter().map(|node| node.0).collect();
         voters.sort_by_key(|node| *node != context.node.node);
-        let membership = Some((members.roster.nodes.len(), voters.clone()));
-        if !self.settings.has_submissions() && membership == self.settings.reconciled_members
+        let basis = Some(Basis {
+            node_count: members.roster.nodes.len(),
+            voters: voters.clone(),
+            version: system_replica.group.version(),
+            password: context.system.released.get(Section::Settings, PASSWORD_RECORD).cloned(),
+        });
+        if !self.settings.has_submissions() && basis == self.settings.reconciled
             || system_replica.group.version() < Version::SETTINGS
             || !self.may_edit_system(context, store)
             || store.log_full_error().is_some()
@@ -157,11 +166,15 @@ impl Replication {
         cluster_settings
             .retain_nodes(|node| members.roster.nodes.iter().any(|member| member.node.0 == node));
         cluster_settings.reconcile(&electorate);
-        self.settings.reconciled_members = membership;
+        cluster_settings.standalone = None;
+        if cluster_settings.is_complete() {
+            cluster_settings.inherit_password(records);
+        }
+        self.settings.reconciled = basis;
         let previous = records.clone();
-        let edit = (RECORD.into(), Some(cluster_settings.encode().into()));
+        let edits = settings_edits(context, shard, &cluster_settings);
         if let Err(CommandError(error)) =
-            shard.edit_system(&context.settings, Section::Settings, vec![edit])
+            shard.edit_system(&context.settings, Section::Settings, edits)
         {
             return tracing::warn!(
                 "cannot store the cluster settings: {}. The previous values stay in effect",
@@ -239,6 +252,7 @@ impl SettingsExchange {
             Ok(Message::Submit(report, changes)) => {
                 self.submissions.insert(from, (report, changes));
             }
+            Ok(Message::UserLines(lines)) => _ = self.user_lines.insert(from, lines),
             Ok(Message::Confirmed(id)) => self.last_confirmed_id = id,
             Ok(Message::Password(password)) => {
                 context.offer_password(&password);
@@ -248,7 +262,7 @@ impl SettingsExchange {
         }
     }
 
-    fn send_settings(
+    pub(super) fn send_settings(
         &mut self,
         links: &mut Links,
         context: &mut Context,
@@ -261,6 +275,23 @@ impl SettingsExchange {
         }
         links.send(to, ShardId(SYSTEM_SHARD), &bytes);
     }
+}
+
+/// The records that store these settings in shard 0.
+pub(crate) fn settings_edits(
+    context: &Context,
+    shard: &Shard,
+    settings: &ClusterSettings,
+) -> Vec<Edit> {
+    let records = shard.system.records();
+    let mut edits = vec![(RECORD.into(), Some(settings.encode().into()))];
+    let role = Role::of(records);
+    if role.as_ref().unwrap_or(&context.system.role).standby().is_none()
+        && shard.cluster_version >= Version::REVOCATIONS.0
+    {
+        edits.extend(settings.password_edit(records));
+    }
+    edits
 }
 
 /// The password that a change gives the cluster.

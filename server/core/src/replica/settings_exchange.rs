@@ -5,12 +5,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
+use base::acl::lines::UserLines;
 use base::config::shared::{ARCHIVE, Order, Report};
 use base::config::totals::disk_bytes_min;
-use engine::system::Table;
+use engine::system::{Bytes, Table};
 use engine::tier::Mode;
 use replication::group::NodeId;
 use replication::link::join_protocol::{Capacity, JoinResponse, JoinerCapabilities};
+use replication::version::Version;
 
 use crate::context::Context;
 use crate::mesh::routing::fan_out::Requester;
@@ -26,16 +28,30 @@ pub struct SettingsExchange {
     pub(super) next_report_ns: u64,
     /// The last request that the leader has confirmed.
     pub(super) last_confirmed_id: u64,
+    pub(crate) next_user_lines_ns: u64,
+    /// At a standalone server: the clients that wait until their change is stored.
+    pub(crate) unstored: Vec<Requester>,
     unmet_settings: Vec<String>,
     /// Why the last machine was too small to join, and until when NODES shows that.
     capacity_refusal: Option<(String, u64)>,
 
     // On the leader: received, but not yet stored.
     pub(super) submissions: BTreeMap<NodeId, (Report, Order)>,
+    pub(super) user_lines: BTreeMap<NodeId, UserLines>,
     /// The id of each node's request, and the revision that has it.
     pub(super) unconfirmed: BTreeMap<NodeId, (u64, u64)>,
-    /// The number of nodes, and the voters, when the record was last brought up to date.
-    pub(super) reconciled_members: Option<(usize, Vec<u64>)>,
+    /// As of the time when the record was last brought up to date.
+    pub(super) reconciled: Option<Basis>,
+}
+
+/// What the stored settings depend on, beside the submissions.
+#[derive(PartialEq)]
+pub(super) struct Basis {
+    pub node_count: usize,
+    pub voters: Vec<u64>,
+    pub version: Version,
+    /// The record for copies, which a standby gets from its source.
+    pub password: Option<Bytes>,
 }
 
 pub struct Request {

@@ -9,9 +9,11 @@
 
 use std::collections::BTreeMap;
 
-use base::limits::{SYSTEM_LEASE_TIMEOUTS, SYSTEM_PIECE_BYTES};
+use base::config::StaleReads;
+use base::limits::{SYSTEM_LEASE_GRACE_NS, SYSTEM_LEASE_TIMEOUTS, SYSTEM_PIECE_BYTES};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::READONLY;
 use engine::system::{Records, SYSTEM_SHARD};
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
@@ -30,6 +32,9 @@ use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::system::Freshness;
 use crate::replica::leadership::Mode;
 use crate::store::Store;
+
+pub(crate) const NO_LEASE: &str =
+    "MASTERDOWN This node has no contact with a leader, so its users may be outdated";
 
 #[derive(Default)]
 pub struct SystemLeases {
@@ -77,7 +82,38 @@ fn reads_data(spec: &CommandSpec) -> bool {
     spec.needs_primary() || matches!(spec.run, Run::Server(ServerCommand::Exec))
 }
 
+/// Whether a command may show keys or values.
+fn shows_data(spec: &CommandSpec) -> bool {
+    use ServerCommand::{Exec, Search};
+    spec.needs_primary() && (spec.has(READONLY) || spec.is_script())
+        || matches!(spec.run, Run::Server(Exec | Search))
+}
+
 impl Replication {
+    /// The error for a read that this node would answer with users that may have been revoked. The
+    /// grace after a lease lets reads continue through a failover. A start has none (ADR 116).
+    pub(crate) fn unleased_read_error(
+        &self,
+        context: &Context,
+        spec: &CommandSpec,
+    ) -> Option<&'static str> {
+        let Freshness { leased_until_ns, led_at_ns, .. } = context.system.currency;
+        let now_ns = context.now.mono_ns;
+        if context.config.stale_reads == StaleReads::Yes
+            || !shows_data(spec)
+            || !self.lacks_system_lease(context)
+        {
+            return None;
+        }
+        let grace_ns = SYSTEM_LEASE_GRACE_NS.max(2 * lease_duration_ns(context));
+        match leased_until_ns.max(led_at_ns) {
+            0 => Some("LOADING This node waits for a leader to confirm its users"),
+            until_ns => {
+                (now_ns.max(context.host.monotonic_ns()) >= until_ns + grace_ns).then_some(NO_LEASE)
+            }
+        }
+    }
+
     /// Whether this follower's users may be older than a change that was answered.
     pub(crate) fn lacks_system_lease(&self, context: &Context) -> bool {
         // The thread may have been paused since this turn read the clock.
@@ -103,7 +139,7 @@ impl Replication {
     ) -> Option<&'static str> {
         use ServerCommand::{Cluster, Info, Nodes, Role};
         let refusal = match () {
-            () if !context.config.serves_stale_data => {
+            () if context.config.stale_reads == StaleReads::No => {
                 "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."
             }
             () if context.system.currency.is_behind || self.has_just_joined(context) => {
@@ -187,6 +223,11 @@ impl Replication {
             }
         }
         let leases = &mut self.system;
+        // Each change is a message to all cores, so the time advances in steps.
+        let led_at_ns = &mut leases.freshness.led_at_ns;
+        if is_leader && (*led_at_ns == 0 || now_ns >= *led_at_ns + SYSTEM_LEASE_GRACE_NS / 5) {
+            *led_at_ns = now_ns;
+        }
         if leases.inherited_leases.is_none_or(|(granted_in, _)| granted_in != epoch) {
             (leases.inherited_leases, leases.target_revision) =
                 (Some((epoch, until_ns)), records.revision());

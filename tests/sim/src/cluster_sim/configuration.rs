@@ -4,9 +4,9 @@ use engine::rng::Rng;
 use replication::group::NodeId;
 use replication::link::proof::Key;
 use replication::log::limits::SEGMENT_BYTES_MIN;
-use server::config::Config;
 use server::config::cluster::Cluster;
 use server::config::discovery::Discovery;
+use server::config::{Config, StaleReads};
 
 use super::machine::{address_of, name_of};
 use super::plan::Plan;
@@ -87,7 +87,8 @@ pub fn of_node(
     };
     let mut config =
         if plan.forgetful { with_short_retention(config, &mut catch_up) } else { config };
-    config.serves_stale_data = !plan.rights || plan.probes_leaders_only();
+    let serves_stale_data = !plan.rights || plan.probes_leaders_only();
+    config.stale_reads = if serves_stale_data { StaleReads::Yes } else { StaleReads::No };
     crate::sim::client_moves::configure(&mut config, plan.seed);
     super::probes::configure(&mut config, plan, number);
     super::founder::configure(&mut config, plan, number);

@@ -590,10 +590,10 @@ const fn busy_threshold(name: &'static str) -> Setting {
 const fn stale_data(name: &'static str) -> Setting {
     Setting::new(
         name,
-        "yes|no",
-        "A follower without a leader serves reads, using its last known ACL users",
-        |c| yes_no(c.serves_stale_data),
-        Text(|c, v| put(&mut c.serves_stale_data, switch(v))),
+        "auto|yes|no",
+        "A follower without a leader serves reads, using its last known ACL users; `auto`: for 5 s",
+        |c| format!("{:?}", c.stale_reads).to_lowercase(),
+        Text(|c, v| put(&mut c.stale_reads, word(v))),
     )
     .changes_everywhere()
 }

@@ -4,15 +4,18 @@ use archive::standby::role::{Role, TIERING_RECORD};
 use engine::system::{Records, Section};
 use engine::tier::Mode;
 use replication::fault::{Fault, is_injected};
+use replication::log::LogIdentity;
 
 use super::{
-    ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, ENCRYPTION_REQUIRED, MAXMEMORY, OFF, Report,
-    TIERING, Values, default_of, value_or_default,
+    ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, ENCRYPTION_REQUIRED, Electorate, MAXMEMORY, OFF,
+    Order, RECORD, Report, Standalone, TIERING, Values, default_of, is_protection,
+    value_or_default,
 };
 use crate::acl::password::Hash;
 use crate::acl::table::Users;
-use crate::config::Config;
 use crate::config::settings::{PASSWORD, cluster_rows};
+use crate::config::{Config, Durability};
+use crate::directory::public_id;
 
 #[derive(Default)]
 pub struct NodeSettings {
@@ -23,6 +26,8 @@ pub struct NodeSettings {
     /// Passwords whose text peers have sent, the newest last. One may match the cluster's hash.
     offered_passwords: Vec<Vec<u8>>,
     has_inherited_tiering: bool,
+    /// The configuration has `durability interval`.
+    is_file_unsynced: bool,
 }
 
 /// Concurrent changes of the password, and the current one.
@@ -37,7 +42,65 @@ impl NodeSettings {
         if config.multicore.adopts_tiering {
             file.remove(TIERING);
         }
-        NodeSettings { file, ..NodeSettings::default() }
+        let is_file_unsynced = config.durability == Durability::Interval;
+        NodeSettings { file, is_file_unsynced, ..NodeSettings::default() }
+    }
+
+    /// Takes the settings from committed records. A standalone server reads them once, since it
+    /// decides in memory and stores the result afterwards.
+    pub fn load(&mut self, config: &mut Config, records: &Records, identity: LogIdentity) {
+        let record = records.get(Section::Settings, RECORD).map(|record| &record[..]);
+        let decode = || ClusterSettings::decode(record, public_id(identity.cluster));
+        if config.has_port_for_nodes() {
+            // A server that has just grown may have stored nothing yet.
+            if record.is_some() || !self.cluster.is_complete {
+                self.cluster = decode();
+            }
+        } else if !self.cluster.is_complete {
+            self.cluster = decode();
+            self.start_standalone(config, identity.node);
+        }
+        self.cluster.inherit_password(records);
+    }
+
+    fn start_standalone(&mut self, config: &mut Config, node: u64) {
+        let (stored, copy_id) = (self.cluster.standalone.take(), &config.archive.policy.copy_id);
+        if stored.as_ref().is_none_or(|stored| stored.copy_id != *copy_id) {
+            let is_of_archive = |name: &str| name == ARCHIVE || ARCHIVE_CONNECTION.contains(&name);
+            self.cluster.entries.retain(|name, _| !is_of_archive(name));
+        }
+        let is_synced = self.is_file_unsynced && stored.is_some_and(|stored| stored.is_synced);
+        self.cluster.standalone = Some(Standalone { copy_id: copy_id.clone(), is_synced });
+        if is_synced {
+            config.durability = Durability::Sync;
+        }
+        self.cluster.retain_nodes(|other| other == node);
+        self.decide_alone(config, node, &Order::new(), 0);
+    }
+
+    /// At a standalone server: does what a leader does with a report and an order.
+    pub fn decide_alone(
+        &mut self,
+        config: &Config,
+        node: u64,
+        order: &Order,
+        password_changes: u64,
+    ) {
+        let last_id = self.cluster.nodes.get(&node).map_or(0, |report| report.order);
+        let report = Report { order: last_id ^ 1, unmet: Vec::new(), ..self.report(config, false) };
+        let electorate = Electorate { voters: vec![node], is_upgraded: false };
+        self.cluster.submit((node, report), order, &electorate, password_changes);
+        self.cluster.reconcile(&electorate);
+        if let Some(standalone) = &mut self.cluster.standalone {
+            standalone.is_synced = self.is_file_unsynced && config.durability == Durability::Sync;
+        }
+    }
+
+    /// Whether a restart would lose something, if a standalone server did not store its settings.
+    pub fn are_worth_storing(&self) -> bool {
+        let mut entries = self.cluster.entries.iter();
+        entries.any(|(name, entry)| entry.is_ordered || is_protection(name, &entry.value))
+            || self.cluster.standalone.as_ref().is_some_and(|standalone| standalone.is_synced)
     }
 
     /// CONFIG REWRITE has written the current values. Flags still override the file.
@@ -49,6 +112,9 @@ impl NodeSettings {
             self.file.insert(setting.name.into(), setting.shared_value(config));
         }
         self.file.retain(|name, value| value != default_of(name));
+        if !config.told.overrides.flag_names.contains(&"durability") {
+            self.is_file_unsynced = config.durability == Durability::Interval;
+        }
     }
 
     /// Puts the cluster's values into the configuration. Returns the changes.
@@ -172,7 +238,7 @@ impl NodeSettings {
                 || self.cluster.value(ARCHIVE) == Some(value_or_default(&self.file, ARCHIVE))
         };
         match name {
-            MAXMEMORY => capped(
+            MAXMEMORY if self.cluster.standalone.is_none() => capped(
                 config
                     .told
                     .overrides

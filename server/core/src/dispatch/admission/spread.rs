@@ -181,6 +181,12 @@ fn check_without_lease(
     };
     let wait_ns_max = LEADER_WAIT_NS_MAX.max(3 * core.context.config.election_timeout_ns());
     match needs_lease && !is_injected(Fault::WritesUnleased) {
+        false
+            if connection.reads_replica && (connection.transaction.is_none() || is_exec(spec)) =>
+        {
+            let error = core.replication.unleased_read_error(&core.context, spec);
+            error.map_or(Ok(()), |text| Err(text.into()))
+        }
         false => Ok(()),
         true if unleased_ns < wait_ns_max => Err(NotAdmitted::Wait),
         true => Err(NO_SYSTEM_LEASE.into()),

@@ -55,6 +55,8 @@ pub enum CoreRequest {
     ClusterSettings(Arc<SettingsChange>),
     /// CONFIG REWRITE has written the file.
     ConfigRewritten,
+    /// ACL SAVE has written these lines.
+    UsersSaved(Arc<base::acl::lines::UserLines>),
     /// `at_once` skips the leadership transfer.
     Shutdown {
         at_once: bool,

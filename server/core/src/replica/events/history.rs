@@ -47,7 +47,9 @@ pub(super) struct HistoryUpdate {
 /// Whether events are recorded. None is until the cluster settings are stored, because a joining
 /// node takes any system record as a sign that it has the cluster's password.
 pub(crate) fn is_enabled(context: &Context) -> bool {
-    !context.config.access.omits_events && !context.system.settings.cluster.nodes.is_empty()
+    !context.config.access.omits_events
+        && context.config.has_port_for_nodes()
+        && !context.system.settings.cluster.nodes.is_empty()
 }
 
 /// A line for each event, oldest first.

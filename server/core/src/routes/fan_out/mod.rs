@@ -291,7 +291,13 @@ impl Core {
         match request {
             CoreRequest::OfferedPassword(password) => self.context.offer_password(password),
             CoreRequest::Settings(values) => settings::apply_values(self, values),
-            CoreRequest::ConfigRewritten => context.system.settings.on_rewritten(&context.config),
+            CoreRequest::ConfigRewritten => settings::on_rewritten(self),
+            CoreRequest::UsersSaved(lines) if context.is_coordinator() => {
+                context.auth.unrecorded_lines = Some((**lines).clone());
+                replication.settings.next_user_lines_ns = 0;
+                replication.system.wake_by(0);
+            }
+            CoreRequest::UsersSaved(_) => {}
             CoreRequest::Shutdown { at_once } => {
                 crate::core::final_cut::on_shutdown_request(self, *at_once)
             }

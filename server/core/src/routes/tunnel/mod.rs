@@ -184,7 +184,9 @@ impl Core {
         if connection.is_tunnel_busy() {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
         }
-        if let Some(text) = self.replication.stale_data_error(&self.context, spec) {
+        let Core { context, replication, .. } = &*self;
+        let unleased = || replication.unleased_read_error(context, spec);
+        if let Some(text) = replication.stale_data_error(context, spec).or_else(unleased) {
             self.context.measures.calls.reject(spec);
             return self.reject_command(connection, args, text.as_bytes().into());
         }

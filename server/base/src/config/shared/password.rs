@@ -1,0 +1,79 @@
+//! The record by which `requirepass` reaches restored copies and standbys (ADR 115). They have
+//! settings of their own, but must not be easier to enter than their source.
+
+use engine::system::{Edit, Records, Section};
+use serde::{Deserialize, Serialize};
+
+pub use archive::standby::role::PASSWORD_RECORD;
+
+use super::{ClusterSettings, Entry, PASSWORD, RECORD};
+
+/// A copy that is configured with an even older password takes it for its own.
+const REPLACED_MAX: usize = 64;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct SourcePassword {
+    owner: String,
+    /// Empty if the password was removed.
+    hash: String,
+    /// As in [`ClusterSettings`].
+    password_changes: Option<u64>,
+    /// The hashes of earlier passwords, the newest last.
+    replaced: Vec<String>,
+}
+
+impl SourcePassword {
+    /// A cluster before version 12 has the password only among its settings.
+    fn of(records: &Records) -> Option<SourcePassword> {
+        if let Some(record) = records.get(Section::Settings, PASSWORD_RECORD) {
+            return serde_json::from_slice(record).ok();
+        }
+        let record = records.get(Section::Settings, RECORD)?;
+        serde_json::from_slice::<ClusterSettings>(record).ok()?.source_password(None)
+    }
+}
+
+impl ClusterSettings {
+    /// Follows the password of the data's source, unless this copy was given one of its own. A
+    /// password that the source has replaced does not count as such.
+    pub fn inherit_password(&mut self, records: &Records) {
+        let source = SourcePassword::of(records).filter(|source| source.owner != self.owner);
+        let Some(source) = source else { return };
+        let own = self.value(PASSWORD).unwrap_or_default().to_owned();
+        let last_seen = self.source_password.replace(source.hash.clone());
+        let follows =
+            own.is_empty() || last_seen.as_ref() == Some(&own) || source.replaced.contains(&own);
+        if last_seen.as_ref() == Some(&source.hash) || !follows && own != source.hash {
+            return;
+        }
+        self.password_changes = source.password_changes;
+        if own != source.hash {
+            let known = self.file_values(PASSWORD);
+            let entry = Entry { value: source.hash, is_ordered: true, known };
+            self.entries.insert(PASSWORD.into(), entry);
+        }
+    }
+
+    /// The record that a primary keeps for its copies. `None` if it has never had a password.
+    pub fn password_edit(&self, records: &Records) -> Option<Edit> {
+        let source = self.source_password(SourcePassword::of(records))?;
+        let json = serde_json::to_vec(&source).expect("it has no map");
+        Some((PASSWORD_RECORD.into(), Some(json.into())))
+    }
+
+    fn source_password(&self, before: Option<SourcePassword>) -> Option<SourcePassword> {
+        let hash = self.value(PASSWORD).filter(|hash| !hash.is_empty() || before.is_some())?;
+        let SourcePassword { hash: previous, mut replaced, .. } = before.unwrap_or_default();
+        let in_files = self.entries.get(PASSWORD).filter(|entry| entry.is_ordered);
+        for old in in_files.into_iter().flat_map(|entry| &entry.known).chain([&previous]) {
+            if !replaced.contains(old) {
+                replaced.push(old.clone());
+            }
+        }
+        replaced.retain(|old| !old.is_empty() && old != hash);
+        replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
+        let (owner, password_changes) = (self.owner.clone(), self.password_changes);
+        Some(SourcePassword { owner, hash: hash.into(), password_changes, replaced })
+    }
+}

@@ -1,0 +1,162 @@
+//! Tests that edits of users and settings hold through kills, restores and at standbys.
+
+use std::path::Path;
+
+use tests::harness::Server;
+use tests::harness::cases::converse;
+use tests::harness::site::Site;
+
+const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+const NO_AUTH: &str = "NOAUTH Authentication required.";
+
+/// Starts a server, runs the script, and kills it. WRONG and NOAUTH stand for their errors.
+/// STORED waits until the edits of the configuration are durable.
+#[track_caller]
+fn run(directory: &Path, flags: &str, script: &str) {
+    let flags = Vec::from_iter(flags.split_whitespace().chain(["--cores", "2"]));
+    let server = Server::start(directory, &flags).unwrap();
+    talk(&server, script);
+    server.kill().unwrap();
+}
+
+#[track_caller]
+fn talk(server: &Server, script: &str) {
+    let script = script.replace("WRONG", WRONG).replace("NOAUTH", NO_AUTH);
+    let script = script.replace("STORED", "ACL DELUSER nobody => 0");
+    converse(&mut server.client().unwrap(), &script);
+}
+
+#[test]
+fn edited_lines_apply_from_every_source_and_unchanged_ones_undo_no_command() {
+    let starts = [
+        (&["a on >old", "b on >p"][..], "AUTH a old => OK; RESET; ACL SETUSER c on >cmd => OK"),
+        (&["a on >new"], "STORED; AUTH a old => WRONG; AUTH b p => WRONG; AUTH a new => OK"),
+        (&["a on >new"], "ACL SETUSER a resetpass >cmd => OK"),
+        (
+            &["a on >new", "b on >q"],
+            "STORED; AUTH a new => WRONG; AUTH a cmd => OK; AUTH b q => OK",
+        ),
+        (&["a on >new", "c on >file"], "ACL DELUSER a => 1; AUTH c cmd => WRONG"),
+        (&["a on >new", "default on >d +@all"], "PING => NOAUTH; AUTH d; STORED"),
+        (&[], "PING => NOAUTH; AUTH d => OK; ACL USERS => default"),
+    ];
+    for source in ["--aclfile", "--config", "--user"] {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, data) = (directory.path().join("users"), directory.path().join("data"));
+        for (lines, script) in starts {
+            let prefixed = |word| lines.iter().map(|it| format!("{word} {it}\n")).collect();
+            std::fs::write::<_, String>(&file, prefixed("user")).unwrap();
+            let flags: String = match source {
+                "--user" => prefixed(source),
+                _ => format!("{source} {}", file.display()),
+            };
+            run(&data, &flags, script);
+        }
+    }
+}
+
+#[test]
+fn first_line_replaces_a_user_that_a_command_has_made() {
+    let data = tempfile::tempdir().unwrap();
+    run(data.path(), "", "ACL SETUSER a on >old => OK");
+    run(data.path(), "--user a on >new", "AUTH a old => WRONG; AUTH a new => OK");
+}
+
+#[test]
+fn saved_or_loaded_file_undoes_no_later_command() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, data) = (directory.path().join("users"), directory.path().join("data"));
+    let flags = format!("--aclfile {}", file.display());
+    std::fs::write(&file, "user a on >1").unwrap();
+    run(
+        &data,
+        &flags,
+        "ACL SETUSER a >2; ACL SETUSER b on >2; ACL SAVE => OK; ACL DELUSER a b => 2",
+    );
+    let server = Server::start(&data, &Vec::from_iter(flags.split(' '))).unwrap();
+    std::fs::write(&file, "user a on >3").unwrap();
+    talk(&server, "ACL USERS => default; ACL LOAD => OK; ACL DELUSER a => 1");
+    server.kill().unwrap();
+    run(&data, &flags, "ACL USERS => default");
+}
+
+#[test]
+fn last_edit_of_a_setting_wins_at_a_standalone_server() {
+    let data = tempfile::tempdir().unwrap();
+    let first = "--requirepass old --maxmemory 100000000 --timeout 500";
+    for (flags, script) in [
+        (first, "AUTH old; CONFIG SET requirepass new maxmemory 200000000 timeout 600 => OK"),
+        (first, "AUTH old => WRONG; AUTH new => OK; CONFIG GET maxmemory => maxmemory 200000000"),
+        (first, "AUTH new; CONFIG RESET timeout => OK; CONFIG GET timeout => timeout 500"),
+        (
+            "--requirepass newer --maxmemory 300000000",
+            "AUTH new => WRONG; AUTH newer; STORED; CONFIG GET maxmemory timeout => \
+             maxmemory 300000000 timeout 0",
+        ),
+        ("", "PING => NOAUTH; AUTH newer; CONFIG GET maxmemory => maxmemory 0"),
+        ("", "AUTH newer => OK; CONFIG SET requirepass  => OK"),
+        ("", "PING => PONG"),
+    ] {
+        run(data.path(), flags, script);
+    }
+}
+
+#[test]
+fn only_a_stronger_durability_is_stored() {
+    let data = tempfile::tempdir().unwrap();
+    run(data.path(), "", "CONFIG SET durability interval timeout 500 => OK");
+    run(data.path(), "", "CONFIG GET durability => durability sync");
+    run(data.path(), "--durability interval", "CONFIG SET appendfsync always => OK");
+    run(data.path(), "--durability interval", "CONFIG GET durability => durability sync");
+}
+
+#[test]
+fn dropped_archive_and_window_stay_until_a_command_and_a_copy_has_no_archive() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--archive @a --archive-window 365d").unwrap();
+    server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
+    server.stop().unwrap();
+    site.copy("data", "copy");
+    talk(&site.start("copy", "").unwrap(), "CONFIG GET archive => archive ");
+
+    let server = site.start("data", "").unwrap();
+    server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
+    talk(&server, "CONFIG GET archive-window => archive-window 365d");
+    talk(&server, "CONFIG RESET archive archive-window => OK");
+    server.kill().unwrap();
+    talk(
+        &site.start("data", "").unwrap(),
+        "CONFIG GET archive archive-window => archive  archive-window 35d",
+    );
+}
+
+#[test]
+fn password_reaches_restores_and_standbys_unless_they_have_their_own() {
+    let site = Site::new().unwrap();
+    let primary =
+        site.start("east", "--archive @a --archive-every 100ms --requirepass old").unwrap();
+    let mut admin = primary.client().unwrap();
+    converse(&mut admin, "AUTH old; SET k 1");
+    admin.await_reply("INFO archive", "archive_status:ok").unwrap();
+    let [plain, same, own] =
+        [("plain", ""), ("same", "--requirepass old"), ("own", "--requirepass own")]
+            .map(|(name, flags)| site.start(name, &format!("--standby-of @a {flags}")).unwrap());
+    plain.client().unwrap().await_reply("PING", "NOAUTH").unwrap();
+    converse(&mut admin, "CONFIG SET requirepass new; SET k 2");
+    for standby in [&plain, &same] {
+        standby.client().unwrap().await_reply("AUTH new", "OK").unwrap();
+        talk(standby, "AUTH old => WRONG");
+    }
+    let mut reader = own.client().unwrap();
+    converse(&mut reader, "AUTH own => OK");
+    reader.await_reply("GET k", "2").unwrap();
+    talk(&own, "AUTH new => WRONG; AUTH own => OK");
+    primary.stop().unwrap();
+
+    site.ctl("restore @a --latest --dir @restored", true);
+    let restored = site.path("restored");
+    run(&restored, "", "GET k => NOAUTH; AUTH new => OK; GET k => 2");
+    run(&restored, "--requirepass own", "AUTH new => WRONG; AUTH own => OK");
+    site.ctl("restore @a --latest --dir @outdated", true);
+    run(&site.path("outdated"), "--requirepass old", "AUTH old => WRONG; AUTH new => OK");
+}
