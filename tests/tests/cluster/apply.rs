@@ -104,6 +104,28 @@ fn settings_change_one_node_at_a_time_and_an_interrupted_run_resumes() {
     log_in(&site, &successor).await_reply("INFO server", "shards:4").unwrap();
 }
 
+#[test]
+fn setting_dropped_from_the_plan_returns_to_its_default_unless_it_protects() {
+    let _own_key = encryption::exempt("the plan has its own key");
+    let site = Site::new().unwrap();
+    let (_ports, nodes) =
+        formed(&site, "--set maxmemory-policy=allkeys-lru --set archive-window=90d");
+    let mut client = log_in(&site, &nodes[0]);
+    converse(&mut client, "CONFIG SET timeout 500 => OK");
+    let path = site.path("plan/kit/plan.toml");
+    let plan = fs::read_to_string(&path).unwrap();
+    let kept = plan.lines().filter(|line| !line.contains("allkeys-lru") && !line.contains("90d"));
+    fs::write(&path, Vec::from_iter(kept).join("\n")).unwrap();
+    assert!(apply(&site, "--yes", 0).contains("CONFIG RESET archive-window"));
+    converse(
+        &mut client,
+        "CONFIG GET archive-window maxmemory-policy timeout => \
+         archive-window 90d maxmemory-policy noeviction timeout 500",
+    );
+    assert!(!fs::read_to_string(site.path("1/quoring.toml")).unwrap().contains("maxmemory-policy"));
+    assert!(apply(&site, "--dry-run", 0).contains("matches"));
+}
+
 /// Tries the password at a node that is joining, until the node refuses it. Before that, the node
 /// knows only its own file, and must neither serve nor forward a command.
 fn use_revoked_password(site: &Site, node: &Server, password: &str) {

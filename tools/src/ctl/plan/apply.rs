@@ -18,10 +18,9 @@ use anyhow::{Context, Result, bail, ensure};
 use nodes::{Access, Member, Mismatch};
 
 use super::Changes;
-use super::bundle::Bundle;
 use super::files;
 use super::folder::{Folder, ON_CALL};
-use super::kit::{APPLYING, ON_CALL_PASSWORD, new_secret};
+use super::kit::{APPLYING, DROPPED, ON_CALL_PASSWORD, new_secret};
 use super::profile::{self, Profile};
 use crate::ctl::client::{Link, Server};
 use crate::ctl::operator::{confirm, hint_at_interrupt, require_consent};
@@ -83,9 +82,9 @@ fn apply(options: &Options, out: &mut impl Write) -> Result<bool> {
     lines.extend(requests.iter().map(secrets::Request::describe));
     let approved = folder.kit.read(APPLYING).ok();
     lines.extend(approved.iter().map(|_| "kit: an earlier run is unfinished".into()));
-    let mut changed = Vec::new();
+    let (mut changed, mut notes) = (Vec::new(), std::collections::BTreeSet::new());
     for member in &members {
-        let bundle = Bundle::of(&folder.kit, &folder.plan, &member.host)?;
+        let bundle = folder.bundle(&member.host)?;
         let files = options.access.compare(&bundle)?;
         if !files.is_empty() {
             lines.push(format!("{}: its files differ in {}", member.host, files.join(", ")));
@@ -94,11 +93,12 @@ fn apply(options: &Options, out: &mut impl Write) -> Result<bool> {
             lines.push(format!("{}: {mismatch}", member.host));
             changed.push(mismatch.name);
         }
+        notes.extend(member.notes(&bundle)?);
     }
-    lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
+    lines.iter().chain(&notes).try_for_each(|line| writeln!(out, "{line}"))?;
     if lines.is_empty() {
         writeln!(out, "The cluster matches the kit.")?;
-        writeln!(out, "Settings that the plan does not name were not compared.")?;
+        writeln!(out, "Settings that the plan has never named were not compared.")?;
     }
     out.flush()?;
     if options.dry_run {
@@ -122,6 +122,9 @@ fn apply(options: &Options, out: &mut impl Write) -> Result<bool> {
         execute(options, &folder, login, out)
             .context("UNFINISHED; repeat the command to finish")?;
         writeln!(out, "Done: the cluster matches the kit. Renew your copy of the kit.")?;
+    }
+    if folder.kit.has(DROPPED) {
+        std::fs::remove_file(folder.kit.path(DROPPED))?;
     }
     Ok(true)
 }
@@ -209,7 +212,7 @@ fn execute(
         report(out, &format!("On-call staff need only {}.", folder.path.join(ON_CALL).display()))?;
     }
     for member in &members {
-        let bundle = Bundle::of(&folder.kit, &folder.plan, &member.host)?;
+        let bundle = folder.bundle(&member.host)?;
         for Mismatch { name, planned, .. } in
             member.mismatches(&bundle)?.iter().filter(|it| !it.needs_restart)
         {
@@ -237,7 +240,7 @@ fn update_files(
     out: &mut impl Write,
 ) -> Result<()> {
     for member in members {
-        let bundle = Bundle::of(&folder.kit, &folder.plan, &member.host)?;
+        let bundle = folder.bundle(&member.host)?;
         let files = access.compare(&bundle)?;
         if !files.is_empty() {
             access.reconfigure(&bundle)?;
@@ -251,7 +254,7 @@ fn update_files(
 /// Observes the result anew.
 fn verify(access: &Access, folder: &Folder, members: &[Member]) -> Result<()> {
     for member in members {
-        let bundle = Bundle::of(&folder.kit, &folder.plan, &member.host)?;
+        let bundle = folder.bundle(&member.host)?;
         let mut left = access.compare(&bundle)?;
         left.extend(member.mismatches(&bundle)?.iter().map(Mismatch::to_string));
         ensure!(left.is_empty(), "{} still differs: {}", member.host, left.join("; "));

@@ -7,7 +7,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::certificates;
-use super::kit::{CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan, TOKEN, Texts};
+use super::kit::{AWAITS_RESTORE, CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan, TOKEN, Texts};
 
 pub const CERTIFICATE: &str = "tls.crt";
 pub const TLS_KEY: &str = "tls.key";
@@ -28,11 +28,19 @@ pub const RESERVED: [&str; 12] = [
     "tls-key-file",
 ];
 
+/// These matter only at a node's first start.
+pub const NOT_COMPARED: [&str; 3] = [AWAITS_RESTORE, "shards", "standby-of"];
+/// A restart of one node with another value would cut it off from its data or its cluster.
+pub const FIXED: [&str; 5] = ["dir", "durability", "election-timeout-ms", "peer-port", "tls-port"];
+
 /// `files` comes last and ends in a required field, so a truncated bundle does not parse.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bundle {
     pub host: String,
+    /// For `apply`: the settings that the plan had, and no longer has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped: Vec<String>,
     pub settings: Texts,
     pub files: Files,
 }
@@ -76,7 +84,7 @@ impl Bundle {
             tls_key: kit.read(&tls_key)?,
             data_key: kit.read(DATA_KEY)?,
         };
-        Ok(Bundle { host: host.into(), settings, files })
+        Ok(Bundle { host: host.into(), dropped: Vec::new(), settings, files })
     }
 
     /// All settings, for a node with its files in `directory`.

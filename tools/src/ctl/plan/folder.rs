@@ -1,6 +1,7 @@
 //! A plan's directory: the kit, and the bundles and profiles that follow from it. The kit is the
 //! desired state, so this module also compares it with its running cluster (ADR 110).
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use base::config::encryption::{Encryption, KeySource};
 use replication::link::proof::Key;
 use tempfile::NamedTempFile;
 
-use super::bundle::Bundle;
+use super::bundle::{Bundle, NOT_COMPARED};
 use super::kit::{self, AWAITS_RESTORE, CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan, TOKEN};
 use super::profile::{self, Profile};
 use super::{certificates, files};
@@ -94,9 +95,32 @@ impl Folder {
         files::supersede(&self.kit.path(TOKEN), token).map(|()| has_changed)
     }
 
+    /// A host's bundle, with the settings that an earlier bundle had and the plan has dropped.
+    pub(super) fn bundle(&self, host: &str) -> Result<Bundle> {
+        let mut bundle = Bundle::of(&self.kit, &self.plan, host)?;
+        let written: Result<Bundle> = files::read_toml(&self.path.join(format!("{host}.bundle")));
+        let mut names =
+            BTreeSet::from_iter(written.into_iter().flat_map(|it| it.settings.into_keys()));
+        let noted = self.kit.read(kit::DROPPED).unwrap_or_default();
+        let noted = noted.lines().filter_map(|line| line.strip_prefix(host)?.strip_prefix(' '));
+        names.extend(noted.map(String::from));
+        names
+            .retain(|name| !bundle.settings.contains_key(name) && !NOT_COMPARED.contains(&&**name));
+        bundle.dropped = names.into_iter().collect();
+        Ok(bundle)
+    }
+
     /// Saves the plan, and writes all that follows from the kit.
     pub(super) fn write(&self, out: &mut impl Write) -> Result<()> {
         let Folder { path, kit, plan } = self;
+        let mut dropped = String::new();
+        for host in &plan.hosts {
+            dropped
+                .extend(self.bundle(host)?.dropped.iter().map(|name| format!("{host} {name}\n")));
+        }
+        if !dropped.is_empty() {
+            files::replace(&kit.path(kit::DROPPED), &dropped)?;
+        }
         kit.save(plan)?;
         for host in &plan.hosts {
             let path = path.join(format!("{host}.bundle"));

@@ -16,7 +16,7 @@ use base::config::Config;
 use base::directory::identity::Identity;
 use toml::{Table, Value};
 
-use super::bundle::{Bundle, CERTIFICATE, Files, TLS_KEY};
+use super::bundle::{Bundle, CERTIFICATE, FIXED, Files, TLS_KEY};
 use super::certificates::Validity;
 use super::folder::encryption_by;
 use super::kit::{CREDENTIALS, DATA_KEY, Texts, config_of, read_as_server};
@@ -280,6 +280,11 @@ impl Installation {
         self.settings.keys().filter(|name| self.differs(name))
     }
 
+    fn dropped_settings(&self) -> impl Iterator<Item = &String> {
+        let is_present = |name: &&String| self.present.iter().any(|it| it.contains_key(*name));
+        self.bundle.dropped.iter().filter(is_present).filter(|name| !FIXED.contains(&name.as_str()))
+    }
+
     fn files(&self) -> impl Iterator<Item = (&str, &String)> {
         let Files { aws_credentials, certificate, tls_key, data_key } = &self.bundle.files;
         let credentials = aws_credentials.as_ref().map(|text| (CREDENTIALS, text));
@@ -299,17 +304,19 @@ impl Installation {
                 writeln!(out, "{DIFFERS}{name}")?;
             }
         }
-        self.differing_settings().try_for_each(|name| writeln!(out, "{DIFFERS}{name}"))?;
+        let mut names = self.differing_settings().chain(self.dropped_settings());
+        names.try_for_each(|name| writeln!(out, "{DIFFERS}{name}"))?;
         Ok(writeln!(out, "{COMPARED}")?)
     }
 
-    /// Keeps the settings that the plan does not name.
+    /// Keeps the settings that the plan has never named.
     fn reconfigure(&self) -> Result<()> {
         let mut table = self.present.clone().unwrap_or_default();
         let changed = self
             .differing_settings()
             .map(|name| (name.clone(), self.settings[name].clone().into()));
         table.extend(changed);
+        self.dropped_settings().for_each(|name| _ = table.remove(name));
         match Some(&table) == self.present.as_ref() {
             true => Ok(()),
             false => files::supersede(&self.directory.join(CONFIG), &toml::to_string(&table)?),

@@ -35,6 +35,8 @@ pub const NODES: &str = "nodes";
 pub const ON_CALL_PASSWORD: &str = "on-call-password";
 /// Exists while `apply` changes the cluster. It lists the settings that the operator has approved.
 pub const APPLYING: &str = "applying";
+/// A line with a host and a setting for each one that `apply` has yet to return to its default.
+pub const DROPPED: &str = "dropped-settings";
 /// The archives of planned standbys, which share the data key.
 pub const STANDBYS: &str = "standbys";
 

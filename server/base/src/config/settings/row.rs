@@ -119,6 +119,11 @@ impl Setting {
         self.default_note.map_or_else(|| (self.get)(&Config::default()), str::to_owned)
     }
 
+    /// The default, unless it depends on the machine or cannot be written as a value.
+    pub fn fixed_default(&self) -> Option<String> {
+        self.default_note.is_none().then(|| self.default_text())
+    }
+
     /// Whether the setting can be given as a flag or in the file.
     pub fn is_told(&self) -> bool {
         !matches!(self.set, Set::Never)

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use base::config::settings;
+use base::config::shared::is_protection;
 
-use super::super::bundle::Bundle;
+use super::super::bundle::{Bundle, FIXED, NOT_COMPARED};
 use super::super::folder::{Folder, setting};
 use super::super::install::{COMPARED, DIFFERS};
-use super::super::kit::{self, AWAITS_RESTORE, read_as_server};
+use super::super::kit::{self, read_as_server};
 use super::report;
 use crate::ctl::can_stop::{obstacle, unhealthy_reason};
 use crate::ctl::client::{Link, Server, command, refusal_of};
@@ -23,11 +24,6 @@ use crate::ctl::shards::placement::number;
 use crate::ctl::status::Info;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// These matter only at a node's first start.
-const NOT_COMPARED: [&str; 3] = [AWAITS_RESTORE, "shards", "standby-of"];
-/// A restart of one node with another value would cut it off from its data or its cluster.
-const FIXED: [&str; 5] = ["dir", "durability", "election-timeout-ms", "peer-port", "tls-port"];
 
 #[derive(clap::Args)]
 pub struct Access {
@@ -126,7 +122,12 @@ impl Member {
     /// Fails for a setting that cannot be changed one node at a time.
     pub fn mismatches(&self, bundle: &Bundle) -> Result<Vec<Mismatch>> {
         let (mut link, mut found) = (Link::open(&self.server)?, Vec::new());
-        for (name, value) in bundle.settings.iter().filter(|it| !NOT_COMPARED.contains(&&**it.0)) {
+        let defaults = bundle
+            .dropped
+            .iter()
+            .filter_map(|name| Some((name.clone(), settings::find(name)?.fixed_default()?)));
+        let wanted = Vec::from_iter(bundle.settings.clone().into_iter().chain(defaults));
+        for (name, value) in wanted.iter().filter(|it| !NOT_COMPARED.contains(&&*it.0)) {
             let row = settings::find(name).filter(|row| row.counts_at_start());
             let Some((row, expected)) = row.zip(read_as_server(name, value)) else { continue };
             let Ok([_, running]) = link.ask(&["CONFIG", "GET", name])?.pair() else {
@@ -137,7 +138,7 @@ impl Member {
                 "bind" => is_bound_as_planned(value, &running),
                 _ => read_as_server(name, &running).is_some_and(|it| it == expected),
             };
-            if is_same {
+            if is_same || bundle.dropped.contains(name) && is_protection(name, &running) {
                 continue;
             }
             let (name, planned) = (name.clone(), value.clone());
@@ -150,6 +151,22 @@ impl Member {
             found.push(mismatch);
         }
         Ok(found)
+    }
+
+    /// Describes the dropped settings that `apply` removes from the files without resetting them.
+    pub fn notes(&self, bundle: &Bundle) -> Result<Vec<String>> {
+        let mut notes = Vec::new();
+        for row in bundle.dropped.iter().filter_map(|name| settings::find(name)) {
+            let name = row.name;
+            if is_protection(name, &setting(&self.server, name).context("CONFIG GET fails")?) {
+                notes.push(format!(
+                    "note: {name} keeps its value until you send CONFIG RESET {name}"
+                ));
+            } else if row.fixed_default().is_none() {
+                notes.push(format!("note: {name} returns to its default when the nodes restart"));
+            }
+        }
+        Ok(notes)
     }
 
     pub fn set(&self, name: &str, value: &str) -> Result<()> {
