@@ -34,6 +34,20 @@ pub struct Settings {
     /// 0 for no limit.
     pub maxmemory_bytes: u64,
     pub tiering: crate::tier::Tiering,
+    /// Set while a restricted user's command lists keys.
+    pub visible_keys: VisibleKeys,
+}
+
+/// The patterns of the keys whose names a user may see. `None` stands for all keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VisibleKeys(pub Option<std::sync::Arc<[Vec<u8>]>>);
+
+impl VisibleKeys {
+    #[inline]
+    pub fn include(&self, key: &[u8]) -> bool {
+        let matches = |pattern: &Vec<u8>| crate::command::glob::matches(pattern, key);
+        self.0.as_ref().is_none_or(|patterns| patterns.iter().any(matches))
+    }
 }
 
 /// Whether the process has enough free memory to grow and copy a buffer of this size.
@@ -148,6 +162,7 @@ impl Default for Settings {
             can_spare: |_| true,
             maxmemory_bytes: 0,
             tiering: Default::default(),
+            visible_keys: Default::default(),
             shared_bytes_min: crate::limits::SHARED_BYTES_MIN,
         }
     }

@@ -47,6 +47,9 @@ fn init_logging() -> Result<(), StartError> {
 }
 
 fn start(flags: Flags) -> Result<(), StartError> {
+    if let Err(error) = runtime::arguments::hide_secrets(server::config::settings::is_secret) {
+        tracing::warn!("secret flags stay visible in the process list: {error}");
+    }
     let topology = Topology::of_this_process()?;
     let mut config = flags.into_config_with(|config| {
         topology.default_cores(core_directories(&config.dir).map_or(0, |logs| logs.len()))

@@ -34,7 +34,7 @@ pub fn clusterscan(call: &mut Call<'_, '_>) -> CommandResult {
     let position = if parse_u64(shards) == Some(count as u64) { position } else { 0 };
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     let position = shard_data.table(db).scan(position, options.count, |entry| {
-        if options.matches_entry(entry) && is_in_slot_range(entry.key()) {
+        if options.matches_entry(entry, call.space.settings) && is_in_slot_range(entry.key()) {
             keys.push(entry.key().into());
         }
     });

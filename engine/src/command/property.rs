@@ -100,6 +100,14 @@ pub enum Property {
     /// Logs hide the values of secret settings.
     SecretSettings,
 
+    // Rights, for keys that the command does not name.
+    /// Its reply has only the names that the user may see.
+    ShowsKeyNames,
+    /// Needs the right to read all keys.
+    ReadsAllKeys,
+    /// Needs the right to write all keys.
+    WritesAllKeys,
+
     // Scripts and search.
     /// Its first argument names a function.
     CallsFunction,

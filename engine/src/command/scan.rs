@@ -10,6 +10,7 @@ pub use crate::keyspace::value::type_name;
 use crate::keyspace::{Entry, Shard, Shards};
 use crate::limits::DATABASE_COUNT;
 use crate::number::{parse_i64, parse_u64};
+use crate::settings::Settings;
 use crate::slot::{first_slot_of, shard_of_slot};
 use crate::tier::Residency;
 
@@ -53,13 +54,15 @@ impl ScanOptions<'_> {
     }
 
     /// Checked before expiry, so keys of other types are not lazily expired.
-    pub(super) fn matches_entry(&self, entry: &Entry) -> bool {
+    pub(super) fn matches_entry(&self, entry: &Entry, settings: &Settings) -> bool {
         let of_type = |name: &[u8]| {
             type_of(Some(entry)).as_bytes().eq_ignore_ascii_case(name)
                 || name.eq_ignore_ascii_case(b"unreadable")
                     && entry.residency() == Residency::Unreadable
         };
-        self.matches(entry.key()) && self.type_name.is_none_or(of_type)
+        self.matches(entry.key())
+            && self.type_name.is_none_or(of_type)
+            && settings.visible_keys.include(entry.key())
     }
 }
 
@@ -201,7 +204,7 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
         let wanted = options.count - visited;
         position = shard_data.table(db).scan(position, wanted, |entry| {
             visited += 1;
-            if options.matches_entry(entry) {
+            if options.matches_entry(entry, call.space.settings) {
                 keys.push(entry.key().into());
             }
         });
@@ -241,13 +244,13 @@ pub fn keys(call: &mut Call<'_, '_>) -> CommandResult {
         |shard: &&mut Shard| only_shard.is_none_or(|only| only == usize::from(shard.id()));
     let lengths = call.space.scoped_shards().filter(may_match).map(|it| it.database(db).len());
     call.bound.admit(lengths.sum())?;
-    let later = call.reply.array_later();
+    let (later, visible) = (call.reply.array_later(), &call.space.settings.visible_keys);
     let mut count = 0;
     for shard in call.space.scoped_shards().filter(may_match) {
         shard.observe_all();
         for entry in shard.table(db).iter() {
             let alive = entry.expires_at_ms().is_none_or(|at_ms| now_ms <= at_ms);
-            if alive && glob::matches(pattern, entry.key()) {
+            if alive && glob::matches(pattern, entry.key()) && visible.include(entry.key()) {
                 call.reply.bulk(entry.key());
                 count += 1;
             }
@@ -280,6 +283,7 @@ pub fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
         }
         let picked: Option<Box<[u8]>> = picked;
         if let Some(key) = picked
+            && call.space.settings.visible_keys.include(&key)
             && call.space.contains(&key)
         {
             call.reply.bulk(&key);
@@ -289,8 +293,33 @@ pub fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
     for shard in call.space.scoped_shards() {
         shard.observe_all();
     }
-    call.reply.null();
+    match random_visible_key(call)? {
+        Some(key) => call.reply.bulk(&key),
+        None => call.reply.null(),
+    }
     Ok(())
+}
+
+/// Searches all keys for a restricted user, whose own may be too few for random picks.
+fn random_visible_key(call: &mut Call<'_, '_>) -> Result<Option<Box<[u8]>>, CommandError> {
+    let (db, now_ms) = (call.space.db(), call.space.now_ms());
+    let visible = &call.space.settings.visible_keys;
+    if visible.0.is_none() {
+        return Ok(None);
+    }
+    call.bound.admit(call.space.scoped_shards().map(|it| it.database(db).len()).sum())?;
+    let (mut picked, mut count) = (None, 0);
+    for shard in call.space.scoped_shards() {
+        for entry in shard.table(db).iter().filter(|entry| visible.include(entry.key())) {
+            if entry.expires_at_ms().is_none_or(|at_ms| now_ms <= at_ms) {
+                count += 1;
+                if call.rng.below(count) == 0 {
+                    picked = Some(entry.key().into());
+                }
+            }
+        }
+    }
+    Ok(picked)
 }
 
 pub fn type_of(entry: Option<&Entry>) -> &'static str {

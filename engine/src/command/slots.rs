@@ -35,7 +35,9 @@ pub fn get_keys(call: &mut Call<'_, '_>) -> CommandResult {
         return Err(CommandError::new("ERR Invalid slot or number of keys"));
     };
     check_work_bound(call)?;
-    let keys: Vec<_> = keys_in(&mut call.space, slot..=slot).take(count_max).collect();
+    let visible = &call.space.settings.visible_keys;
+    let keys = keys_in(&mut call.space, slot..=slot).filter(|(_, key)| visible.include(key));
+    let keys: Vec<_> = keys.take(count_max).collect();
     call.reply.array(keys.len());
     keys.iter().for_each(|(_, key)| call.reply.bulk(key));
     Ok(())

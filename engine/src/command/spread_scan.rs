@@ -102,7 +102,9 @@ pub(super) fn scan(
             data.observe_all();
             let pace = (options.count, STOP_STEP << DROPPED_BITS);
             reached.1 = data.table(db).scan_in_steps(position, pace, |entry| {
-                keys.extend(options.matches_entry(entry).then(|| entry.key().into()));
+                keys.extend(
+                    options.matches_entry(entry, call.space.settings).then(|| entry.key().into()),
+                );
             });
             reached.0 += usize::from(reached.1 == 0);
         }

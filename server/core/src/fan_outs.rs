@@ -2,7 +2,9 @@
 //! and whose responses it merges into one reply.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
+use base::acl::user::User;
 use base::machine::io::ConnId;
 
 use crate::clients::waiting_room::WaitingRoom;
@@ -46,12 +48,16 @@ pub enum ReplyKind {
         in_exec: bool,
     },
     Slowlog {
+        reader: Arc<User>,
         count: usize,
     },
     SlowStages {
+        reader: Arc<User>,
         count: usize,
     },
-    Hotkeys,
+    Hotkeys {
+        reader: Arc<User>,
+    },
     CancelSave,
     Latency(LatencyView),
     Histograms {

@@ -10,7 +10,7 @@
 //! - [`processors`]: CPU affinity. `contention`: whether a core shares its processor.
 //! - [`topology`], `cgroups`: what the machine offers. [`placement`]: where each thread runs.
 //! - [`error`]: every way it can fail. [`limits`]: every constant.
-//! - [`probe`]: checks the kernel for io_uring support.
+//! - [`probe`]: checks the kernel for io_uring support. [`arguments`]: hides secret flags.
 //! - `driver`: one core's loop. `ring`: operations and their rules, carried out by `uring` or by
 //!   `epoll`. `token`: what a completion belongs to.
 //! - `buffers`: memory for receives. `socket`: options of sockets. `listeners`: accepting. `dials`:
@@ -33,6 +33,7 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
+pub mod arguments;
 mod buffers;
 mod cgroups;
 pub mod choice;

@@ -221,3 +221,76 @@ fn files_that_redis_rewrote_give_its_passwords_and_rights() {
         (0..2).for_each(|_| during_one_start(&data, &["--config", file.to_str().unwrap()], script));
     }
 }
+
+#[test]
+fn secrets_leave_the_process_list() {
+    let directory = tempfile::tempdir().unwrap();
+    let flags = "--requirepass hunter1 --user a on >hunter2 --tls-key-file-pass=hunter3 \
+                 --masterauth hunter4 --timeout 77";
+    let server = Server::start(directory.path(), &Vec::from_iter(flags.split(' '))).unwrap();
+    let shown = std::fs::read_to_string(format!("/proc/{}/cmdline", server.id())).unwrap();
+    assert!(!shown.contains("hunter") && shown.contains("--timeout\x0077"), "{shown:?}");
+    converse(&mut server.client().unwrap(), "AUTH hunter1 => OK; AUTH a hunter2 => OK");
+}
+
+#[test]
+fn key_patterns_cover_names_and_commands_on_all_keys() {
+    everywhere(|address| {
+        let [mut admin, mut shop] = [(); 2].map(|()| Client::connect(address).unwrap());
+        // KEYS and RANDOMKEY over so many keys run on a thread.
+        for count in [100, 20_000] {
+            let pairs = String::from_iter((0..count).map(|it| format!(" secret:{it} v")));
+            converse(&mut admin, &format!("MSET shop:1 v{pairs} => OK"));
+            converse(&mut admin, "ACL SETUSER shop on >p ~shop:* +@all => OK");
+            converse(
+                &mut shop,
+                "AUTH shop p; KEYS * => shop:1; RANDOMKEY => shop:1; MULTI; KEYS *; EXEC => shop:1; \
+                 EVAL return(redis.call('keys','*')) 0 => shop:1",
+            );
+            let (mut cursor, mut names) = (String::from("0"), Vec::new());
+            for _ in 0..count {
+                let reply = shop.run(&format!("SCAN {cursor} COUNT 50")).unwrap().flat();
+                let mut words = reply.split_whitespace().map(String::from);
+                cursor = words.next().unwrap();
+                names.extend(words);
+                if cursor == "0" {
+                    break;
+                }
+            }
+            assert_eq!(names, ["shop:1"]);
+        }
+        for command in [
+            "FLUSHALL",
+            "FLUSHDB",
+            "SWAPDB 0 1",
+            "MONITOR",
+            "SYNC",
+            "CLIENT TRACKING ON BCAST",
+            "CLIENT TRACKING ON PREFIX shop: PREFIX se BCAST",
+        ] {
+            converse(&mut shop, &format!("{command} => {NO_KEY}"));
+        }
+        converse(&mut shop, "CLIENT TRACKING ON BCAST PREFIX shop: => OK");
+    });
+}
+
+#[test]
+fn logs_hide_what_their_reader_may_not_read() {
+    let flags = "--slowlog-log-slower-than 0 --commandlog-request-larger-than 0";
+    with_cores(&Vec::from_iter(flags.split(' ')), |server| {
+        let mut client = server.client().unwrap();
+        converse(
+            &mut client,
+            "ACL SETUSER shop on >p ~shop:* +@all; HOTKEYS START METRICS 1 NET => OK",
+        );
+        converse(&mut client, "SET secret 1; MSET shop:1 2 x secret; ECHO secret; SET shop:2 own");
+        for command in ["SLOWLOG GET 99", "COMMANDLOG GET 99 large-request", "HOTKEYS GET"] {
+            converse(&mut client, "AUTH default any");
+            assert!(client.run(command).unwrap().flat().contains("secret"), "{command}");
+            converse(&mut client, "AUTH shop p");
+            let shown = client.run(command).unwrap().flat();
+            assert!(shown.contains("shop:2") && !shown.contains("secret"), "{shown}");
+        }
+        assert!(!client.run("SLOWLOG STAGES 99").unwrap().flat().contains("secret"));
+    });
+}

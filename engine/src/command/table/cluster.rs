@@ -42,6 +42,7 @@ commands! {
                 summary: "Lists keys that belong to a hash slot.",
                 group: "cluster", since: "3.0.0", cost: "O(N), N the number of keys",
                 arity: 4, flags: [READONLY STALE ALL_SHARDS], acl: [], keys: [],
+                properties: [ShowsKeyNames],
                 run: Engine(slots::get_keys), place: Read, tips: ["nondeterministic_output"],
                 help: [
                     "GETKEYSINSLOT <slot> <count>",
@@ -242,7 +243,7 @@ commands! {
         summary: "Iterates over the keys of all slots, with a cursor that clients use for routing.",
         group: "cluster", since: "9.1.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -2, flags: [READONLY], acl: [KEYSPACE], keys: [one(1) [NOT_KEY]],
-        properties: [RoutedByCursor NodeCursor],
+        properties: [ShowsKeyNames RoutedByCursor NodeCursor],
         run: Engine(cluster_scan::clusterscan), place: Read,
         tips: ["nondeterministic_output", "request_policy:special", "response_policy:special"],
     }

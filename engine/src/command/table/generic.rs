@@ -64,7 +64,7 @@ commands! {
         summary: "Returns all keys that match a pattern.",
         group: "generic", since: "1.0.0", cost: "O(N), N the number of keys of the database",
         arity: 2, flags: [READONLY ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
-        properties: [ListsKeys MatchesKeys],
+        properties: [ShowsKeyNames ListsKeys MatchesKeys],
         run: Engine(scan::keys), place: Read,
         tips: ["request_policy:all_shards", "nondeterministic_output_order"],
     }
@@ -177,7 +177,7 @@ commands! {
         summary: "Returns the name of a randomly chosen key.",
         group: "generic", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [READONLY ALL_SHARDS], acl: [KEYSPACE], keys: [],
-        properties: [Approximate],
+        properties: [ShowsKeyNames Approximate],
         run: Engine(scan::randomkey), place: Read,
         tips: ["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
     }
@@ -210,7 +210,7 @@ commands! {
         summary: "Iterates over the keys of the database with a cursor.",
         group: "generic", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
         arity: -2, flags: [READONLY SHARD_CURSOR], acl: [KEYSPACE], keys: [],
-        properties: [NodeCursor MatchesKeys],
+        properties: [ShowsKeyNames NodeCursor MatchesKeys],
         run: Engine(scan::scan), place: Read,
         tips: ["nondeterministic_output", "request_policy:special", "response_policy:special"],
     }
@@ -277,6 +277,7 @@ commands! {
         summary: "Deletes all keys in all databases.",
         group: "server", since: "1.0.0", cost: "O(N), N the number of keys of all databases",
         arity: -1, flags: [WRITE ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
+        properties: [WritesAllKeys],
         run: Engine(generic::flushall), place: Primary, frees: Everything,
         tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
     }
@@ -284,6 +285,7 @@ commands! {
         summary: "Deletes all keys in the selected database.",
         group: "server", since: "1.0.0", cost: "O(N), N the number of keys of the database",
         arity: -1, flags: [WRITE ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
+        properties: [WritesAllKeys],
         run: Engine(generic::flushdb), place: Primary, frees: Everything,
         tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
     }
@@ -291,6 +293,7 @@ commands! {
         summary: "Swaps the contents of two databases.",
         group: "server", since: "4.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE FAST ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
+        properties: [ReadsAllKeys WritesAllKeys],
         run: Engine(generic::swapdb), place: Primary, frees: Nothing,
     }
 }

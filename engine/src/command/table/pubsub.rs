@@ -8,7 +8,7 @@ commands! {
         summary: "Streams the commands of all clients to this connection in real time.",
         group: "server", since: "1.0.0", cost: "",
         arity: 1, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
-        properties: [Monitors IrregularReplies],
+        properties: [ReadsAllKeys Monitors IrregularReplies],
         run: Server(Monitor), place: Primary,
     }
     "psubscribe" "pattern..." {

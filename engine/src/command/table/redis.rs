@@ -80,7 +80,7 @@ commands! {
         summary: "Returns an error, because Quoring has no Redis replication stream.",
         group: "server", since: "2.8.0", cost: "O(1)",
         arity: -3, flags: [NO_ASYNC_LOADING ADMIN NO_MULTI NOSCRIPT], acl: [], keys: [],
-        properties: [IrregularReplies],
+        properties: [ReadsAllKeys IrregularReplies],
         run: Server(Sync), place: Node,
     }
     "replconf" "[argument...]" {
@@ -94,7 +94,7 @@ commands! {
         summary: "Sends a snapshot as an RDB file.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [NO_ASYNC_LOADING ADMIN NO_MULTI NOSCRIPT], acl: [], keys: [],
-        properties: [IrregularReplies],
+        properties: [ReadsAllKeys IrregularReplies],
         run: Server(Sync), place: Node,
     }
 }

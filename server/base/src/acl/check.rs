@@ -2,7 +2,8 @@
 
 use engine::args::Args;
 use engine::command::keys::keys_with_flags;
-use engine::command::spec::flag::{self, NO_AUTH, PATTERN_KEYS, READONLY};
+use engine::command::property::Property;
+use engine::command::spec::flag::{self, NO_AUTH, PATTERN_KEYS, PROTECTED, READONLY};
 use engine::command::spec::{CommandSpec, KeyFlags, category};
 use engine::command::{parse, sort};
 use engine::error::CommandError;
@@ -174,6 +175,7 @@ impl<'a> Request<'a> {
             || spec.categories & category::KEYSPACE != 0
             || spec.names_keys();
         let (mut db_positions, uses_current) = match spec.full_name {
+            _ if spec.is(Property::ReadsAllKeys) && !spec.has(flag::WRITE) => return Some(0),
             "flushall" | "exportbegin" | "exportread" => return Some(0),
             "select" | "swapdb" => (1..args.len(), false),
             "move" => (2..3, true),
@@ -190,13 +192,42 @@ impl<'a> Request<'a> {
         if selector.has_all_keys(READ | WRITE) {
             return None;
         }
-        if matches!(self.spec.full_name, "exportbegin" | "exportread") {
-            return (!selector.has_all_keys(READ)).then_some(0);
+        if let access @ 1.. = self.access_to_all_keys() {
+            return (!selector.has_all_keys(access)).then_some(0);
+        } else if self.spec.is(Property::SetsTracking) {
+            return self.denied_prefix(selector);
         }
         keys_with_flags(self.spec, self.args)
             .into_iter()
             .find(|(at, flags)| !selector.has_key(self.args.at(*at), required_access(flags)))
             .map(|(at, _)| at)
+    }
+
+    /// The access that the command needs to keys that it does not name.
+    fn access_to_all_keys(self) -> u8 {
+        let spec = self.spec;
+        let is_export = matches!(spec.full_name, "exportbegin" | "exportread");
+        // DEBUG can create, describe and reload any key.
+        let reads = spec.is(Property::ReadsAllKeys) || is_export || spec.has(PROTECTED);
+        let writes = spec.is(Property::WritesAllKeys) || spec.has(PROTECTED);
+        u8::from(reads) * READ + u8::from(writes) * WRITE
+    }
+
+    /// CLIENT TRACKING with BCAST reports the name of every changed key that has a prefix.
+    fn denied_prefix(self, selector: &Selector) -> Option<usize> {
+        let (args, mut prefixes, mut is_broadcast) = (self.args, Vec::new(), false);
+        let mut positions = 3..args.len();
+        while let Some(at) = positions.next() {
+            is_broadcast |= args.is(at, "bcast");
+            if args.is(at, "prefix") {
+                prefixes.extend(positions.next());
+            }
+        }
+        match prefixes.is_empty() {
+            _ if !is_broadcast => None,
+            true => (!selector.has_all_keys(0)).then_some(0),
+            false => prefixes.into_iter().find(|at| !selector.has_prefix(args.at(*at), 0)),
+        }
     }
 
     fn denied_channel(self, selector: &Selector) -> Option<usize> {

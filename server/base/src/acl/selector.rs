@@ -62,6 +62,10 @@ impl Selector {
         self.has_pattern(access, |pattern| glob::matches(pattern, key))
     }
 
+    pub(super) fn key_patterns(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.keys.iter().flatten().map(|(pattern, _)| pattern)
+    }
+
     /// Whether one pattern matches all keys with this prefix.
     pub fn has_prefix(&self, prefix: &[u8], access: u8) -> bool {
         // Without brackets and escapes, a final star is a wildcard.

@@ -2,12 +2,14 @@
 //!
 //! Invariant: [`User::describe`] gives rules that recreate the user.
 
+use engine::settings::VisibleKeys;
+
 use super::error::{
     NO_HASH, NO_SUCH_PASSWORD, RuleError, SYNTAX, TAKES_NO_PASSWORD, UNMATCHED, Why, push_bounded,
 };
 use super::method::{self, Method};
 use super::password::{Hash, Passwords};
-use super::selector::{ParseOptions, Selector};
+use super::selector::{ParseOptions, READ, Selector};
 
 /// The user of a new connection.
 pub const DEFAULT: &[u8] = b"default";
@@ -57,6 +59,23 @@ impl User {
 
     pub fn is_limited(&self) -> bool {
         !self.all_selectors().any(Selector::has_everything)
+    }
+
+    /// The keys of a database to which the user has any access.
+    pub fn visible_keys(&self, db: u16) -> VisibleKeys {
+        let selectors = || self.all_selectors().filter(|it| it.has_database(db));
+        let has_all = selectors().any(|it| it.has_all_keys(0));
+        VisibleKeys(
+            (!has_all).then(|| selectors().flat_map(Selector::key_patterns).cloned().collect()),
+        )
+    }
+
+    /// Whether the user may read this key in every database or, with `None`, all keys. Logs do not
+    /// say in which database a command ran.
+    pub fn may_read_anywhere(&self, key: Option<&[u8]>) -> bool {
+        self.all_selectors().any(|it| {
+            it.has_all_databases() && key.map_or(it.has_all_keys(READ), |key| it.has_key(key, READ))
+        })
     }
 
     /// Whether anyone can log in as this user.

@@ -496,6 +496,7 @@ impl Config {
             entry: self.entry,
             shared_bytes_min: self.large.string_bytes,
             tiering: self.tiering.clone(),
+            visible_keys: Default::default(),
         }
     }
 }

@@ -175,7 +175,7 @@ impl Config {
 }
 
 /// Whether messages must omit the value of this setting, which may be misspelled.
-pub(super) fn is_secret(name: &str) -> bool {
+pub fn is_secret(name: &str) -> bool {
     const OF_REDIS: [&str; 3] = ["masterauth", "primaryauth", "tls-client-key-file-pass"];
     let mut secrets = [PASSWORD, PASSPHRASE, TOKEN, ENCRYPTION_KEY, PREVIOUS_KEY, USER]
         .into_iter()

@@ -156,7 +156,10 @@ fn client_kill(
 ) {
     let reply_kind = if args.len() == 3 { ReplyKind::KillOne } else { ReplyKind::Count };
     match ClientFilter::from_kill_command(&context.auth.users, connection, args) {
-        Ok(filter) => fan_outs.ask(CoreRequest::KillClients(filter), reply_kind),
+        Ok(filter) => {
+            let filter = filter.for_all_nodes(connection.client_id, args);
+            fan_outs.ask(CoreRequest::KillClients(filter), reply_kind)
+        }
         Err(text) => connection.reply(|reply| reply.error(&text)),
     }
 }

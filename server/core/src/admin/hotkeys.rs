@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::acl::user::User;
 use engine::args::Args;
 use engine::number::parse_i64;
 use engine::reply::Reply;
@@ -29,7 +30,10 @@ pub(crate) fn hotkeys_command(
     let is_active =
         context.measures.hotkeys.as_ref().is_some_and(|it| context.now.mono_ns < it.deadline_ns);
     let request = match (subcommand, is_active) {
-        ("get", _) => return fan_outs.ask(CoreRequest::Hotkeys, ReplyKind::Hotkeys),
+        ("get", _) => {
+            let reader = Arc::clone(connection.login.user());
+            return fan_outs.ask(CoreRequest::Hotkeys, ReplyKind::Hotkeys { reader });
+        }
         ("start", true) => Err("hotkey tracking session already in progress"),
         ("start", false) => {
             parse_session(context, args).map(|it| HotkeysRequest::Start(Arc::new(it)))
@@ -111,7 +115,12 @@ fn require(condition: bool, error: &'static str) -> Result<(), &'static str> {
     if condition { Ok(()) } else { Err(error) }
 }
 
-pub(crate) fn write_hotkeys(context: &Context, reply: &mut Reply<'_>, responses: &[CoreResponse]) {
+pub(crate) fn write_hotkeys(
+    context: &Context,
+    reply: &mut Reply<'_>,
+    responses: &[CoreResponse],
+    reader: &User,
+) {
     let trackers: Vec<&Tracker> = responses
         .iter()
         .filter_map(
@@ -154,6 +163,7 @@ pub(crate) fn write_hotkeys(context: &Context, reply: &mut Reply<'_>, responses:
             *sums.entry(key).or_default() += sum;
         }
         let mut top = Vec::from_iter(sums);
+        top.retain(|(key, _)| reader.may_read_anywhere(Some(key)));
         top.sort_by_key(|(_, sum)| Reverse(*sum));
         top.truncate(session.count);
         reply.bulk(["by-cpu-time-us", "by-net-bytes"][metric].as_bytes());

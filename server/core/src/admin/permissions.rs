@@ -8,10 +8,12 @@ use base::acl::user::User;
 use base::limits::ACL_LOGGED_BYTES_MAX;
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{INDEX, LINKED_KEYS, NO_MULTI, UNQUEUED};
 use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Shards;
+use engine::settings::VisibleKeys;
 use engine::types::series;
 
 use super::client::client_line;
@@ -174,12 +176,23 @@ pub(crate) fn is_granted(
     request.check(user).is_ok()
         && check_indirect_keys(context, &request, user).is_ok()
         && (!deletes_in_destinations(spec) || request.may_write(user, None))
+        && (!spec.is(Property::ShowsKeyNames) || user.visible_keys(db).0.is_none())
 }
 
-/// Whether a command needs [`check_destinations`]. It must then run at its client's core.
+/// Whether a command needs [`check_destinations`] or [`visible_keys`]. It must then run at its
+/// client's core.
 #[inline(always)]
-pub(crate) fn needs_destination_check(connection: &Connection, spec: &CommandSpec) -> bool {
-    deletes_in_destinations(spec) && connection.login.is_limited()
+pub(crate) fn needs_user(connection: &Connection, spec: &CommandSpec) -> bool {
+    connection.login.is_limited()
+        && (deletes_in_destinations(spec) || spec.is(Property::ShowsKeyNames))
+}
+
+/// The keys that a command of this client may list.
+pub(crate) fn visible_keys(connection: &Connection, spec: &CommandSpec, db: u16) -> VisibleKeys {
+    match connection.login.is_limited() && spec.is(Property::ShowsKeyNames) {
+        true => connection.login.user().visible_keys(db),
+        false => VisibleKeys::default(),
+    }
 }
 
 #[inline(always)]

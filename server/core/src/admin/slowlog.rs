@@ -2,8 +2,11 @@
 //! clients, and a reply merges them. SLOWLOG STAGES shows slow write batches in the same way.
 //! COMMANDLOG, of Valkey, adds logs of large requests and replies.
 
+use base::acl::user::User;
 use engine::args::Args;
-use engine::command::table::unknown_or_arity;
+use engine::command::call::Run;
+use engine::command::keys::keys_with_flags;
+use engine::command::table::{find_command, unknown_or_arity};
 use engine::number::parse_i64;
 use engine::reply::Reply;
 
@@ -11,12 +14,14 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::fan_outs::{FanOuts, ReplyKind};
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
-use crate::metrics::slowlog::SlowEntry;
+use crate::metrics::slowlog::{ARGS_MAX, SlowEntry};
 use crate::metrics::stage_times::{STAGE_COUNT, STAGES};
 use crate::metrics::stages::{Outcome, SlowBatch};
 
 /// The default count of SLOWLOG GET.
 const DEFAULT_COUNT: usize = 10;
+
+const REDACTED: &[u8] = b"(redacted)";
 
 const INVALID_COUNT: &str = "ERR count should be greater than or equal to -1";
 
@@ -54,11 +59,14 @@ fn slowlog_command(
             };
             let max_entries = context.config.slowlog_entries_max;
             let count = usize::try_from(count).map_or(max_entries, |count| count.min(max_entries));
+            let reader = connection.login.user().clone();
             match subcommand {
-                "get" => fan_outs.ask(CoreRequest::Slowlog { count }, ReplyKind::Slowlog { count }),
-                _ => {
-                    fan_outs.ask(CoreRequest::SlowStages { count }, ReplyKind::SlowStages { count })
-                }
+                "get" => fan_outs
+                    .ask(CoreRequest::Slowlog { count }, ReplyKind::Slowlog { reader, count }),
+                _ => fan_outs.ask(
+                    CoreRequest::SlowStages { count },
+                    ReplyKind::SlowStages { reader, count },
+                ),
             }
         }
         "len" => {
@@ -92,8 +100,11 @@ fn commandlog_command(
     };
     let max_entries = context.config.size_logs.entries_max[log];
     let count = usize::try_from(count).map_or(max_entries, |count| count.min(max_entries));
+    let reader = connection.login.user().clone();
     match subcommand {
-        "get" => fan_outs.ask(CoreRequest::SizeLog { log, count }, ReplyKind::Slowlog { count }),
+        "get" => {
+            fan_outs.ask(CoreRequest::SizeLog { log, count }, ReplyKind::Slowlog { reader, count })
+        }
         "len" => {
             fan_outs.ask(CoreRequest::SizeLogLen(log), ReplyKind::CountUpTo(max_entries as u64))
         }
@@ -102,7 +113,12 @@ fn commandlog_command(
 }
 
 /// The newest entries of all cores.
-pub fn write_entries(reply: &mut Reply<'_>, responses: &[CoreResponse], count: usize) {
+pub fn write_entries(
+    reply: &mut Reply<'_>,
+    responses: &[CoreResponse],
+    count: usize,
+    reader: &User,
+) {
     let mut entries: Vec<&SlowEntry> =
         responses
             .iter()
@@ -119,15 +135,39 @@ pub fn write_entries(reply: &mut Reply<'_>, responses: &[CoreResponse], count: u
         reply.integer(entry.unix_s);
         reply.integer(entry.amount as i64);
         let command = entry.command.as_args();
-        reply.array(command.len());
-        command.iter_from(0).for_each(|arg| reply.bulk(arg));
+        let shown = readable_words(command, reader);
+        reply.array(command.len().min(shown + 1));
+        command.iter_from(0).take(shown).for_each(|arg| reply.bulk(arg));
+        if shown < command.len() {
+            reply.bulk(REDACTED);
+        }
         reply.bulk(entry.address.as_bytes());
         reply.bulk(&entry.client_name);
     }
 }
 
+/// How many words of a logged command the reader sees: all if it may read every key that they can
+/// concern, and otherwise only the command's name.
+fn readable_words(command: Args<'_>, reader: &User) -> usize {
+    if reader.may_read_anywhere(None) {
+        return command.len();
+    }
+    let Ok(spec) = find_command(command) else { return 1 };
+    // A truncated command may have lost keys, and a script's arguments may be for any key.
+    let is_whole = command.len() < ARGS_MAX && spec.arity_fits(command.len());
+    let is_plain = is_whole && matches!(spec.run, Run::Engine(_));
+    let keys = if is_plain { keys_with_flags(spec, command) } else { Default::default() };
+    let may_read = keys.iter().all(|(at, _)| reader.may_read_anywhere(Some(command.at(*at))));
+    if may_read && !keys.is_empty() { command.len() } else { 1 + usize::from(spec.is_subcommand()) }
+}
+
 /// The newest entries of SLOWLOG STAGES of all cores.
-pub fn write_passages(reply: &mut Reply<'_>, responses: &[CoreResponse], count: usize) {
+pub fn write_passages(
+    reply: &mut Reply<'_>,
+    responses: &[CoreResponse],
+    count: usize,
+    reader: &User,
+) {
     let mut entries: Vec<&SlowBatch> =
         responses
             .iter()
@@ -147,8 +187,8 @@ pub fn write_passages(reply: &mut Reply<'_>, responses: &[CoreResponse], count: 
         let stages_us = timing.stages_ns.map(|ns| (ns / 1_000) as i64);
         reply.map(7 + STAGE_COUNT);
         let (name, key) = (sample.name.as_bytes(), sample.key());
-        for (field, text) in [("command", name), ("key", &key[..]), ("outcome", outcome.as_bytes())]
-        {
+        let key = if reader.may_read_anywhere(Some(&key)) { &key[..] } else { REDACTED };
+        for (field, text) in [("command", name), ("key", key), ("outcome", outcome.as_bytes())] {
             reply.bulk(field.as_bytes());
             reply.bulk(text);
         }

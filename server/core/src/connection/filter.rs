@@ -5,6 +5,7 @@
 
 use std::mem::discriminant;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use base::acl::table::Users;
 use base::machine::io::Now;
@@ -33,7 +34,17 @@ pub struct ClientFilter {
     /// The calling client, with SKIPME.
     skipped_id: Option<u64>,
     /// The follower that has applied this CLIENT KILL to its own clients.
-    applied_at: Option<NodeId>,
+    pub(crate) applied_at: Option<NodeId>,
+    /// The command, if it is for all nodes.
+    pub(crate) relayed: Option<Arc<RelayedKill>>,
+    /// For the kill of another node: its time. Later connections stay.
+    ordered_ns: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct RelayedKill {
+    pub words: Vec<Vec<u8>>,
+    pub caller_id: u64,
 }
 
 /// Session flags that few clients set.
@@ -195,6 +206,26 @@ impl ClientFilter {
         Ok(ClientFilter { applied_at, ..filter })
     }
 
+    /// Makes a kill that selects by user reach all nodes, since it revokes access.
+    pub(crate) fn for_all_nodes(self, caller_id: u64, args: Args<'_>) -> ClientFilter {
+        let names_user = self.conditions.iter().any(|(it, _)| matches!(it, Condition::User(_)));
+        let relayed =
+            || RelayedKill { words: args.iter_from(0).map(Vec::from).collect(), caller_id };
+        ClientFilter { relayed: names_user.then(|| relayed().into()), ..self }
+    }
+
+    /// For a kill that `node` has run at this time. That node decides about the caller.
+    pub(crate) fn relayed_by(self, node: NodeId, caller_id: u64, ordered_ns: u64) -> ClientFilter {
+        let (skipped_id, ordered_ns) = (Some(caller_id), Some(ordered_ns));
+        ClientFilter { applied_at: Some(node), skipped_id, ordered_ns, ..self }
+    }
+
+    /// Whether the leader counts this client, which another node's kill has found here.
+    pub(crate) fn is_counted_at_leader(&self, client: &Connection) -> bool {
+        let has_tunnel = client.tunnel.as_ref().is_some_and(|it| it.node().is_some());
+        self.ordered_ns.is_some() && !self.needs_follower() && (has_tunnel || client.closing)
+    }
+
     /// Whether this node decides about the client. A follower does if the filter needs any of its
     /// state, and infers the leader's flags from the proxied commands.
     pub(crate) fn can_decide(&self, client: &Connection) -> bool {
@@ -224,6 +255,7 @@ impl ClientFilter {
     /// Whether the client matches all conditions.
     pub fn fits(&self, connection: &Connection, now: Now) -> bool {
         self.skipped_id != Some(connection.client_id)
+            && self.ordered_ns.is_none_or(|ordered_ns| connection.created_ns <= ordered_ns)
             && self.conditions.iter().all(|(it, expected)| it.matches(connection, now) == *expected)
     }
 

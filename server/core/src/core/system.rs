@@ -19,6 +19,7 @@ use crate::connection::waiting::Waiting;
 use crate::context::system::Unconfirmed;
 use crate::mesh::kinds::SCRIPTS;
 use crate::mesh::message::Message;
+use crate::mesh::routing::fan_out::CoreResponse;
 use crate::mesh::system::{Freshness, SystemMessage};
 use crate::replica::lead::serving::READ_ONLY;
 use crate::replica::settings::REPORT_INTERVAL_NS;
@@ -107,6 +108,9 @@ fn publish(core: &mut Core) {
     if core.replication.replicas.is_grouped() {
         core.replication.system.wake_by(core.context.now.mono_ns + REPORT_INTERVAL_NS);
         settings::drive(core);
+        for (requester, count) in core.replication.drive_kills(&mut core.context) {
+            core.send_response(requester, CoreResponse::Count(count));
+        }
     }
 }
 

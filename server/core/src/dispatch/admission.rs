@@ -24,7 +24,7 @@ use self::checks::{Obstacle, Operation, check};
 use super::order::may_write;
 use crate::admin::debug::check_debug_allowed;
 use crate::admin::login::login_delay;
-use crate::admin::permissions::{is_permitted, needs_destination_check};
+use crate::admin::permissions::{is_permitted, needs_user};
 use crate::admin::sentinel;
 use crate::clients::reserve;
 use crate::connection::order::Proof;
@@ -546,7 +546,7 @@ impl Core {
 fn may_forward(core: &Core, client: &Connection, spec: &CommandSpec, args: Args<'_>) -> bool {
     matches!(spec.run, Run::Engine(_))
         && !spec.has(BLOCKING)
-        && !needs_destination_check(client, spec)
+        && !needs_user(client, spec)
         && (!core.store.shards.may_have_cold_values
             || crate::routes::cold::snapshot::may_forward(client, spec, args))
 }

@@ -22,7 +22,7 @@ use engine::system::SYSTEM_SHARD;
 use super::caller::{Caller, Outcome, Recipient};
 use super::completion::HeldReply;
 use crate::admin::audit::record_flush;
-use crate::admin::permissions::{check_destinations, needs_destination_check};
+use crate::admin::permissions::{check_destinations, needs_user, visible_keys};
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::context::counting::LoggedClient;
@@ -124,11 +124,39 @@ impl Core {
         caller: Caller,
     ) -> (usize, Outcome) {
         if let Recipient::Client(connection) = recipient
-            && needs_destination_check(connection, spec)
-            && let Some(start) = self.deny_destinations(connection, (spec, args), caller)
+            && needs_user(connection, spec)
         {
+            return self.execute_restricted(connection, spec, args, caller);
+        }
+        self.execute_checked(recipient, spec, args, caller)
+    }
+
+    /// As [`Core::execute`] for a command that reaches keys which it does not name.
+    #[inline(never)]
+    fn execute_restricted(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        caller: Caller,
+    ) -> (usize, Outcome) {
+        if let Some(start) = self.deny_destinations(connection, (spec, args), caller) {
             return (start, Outcome::Rejected);
         }
+        self.context.settings.visible_keys = visible_keys(connection, spec, caller.db);
+        let result = self.execute_checked(&mut Recipient::Client(connection), spec, args, caller);
+        self.context.settings.visible_keys = Default::default();
+        result
+    }
+
+    #[inline(always)]
+    fn execute_checked(
+        &mut self,
+        recipient: &mut Recipient<'_>,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        caller: Caller,
+    ) -> (usize, Outcome) {
         let started = self.context.start_command(spec, args);
         let (start, outcome, end) = if matches!(spec.frees, Some(Frees::Everything)) {
             let (start, outcome) = self.call_flush(recipient, spec, args, caller);

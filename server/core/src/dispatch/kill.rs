@@ -1,5 +1,6 @@
 //! CLIENT KILL. A follower disconnects its own clients first, because the leader knows only those
 //! that have forwarded a command. It then forwards the command, and adds the two counts.
+//! A kill by user goes on to all other nodes (`replica/kills.rs`).
 
 use engine::args::Args;
 
@@ -24,7 +25,7 @@ pub(crate) fn kill_clients(
     let clients = core.clients.connections.iter();
     for client in clients.filter(|it| filter.can_decide(it) && filter.fits(it, now)) {
         let is_counted = filter.was_applied_to(client);
-        count += u64::from(!is_counted);
+        count += u64::from(!is_counted && !filter.is_counted_at_leader(client));
         // The follower's close may still be in transit. Meanwhile a pending command must not run,
         // and no message must count as delivered.
         let is_listening = client.is_subscribed() || client.listening.is_bound_to_leader();

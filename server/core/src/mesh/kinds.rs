@@ -24,7 +24,7 @@
 //! | 20 | whether a follower has loaded the frame's shard | u8: 0 query, 1 loaded |
 //! | 21 | a step of an archive cut | see `super::cuts` |
 //! | 22 | the sender's vote on a shard split | roster revision u64; the objection, if any |
-//! | 23 | settings, their confirmation; from version 12, `user` lines | JSON |
+//! | 23 | settings; from version 12 also `user` lines, and CLIENT KILL | JSON |
 //! | 24 | cached scripts, or their receipt | see `script/sharing.rs` |
 //! | 25 | query for the shard's commit index | a time u64; in the response also the index u64 |
 //! | 27 | a node's events, for the history | JSON |

@@ -9,7 +9,7 @@ use super::redact::is_secret;
 use crate::connection::Connection;
 
 /// Arguments kept per command, and bytes per argument, as in Redis.
-const ARGS_MAX: usize = 32;
+pub(crate) const ARGS_MAX: usize = 32;
 
 const ARG_BYTES_MAX: usize = 128;
 

@@ -13,7 +13,7 @@
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
-//! - `user_lines`: edits of the configured users.
+//! - `user_lines`: edits of the configured users. `kills`: CLIENT KILL USER at all nodes.
 //! - [`events`]: the cluster's event history. `apply_limit`: a follower's read point.
 
 mod alignment;
@@ -26,6 +26,7 @@ pub mod dependencies;
 pub mod drive;
 pub mod durability;
 pub mod events;
+mod kills;
 pub mod lead;
 pub mod leadership;
 pub mod members;
@@ -67,6 +68,7 @@ pub struct Replication {
     pub catch_up: CatchUp,
     pub handover: Handover,
     pub membership: Membership,
+    kills: kills::Kills,
     /// Watches for WAIT and WAITAOF.
     pub holders: DurabilityWatches,
     pub system: SystemLeases,
@@ -93,6 +95,7 @@ impl Replication {
             catch_up: CatchUp::default(),
             handover: Handover::default(),
             membership: Membership::default(),
+            kills: kills::Kills::default(),
             holders: DurabilityWatches::default(),
             system: SystemLeases::default(),
             settings: SettingsExchange::default(),

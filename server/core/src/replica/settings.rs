@@ -19,7 +19,7 @@ use replication::version::Version;
 use super::Replication;
 use super::lead::Serving;
 use super::leadership::Mode;
-use super::settings_exchange::{Basis, Request, SettingsExchange};
+use super::settings_exchange::{Basis, Kill, KillReport, Request, SettingsExchange};
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::SETTINGS;
@@ -44,6 +44,8 @@ pub(super) enum Message {
     /// The text of a password that CONFIG SET gives the cluster. It is never stored.
     Password(Vec<u8>),
     UserLines(UserLines),
+    Kill(Kill),
+    Killed(KillReport),
 }
 
 impl Replication {
@@ -253,6 +255,8 @@ impl SettingsExchange {
                 self.submissions.insert(from, (report, changes));
             }
             Ok(Message::UserLines(lines)) => _ = self.user_lines.insert(from, lines),
+            Ok(Message::Kill(kill)) => self.kills.push((from, kill)),
+            Ok(Message::Killed(report)) => self.kill_reports.push((from, report)),
             Ok(Message::Confirmed(id)) => self.last_confirmed_id = id,
             Ok(Message::Password(password)) => {
                 context.offer_password(&password);

@@ -31,6 +31,9 @@ pub struct SettingsExchange {
     pub(crate) next_user_lines_ns: u64,
     /// At a standalone server: the clients that wait until their change is stored.
     pub(crate) unstored: Vec<Requester>,
+    /// Received, but not yet handled.
+    pub(super) kills: Vec<(NodeId, Kill)>,
+    pub(super) kill_reports: Vec<(NodeId, KillReport)>,
     unmet_settings: Vec<String>,
     /// Why the last machine was too small to join, and until when NODES shows that.
     capacity_refusal: Option<(String, u64)>,
@@ -42,6 +45,22 @@ pub struct SettingsExchange {
     pub(super) unconfirmed: BTreeMap<NodeId, (u64, u64)>,
     /// As of the time when the record was last brought up to date.
     pub(super) reconciled: Option<Basis>,
+}
+
+/// A CLIENT KILL that another node has run.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+pub(super) struct Kill {
+    pub id: u64,
+    pub words: Vec<Vec<u8>>,
+    pub caller_id: u64,
+    /// The time since the command.
+    pub age_ns: u64,
+}
+
+#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
+pub(super) struct KillReport {
+    pub id: u64,
+    pub count: u64,
 }
 
 /// What the stored settings depend on, beside the submissions.

@@ -407,7 +407,7 @@ impl SystemLeases {
     }
 }
 
-fn lease_duration_ns(context: &Context) -> u64 {
+pub(super) fn lease_duration_ns(context: &Context) -> u64 {
     SYSTEM_LEASE_TIMEOUTS * context.config.election_timeout_ms * 1_000_000
 }
 

@@ -23,7 +23,7 @@ use engine::command::table::find_command;
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 
-use crate::admin::permissions::needs_destination_check;
+use crate::admin::permissions::needs_user;
 use crate::clients::read_ahead::ReadAhead;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
@@ -182,7 +182,7 @@ fn may_run_remotely(
         }
     };
     is_plain
-        && !needs_destination_check(connection, spec)
+        && !needs_user(connection, spec)
         && core.context.config.cores > 1
         && connection.reply_mode == ReplyMode::On
         && connection.listening.listener.is_none()

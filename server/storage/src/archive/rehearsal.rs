@@ -65,7 +65,10 @@ pub fn spawn(min_indexes: &[u64], archive: &Archive) -> Result<()> {
         serde_json::json!([archive.location, endpoint, region, path_style, sse, sse_kms_key_id])
             .to_string();
     let mut command = Command::new("/proc/self/exe");
-    command.arg0("quoring-rehearsal").args(std::env::args_os().skip(1)).stdin(Stdio::null());
+    command
+        .arg0("quoring-rehearsal")
+        .args(runtime::arguments::original().iter().skip(1))
+        .stdin(Stdio::null());
     let output =
         command.env(VARIABLE, min_indexes.join(" ")).env(LOCATION_VARIABLE, location).output();
     let output = output.map_err(|error| format!("cannot start the rehearsal process: {error}"))?;

@@ -67,3 +67,23 @@ fn kill_at_a_follower_combines_its_own_state_with_the_leader_s_flags() {
         assert_closed(victim);
     }
 }
+
+#[test]
+fn kill_by_user_reaches_the_clients_of_all_nodes_from_any_node() {
+    let (cluster, leader, follower) = start();
+    converse(&mut client(&cluster, leader), "ACL SETUSER u on >p ~* +@all => OK");
+    for (place, script) in [
+        (leader, "CLIENT KILL USER u => 6"),
+        (follower, "CLIENT KILL USER u => 6"),
+        (follower, "READONLY; CLIENT KILL USER u => 6"),
+        (follower, "MULTI; CLIENT KILL USER u; EXEC => 6"),
+    ] {
+        let mut victims = Vec::new();
+        for (place, reads) in (0..3).flat_map(|it| [(it, "READONLY; GET k"), (it, "GET k")]) {
+            victims.push(client(&cluster, place));
+            converse(victims.last_mut().unwrap(), &format!("AUTH u p => OK; {reads}"));
+        }
+        converse(&mut client(&cluster, place), script);
+        victims.iter_mut().for_each(assert_closed);
+    }
+}

@@ -384,6 +384,9 @@ impl Action {
 fn main() -> ExitCode {
     let matches = with_planned_archive(command()).get_matches();
     let flags = Flags::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());
+    if let Err(error) = runtime::arguments::hide_secrets(|flag| flag.ends_with("password")) {
+        eprintln!("warning: the password stays visible in the process list: {error}");
+    }
     // Each value file stays open.
     let maximum = getrlimit(Resource::Nofile).maximum;
     _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

@@ -122,7 +122,7 @@ pub fn apply(path: &Path, scope: Scope) -> Result<()> {
     }
     let profile = Profile::load(path)?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(std::env::args_os().skip(1)).env(APPLIED, path);
+    command.args(runtime::arguments::original().iter().skip(1)).env(APPLIED, path);
     for (name, value) in profile.variables(scope) {
         ensure!(
             variable(&name).is_none_or(|own| is_same(&own, &value)),

@@ -146,6 +146,9 @@ impl Core {
                 CoreResponse::Holders { nodes, first } => {
                     self.on_wait_progress(ticket, &nodes, first)
                 }
+                CoreResponse::Count(count) => {
+                    self.replication.on_kill_count(&mut self.context, ticket, count)
+                }
                 response => self.jobs.on_stats_response(ticket, response),
             };
         };
@@ -207,7 +210,8 @@ impl Core {
                 list_clients(context, &mut self.clients, (requester, caller.as_deref()), filter)
             }
             CoreRequest::KillClients(filter) => {
-                CoreResponse::Count(kill::kill_clients(self, filter, caller))
+                let count = kill::kill_clients(self, filter, caller);
+                self.replication.relay_kill(&mut self.context, filter, count, requester)
             }
             CoreRequest::RedirectTarget(id) => {
                 find_redirect_target(context.id, &mut self.clients, caller, *id)
@@ -372,14 +376,16 @@ impl Core {
                 let text = info_text(context, store, replication, pubsub, &sum, sections, local);
                 reply.verbatim(&with_presented_role(context, *is_replica, text));
             }
-            ReplyKind::Hotkeys => write_hotkeys(context, reply, responses),
+            ReplyKind::Hotkeys { reader } => write_hotkeys(context, reply, responses, reader),
             ReplyKind::CancelSave if count > 0 => reply.simple("Background saving cancelled"),
             ReplyKind::CancelSave => {
                 reply.error("ERR Background saving is currently not in progress or scheduled")
             }
             ReplyKind::AclLog => write_acl_log(context, reply, responses),
-            ReplyKind::Slowlog { count } => write_entries(reply, responses, *count),
-            ReplyKind::SlowStages { count } => write_passages(reply, responses, *count),
+            ReplyKind::Slowlog { reader, count } => write_entries(reply, responses, *count, reader),
+            ReplyKind::SlowStages { reader, count } => {
+                write_passages(reply, responses, *count, reader)
+            }
             ReplyKind::Latency(view) => write_latency_events(context, reply, responses, view),
             ReplyKind::Histograms { names } => write_histograms(reply, responses, names),
             ReplyKind::Memory(view) => {

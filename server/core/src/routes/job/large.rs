@@ -19,10 +19,12 @@ use engine::keyspace::notices::Client;
 use engine::keyspace::{Shards, Space};
 use engine::limits::{UNCHECKED_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::rng::Rng;
+use engine::settings::VisibleKeys;
 use engine::settings::{NO_MEMORY, Settings};
 use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::ids::ShardId;
 
+use crate::admin::permissions::visible_keys;
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::listener::client_at;
 use crate::connection::replies::take_long_body;
@@ -46,6 +48,7 @@ pub(crate) struct Invocation {
     caller: Caller,
     /// The client, and whether CLIENT TRACKING applies to its reads.
     client: (Client, bool),
+    visible_keys: VisibleKeys,
 }
 
 impl Invocation {
@@ -56,7 +59,14 @@ impl Invocation {
         args: Args<'_>,
     ) -> Invocation {
         let client = (client_at(context.id, connection.id), connection.listening.tracks_reads);
-        Invocation { spec, args: OwnedArgs::copy_of(args), caller: Caller::of(connection), client }
+        let visible_keys = visible_keys(connection, spec, connection.db);
+        Invocation {
+            spec,
+            args: OwnedArgs::copy_of(args),
+            caller: Caller::of(connection),
+            client,
+            visible_keys,
+        }
     }
 }
 
@@ -231,7 +241,16 @@ pub(crate) fn start(core: &mut Core, mut long_job: LongJob) {
         JobKind::Forwarded { from, head } => {
             let (args, client) =
                 (long_job.command.clone(), (client_at(from, head.conn), head.is_tracked));
-            (Some(Invocation { spec, args, caller: Caller::of_head(&head), client }), None)
+            (
+                Some(Invocation {
+                    spec,
+                    args,
+                    caller: Caller::of_head(&head),
+                    client,
+                    visible_keys: VisibleKeys::default(),
+                }),
+                None,
+            )
         }
         _ => {
             let connection = core.clients.connections.take(long_job.conn);
@@ -257,7 +276,8 @@ pub(crate) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
     let ShardHold::Holds { trip: trip_id, .. } = long_job.hand else {
         unreachable!("a job holds its shards before it runs")
     };
-    let Invocation { spec, args: owned_args, caller, client: (client, is_tracked) } = command;
+    let Invocation { spec, args: owned_args, caller, client: (client, is_tracked), visible_keys } =
+        command;
     let Caller { db, protocol, no_touch, scope, .. } = caller;
     let mut loan = core.store.custody.withdraw(Holder::Job(trip_id));
     let untouched = loan.split_off(|shard| !long_job.job.touched.contains(&shard.id()));
@@ -279,6 +299,7 @@ pub(crate) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
         settings: Settings {
             is_in_script: long_job.job.run.is_some(),
             is_in_job: true,
+            visible_keys,
             ..core.context.worker_settings().in_transaction(is_step)
         },
         db,
