@@ -24,6 +24,7 @@ mod limits;
 mod memory;
 mod metrics;
 mod migrate;
+mod migrated_settings;
 mod mirror;
 mod notifications;
 mod pinning;

@@ -5,7 +5,7 @@
 //! - `options`: the flags. `shard`: the source's primaries. `feed`: a way to follow one.
 //! - `psync`, with `receiver`: as a replica. `scan`, with `events`: as a client.
 //! - `survey`: the unsupported keys of a source without a snapshot.
-//! - `indexes`, with `definition`: search indexes.
+//! - `indexes`, with `definition`: search indexes. `settings`: those that applications notice.
 
 mod definition;
 mod events;
@@ -15,6 +15,7 @@ mod options;
 mod psync;
 mod receiver;
 mod scan;
+mod settings;
 mod shard;
 mod survey;
 
@@ -78,12 +79,16 @@ struct Migration<'a, W> {
 
 pub fn migrate(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     // Flatten the error, so that a broken pipe is not treated as success.
-    run(options, server, out).map(|()| true).map_err(|error| anyhow!("{error:#}"))
+    run(options, server, out).map_err(|error| anyhow!("{error:#}"))
 }
 
-fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
+fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     loading::act_as_loader();
-    let shards = check(options, server)?;
+    let mut shards = check(options, server)?;
+    // The keys of an unfinished migration belong to no application.
+    let is_empty = !has_keys(server)? || unfinished::has_migration(server)?;
+    let differences =
+        settings::compare(&mut shards[0].connect()?, &mut Link::open(server)?, is_empty)?;
     let start = |shard: &Shard| Scan::start(shard.clone(), options.trust_events);
     let scans = shards.iter().filter(|_| options.scan).map(start).collect::<Result<_>>()?;
     let closes = if options.flush_target { Closes::Always } else { Closes::IfEmpty };
@@ -112,6 +117,7 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
         loading,
         out,
     };
+    differences.iter().for_each(|difference| migration.report(&difference.describe()));
     let outcome = migration.start(scans, &mut replay).and_then(|()| migration.follow(&mut replay));
     let outcome = outcome.inspect_err(|_| migration.unpause());
     let last = replay.failover().server().clone();
@@ -126,8 +132,10 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
     }
     let is_lost = last.address() != server.address() && Link::open(server).is_err();
     let server = if is_lost { &last } else { server };
+    let results = Vec::from_iter(differences.iter().map(|difference| difference.copy(server)));
+    results.iter().for_each(|(Ok(line) | Err(line))| migration.report(line));
     migration.report(&format!("cut over: move the clients to {}:{}", server.host, server.port));
-    Ok(())
+    Ok(results.iter().all(Result::is_ok))
 }
 
 /// Finds the shards, and the mistakes that would show only at the cut-over.
