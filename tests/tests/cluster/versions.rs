@@ -319,3 +319,35 @@ fn a_machine_joins_a_cluster_that_an_older_program_formed_and_its_token_is_repla
     }
     cluster.await_equal().unwrap();
 }
+
+fn await_status(cluster: &Cluster, part: &str) {
+    let (began, at) = (Instant::now(), cluster.addresses()[cluster.leader().unwrap()].to_string());
+    loop {
+        let (_, said) =
+            tests::harness::server::ctl(&["status", "--at", &at].map(AsRef::as_ref)).unwrap();
+        if said.contains(part) {
+            return assert!(!said.contains("Healthy"), "{said}");
+        }
+        assert!(began.elapsed() < WAIT_MAX, "{said}");
+    }
+}
+
+#[test]
+fn upgraded_cluster_announces_its_raise_and_makes_it_unless_it_is_held() {
+    let cluster = Cluster::start_at_version(NEWEST.0 - 1, &[]).unwrap();
+    await_status(&cluster, "The cluster raises it at ");
+    assert_eq!(cluster.ask("CONFIG SET version-raise-delay no").unwrap(), Value::ok());
+    await_status(&cluster, "version-raise-delay holds it");
+    await_version(&cluster, NEWEST.0 - 1);
+    assert_eq!(cluster.ask("CONFIG SET version-raise-delay 1s").unwrap(), Value::ok());
+    await_version(&cluster, NEWEST.0);
+}
+
+#[test]
+fn upgraded_cluster_with_an_archive_asks_for_the_raise() {
+    let archive = tempfile::tempdir().unwrap();
+    let flags = ["--archive", archive.path().to_str().unwrap(), "--version-raise-delay", "1ms"];
+    let cluster = Cluster::start_at_version(NEWEST.0 - 1, &flags).unwrap();
+    await_status(&cluster, "standbys first, and then run quoring-ctl raise-version");
+    await_version(&cluster, NEWEST.0 - 1);
+}

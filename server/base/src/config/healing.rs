@@ -3,6 +3,9 @@
 /// Longer than a reboot followed by the recovery of a large data set.
 const DEAD_NODE_TIMEOUT_MS: u64 = 10 * 60 * 1000;
 
+/// Time to notice a fault in a new release, and to go back.
+const VERSION_RAISE_DELAY_MS: u64 = 24 * 60 * 60 * 1000;
+
 #[derive(Clone, Debug)]
 pub struct Healing {
     /// Only the simulator turns this off, to replay seeds that predate healing.
@@ -11,6 +14,8 @@ pub struct Healing {
     pub node_name: String,
     /// `None`: a node is replaced only when another joins under its name.
     pub dead_node_timeout_ms: Option<u64>,
+    /// `None`: only an operator raises the cluster version.
+    pub version_raise_delay_ms: Option<u64>,
     pub auto_init: AutoInit,
     pub auto_rejoin: bool,
 }
@@ -29,6 +34,7 @@ impl Default for Healing {
             is_enabled: true,
             node_name: String::new(),
             dead_node_timeout_ms: Some(DEAD_NODE_TIMEOUT_MS),
+            version_raise_delay_ms: Some(VERSION_RAISE_DELAY_MS),
             auto_init: AutoInit::No,
             auto_rejoin: false,
         }

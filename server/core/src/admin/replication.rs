@@ -85,6 +85,7 @@ pub(crate) fn collect_raft_status(context: &Context, replication: &Replication) 
             .membership
             .other_nodes()
             .filter(|(node, _)| !replication.links.is_heard(*node));
+        status.version_raise = Some(replication.version_raise(context));
         status.synced = replication.synced_nodes(context);
         status.unresponsive = silent.map(|(node, _)| node.0).collect();
     }
@@ -157,6 +158,7 @@ pub(super) fn info_replication(
         groups.version(),
         format_versions(Some(context.config.applied)),
     );
+    text += &format!("quoring_version_raise:{}\r\n", groups.version_raise.unwrap_or_default());
     text +=
         &format!("quoring_link_protection:{}\r\n", super::nodes::local_link_protection(context));
     let unfit = replication

@@ -36,6 +36,32 @@ pub struct RaftGroupStats {
     pub(crate) failover: Option<(&'static str, &'static str)>,
     /// The lowest cluster version among the groups.
     pub(crate) version: Option<Version>,
+    /// From the coordinator core.
+    pub(crate) version_raise: Option<VersionRaise>,
+}
+
+/// What becomes of the cluster version. INFO shows it as `quoring_version_raise`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum VersionRaise {
+    /// The version is the newest, or not all nodes are known to support a higher one.
+    #[default]
+    None,
+    /// By `version-raise-delay no`.
+    Held,
+    /// An older standby may follow the archive, so the operator decides.
+    Manual,
+    InSeconds(u64),
+}
+
+impl std::fmt::Display for VersionRaise {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            VersionRaise::None => f.write_str("none"),
+            VersionRaise::Held => f.write_str("held"),
+            VersionRaise::Manual => f.write_str("manual"),
+            VersionRaise::InSeconds(seconds) => seconds.fmt(f),
+        }
+    }
 }
 
 impl RaftGroupStats {
@@ -65,6 +91,7 @@ impl RaftGroupStats {
         self.unresponsive.extend(&other.unresponsive);
         self.synced.extend(&other.synced);
         self.failover = self.failover.or(other.failover);
+        self.version_raise = self.version_raise.or(other.version_raise);
         self.version = self.version.into_iter().chain(other.version).min();
     }
 

@@ -69,6 +69,8 @@ pub struct Replication {
     pub handover: Handover,
     pub membership: Membership,
     kills: kills::Kills,
+    /// Since when all members are known to support a higher cluster version.
+    upgraded_at_ns: Option<u64>,
     /// Watches for WAIT and WAITAOF.
     pub holders: DurabilityWatches,
     pub system: SystemLeases,
@@ -96,6 +98,7 @@ impl Replication {
             handover: Handover::default(),
             membership: Membership::default(),
             kills: kills::Kills::default(),
+            upgraded_at_ns: None,
             holders: DurabilityWatches::default(),
             system: SystemLeases::default(),
             settings: SettingsExchange::default(),

@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use super::nodes::Nodes;
 use super::snapshot::{NodeView, Snapshot, UNKNOWN_ADDRESS};
+use crate::ctl::archive::time;
 use crate::ctl::health::{self, Problem, Severity};
 use crate::ctl::loading;
 use crate::ctl::status::Info;
@@ -23,6 +24,8 @@ pub enum Level {
 
 use super::nodes::is_denied;
 use Level::{Bad, Good, Note, Warn};
+
+pub const UNFINISHED_UPGRADE: &str = "An upgrade is unfinished";
 
 #[derive(Default, Serialize)]
 pub struct Health {
@@ -99,6 +102,9 @@ impl Health {
             _ if leaderless > 0 => (Bad, "Partly unavailable"),
             Some(Bad) => (Bad, "Impaired"),
             Some(Warn) => (Warn, "Degraded"),
+            _ if health.findings.iter().any(|it| it.title == UNFINISHED_UPGRADE) => {
+                (Good, "Upgrading")
+            }
             _ => (Good, "Healthy"),
         };
         health
@@ -312,10 +318,31 @@ impl Health {
             newest.and_then(|it| it.parse().ok()) > info.number("quoring_cluster_version").ok()
         };
         if nodes.infos().filter(is_newer).count() == nodes.peers.len() {
-            let detail = "All nodes support a newer cluster version. Raising it is irreversible.";
-            self.add(Note, "An upgrade is unfinished", detail, "raise-version", at);
+            let raise = nodes.source_info().and_then(|it| it.text("quoring_version_raise").ok());
+            self.add(
+                Note,
+                UNFINISHED_UPGRADE,
+                &describe_raise(raise.unwrap_or_default()),
+                "raise-version",
+                at,
+            );
         }
     }
+}
+
+/// Explains the leader's `quoring_version_raise`.
+fn describe_raise(state: &str) -> String {
+    let plan = match (state, state.parse::<i64>()) {
+        (_, Ok(seconds)) => format!(
+            "The cluster raises it at {}, unless you send CONFIG SET version-raise-delay no",
+            time::utc((time::now_ms() / 1000 + seconds) * 1000)
+        ),
+        ("held", _) => {
+            "version-raise-delay holds it until you run quoring-ctl raise-version".into()
+        }
+        _ => "Upgrade and raise any standbys first, and then run quoring-ctl raise-version".into(),
+    };
+    format!("All nodes support a newer cluster version. Raising it is irreversible. {plan}.")
 }
 
 /// How many nodes may fail, and whether any one zone may.

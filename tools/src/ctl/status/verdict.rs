@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::{Info, bytes, duration};
 use crate::ctl::client::Server;
-use crate::ctl::console::health::{Health, Level};
+use crate::ctl::console::health::{Health, Level, UNFINISHED_UPGRADE};
 use crate::ctl::console::nodes::Nodes;
 use crate::ctl::console::snapshot::{NodeView, Snapshot};
 use crate::ctl::members::Addresses;
@@ -68,6 +68,9 @@ impl Verdict {
         }
         for finding in self.health.findings.iter().filter(|it| it.level < Level::Note) {
             writeln!(out, "{:<17} {}: {}", "problem", finding.title, finding.detail)?;
+        }
+        for finding in self.health.findings.iter().filter(|it| it.title == UNFINISHED_UPGRADE) {
+            writeln!(out, "{:<17} {}", "upgrade", finding.detail)?;
         }
         let margin = match self.health.spare_nodes.filter(|_| self.cluster.is_cluster) {
             None => String::new(),

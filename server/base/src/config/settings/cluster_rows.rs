@@ -69,6 +69,17 @@ pub static CLUSTERS: &[Setting] = &[
     )
     .changes_everywhere(),
     Setting::new(
+        "version-raise-delay",
+        "TIME|no",
+        "Time after the upgrade of all nodes until a cluster without an archive raises its version",
+        |c| c.healing().version_raise_delay_ms.map_or("no".into(), duration_text),
+        Text(|c, v| {
+            let delay_ms = (v != "no").then(|| parse_duration(v)).transpose();
+            put(&mut c.discovery.healing.version_raise_delay_ms, delay_ms)
+        }),
+    )
+    .changes_everywhere(),
+    Setting::new(
         "join-checks-capacity",
         "yes|no",
         "Wait instead of joining a cluster whose data does not fit this machine",

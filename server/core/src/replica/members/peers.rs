@@ -243,6 +243,7 @@ impl Replication {
                 self.update_silence_timers(context);
                 self.gossip_health(context);
             }
+            self.drive_version_raise(context, store);
             self.membership.rejoin_if_removed(context);
         }
     }

@@ -14,9 +14,53 @@ use replication::version::{UnsupportedVersion, Version};
 
 use crate::context::Context;
 use crate::links::Links;
+use crate::mesh::members::MembershipChange;
+use crate::metrics::groups::VersionRaise;
+use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
+
+impl Replication {
+    /// On each tick of the coordinator: notes since when all members run this release, and raises
+    /// the version if that is due and this node leads (ADR 117).
+    pub(super) fn drive_version_raise(&mut self, context: &Context, store: &mut Store) {
+        let newest = context.config.applied.most;
+        if self.roster().version >= newest {
+            return self.upgraded_at_ns = None;
+        }
+        let members = self.roster().nodes.iter();
+        let supported = Vec::from_iter(members.map(|member| self.links.applied_by(member.node)));
+        // A member that is down neither starts nor ends the period.
+        if supported.iter().flatten().any(|it| it.most < newest) {
+            self.upgraded_at_ns = None;
+        } else if supported.iter().all(Option::is_some) {
+            self.upgraded_at_ns.get_or_insert(context.now.mono_ns);
+            if self.version_raise(context) == VersionRaise::InSeconds(0)
+                && self.membership.deferred_change.is_none()
+                && self.obey_members(context, store, MembershipChange::Raise(None)).is_ok()
+                // A deferred change is judged anew, since an operator may hold it meanwhile.
+                && self.membership.deferred_change.take().is_none()
+            {
+                tracing::info!(%newest, "raising the cluster version, as version-raise-delay has passed");
+            }
+        }
+    }
+
+    /// What becomes of the cluster version, in the coordinator's view.
+    pub(crate) fn version_raise(&self, context: &Context) -> VersionRaise {
+        let Some(since_ns) = self.upgraded_at_ns else { return VersionRaise::None };
+        let Some(delay_ms) = context.config.healing().version_raise_delay_ms else {
+            return VersionRaise::Held;
+        };
+        // Standbys leave no trace in the archive, so any archive may have one of an older release.
+        if context.config.archive.is_on() || context.system.settings.cluster.archive().is_some() {
+            return VersionRaise::Manual;
+        }
+        let waited_ms = (context.now.mono_ns - since_ns) / 1_000_000;
+        VersionRaise::InSeconds(delay_ms.saturating_sub(waited_ms).div_ceil(1000))
+    }
+}
 
 /// Whether this binary supports every version in `work`. If not, the node stops before storing any
 /// of it. Otherwise links require the declared version from now on.
