@@ -491,6 +491,12 @@ fn replaced_primary_takes_no_write_after_a_restart_and_returns_as_a_standby() {
     assert!(first_reply.contains("READONLY"), "{first_reply}");
 
     wait(&primary, "STANDBY STATUS", "\"mode\":\"sealed\"");
+    for read in ["GET k", "MGET k x", "SCAN 0", "EVAL return(redis.call('get','k')) 0"] {
+        assert!(ask(&primary, read).starts_with("MASTERDOWN"), "{read}");
+    }
+    assert!(site.run(&primary, "ready", false).contains("sealed"));
+    assert!(site.run(&primary, "status", false).contains("SEALED"));
+    site.run(&primary, "export @sealed.rdb", true);
     assert!(site.run(&primary, "follow @b", false).contains("--save-surplus"));
     let said = site.run(&primary, "follow @typo --save-surplus @first", false);
     assert!(said.contains("stays sealed"), "{said}");

@@ -160,3 +160,22 @@ fn password_reaches_restores_and_standbys_unless_they_have_their_own() {
     site.ctl("restore @a --latest --dir @outdated", true);
     run(&site.path("outdated"), "--requirepass old", "AUTH old => WRONG; AUTH new => OK");
 }
+
+#[test]
+fn restore_keeps_later_revocations_unless_told_otherwise() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--archive @a --requirepass old").unwrap();
+    let mut admin = server.client().unwrap();
+    converse(&mut admin, "AUTH old; SET k 1; ACL SETUSER gone on >p; ACL SETUSER kept on >p");
+    admin.await_reply("INFO archive", "archive_status:ok").unwrap();
+    site.run(&server, "archive mark @a before --password old", true);
+    converse(&mut admin, "SET k 2; ACL DELUSER gone; CONFIG SET requirepass new => OK");
+    server.stop().unwrap();
+
+    site.ctl("restore @a --to-mark before --dir @now", true);
+    let script =
+        "AUTH gone p => WRONG; AUTH old => WRONG; AUTH new => OK; GET k => 1; AUTH kept p => OK";
+    run(&site.path("now"), "", script);
+    site.ctl("restore @a --to-mark before --dir @then --old-users", true);
+    run(&site.path("then"), "", "AUTH gone p => OK; AUTH old => OK; GET k => 1");
+}

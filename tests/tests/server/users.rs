@@ -271,6 +271,8 @@ fn key_patterns_cover_names_and_commands_on_all_keys() {
             converse(&mut shop, &format!("{command} => {NO_KEY}"));
         }
         converse(&mut shop, "CLIENT TRACKING ON BCAST PREFIX shop: => OK");
+        converse(&mut admin, "ACL SETUSER shop resetkeys => OK");
+        assert!(shop.read().is_err());
     });
 }
 

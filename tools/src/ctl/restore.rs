@@ -4,6 +4,7 @@ pub(super) mod cluster;
 pub(super) mod delivery;
 mod fallback;
 mod fence;
+mod logins;
 
 use std::io::Write;
 use std::num::NonZeroU32;
@@ -77,6 +78,9 @@ pub struct Options {
     /// Keep the keys and libraries that the server has. With this, --all needs no empty server
     #[arg(long, conflicts_with = "dir")]
     only_missing: bool,
+    /// Restore the users and the password of that moment, although that undoes later revocations
+    #[arg(long)]
+    old_users: bool,
     /// The expiry times of keys and fields
     #[arg(long, value_enum, default_value_t = Ttl::Keep)]
     ttl: Ttl,
@@ -170,7 +174,12 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         );
         require_consent(options.yes, &harm)?;
     }
-    let shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
+    let mut shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
+    if (options.cluster || directory.is_some()) && !options.old_users && !options.latest {
+        // The cache is for the objects of the restore's own base.
+        fetcher.cache = None;
+        logins::update(&fetcher, &catalogue, &plan, &mut shards[0], out)?;
+    }
     if let Some(directory) = directory.zip(path) {
         return fill_directory(options, directory, shards, &plan, out);
     }

@@ -10,7 +10,7 @@ use engine::error::CommandError;
 
 use super::commands::name_of;
 use super::selector::{READ, Selector, WRITE};
-use super::user::User;
+use super::user::{User, words_of};
 use engine::search::Catalog;
 
 /// Why access was denied. With several selectors the greatest is reported, as in Valkey.
@@ -166,6 +166,15 @@ impl<'a> Request<'a> {
             .or_else(|| self.denied_channel(selector).map(to_denial(Reason::Channel)))
     }
 
+    /// Redis's users for backups and monitoring have no key pattern, and get their command by name.
+    fn is_granted_by_name(self, selector: &Selector) -> bool {
+        let is_own_rule = |rule: &[u8]| rule.strip_prefix(b"+") == Some(self.spec.name.as_bytes());
+        self.spec.is(Property::ReadsAllKeys)
+            && !self.spec.has(flag::WRITE)
+            && selector.key_patterns().next().is_none()
+            && words_of(&selector.commands.describe()).any(is_own_rule)
+    }
+
     fn denied_database(self, selector: &Selector) -> Option<usize> {
         let Request { spec, args, db } = self;
         if selector.has_all_databases() {
@@ -193,7 +202,8 @@ impl<'a> Request<'a> {
             return None;
         }
         if let access @ 1.. = self.access_to_all_keys() {
-            return (!selector.has_all_keys(access)).then_some(0);
+            let is_granted = selector.has_all_keys(access) || self.is_granted_by_name(selector);
+            return (!is_granted).then_some(0);
         } else if self.spec.is(Property::SetsTracking) {
             return self.denied_prefix(selector);
         }

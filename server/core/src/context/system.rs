@@ -17,6 +17,8 @@ pub struct SystemCopy {
     pub draft: Option<Records>,
     pub settings: NodeSettings,
     pub role: Role,
+    /// Another database has replaced this primary, so its data is outdated.
+    pub is_sealed: bool,
     /// Tracks whether this copy is up to date, and which revision all nodes have confirmed.
     pub currency: Freshness,
     pub unconfirmed: Vec<Unconfirmed>,

@@ -7,11 +7,13 @@
 
 use archive::standby::progress::Progress;
 use archive::standby::role::{Mode, Role};
+use base::loading::LOADER_NAME;
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::handler::Handler;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::{ADMIN, READONLY, WRITE};
 use engine::error::{CommandError, CommandResult};
 use engine::reply::Reply;
 use engine::system::{SYSTEM_SHARD, Section};
@@ -26,6 +28,9 @@ use crate::mesh::events::EventKind;
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 use crate::mesh::standby::StandbyMessage;
 use crate::replica::lead::serving::READ_ONLY;
+
+const SEALED: &str =
+    "MASTERDOWN This database is sealed, because another has replaced it. Move the clients there";
 
 impl Core {
     /// As STANDBY SET, without a client.
@@ -45,6 +50,8 @@ pub(super) fn refresh(core: &mut Core) {
     let role = Role::of(&context.system.released).or_else(initial).unwrap_or_default();
     let is_too_early = role.awaits_nodes() && !ExtraFault::PromotedWritesEarly.is_injected();
     context.pause.set_read_only(role.mode != Mode::Primary || is_too_early || standby.is_sealed);
+    context.system.is_sealed =
+        role.mode == Mode::Sealed || role.mode == Mode::Primary && standby.is_sealed;
     if role == context.system.role {
         return;
     }
@@ -176,6 +183,28 @@ pub(crate) fn read_only_error(core: &Core, spec: &CommandSpec) -> Option<Command
     match changes_role {
         true => core.store.log_full_error().map(CommandError::new),
         false => Some(CommandError::new(READ_ONLY)),
+    }
+}
+
+/// Refuses a read at a replaced primary, unless the client has accepted stale data by READONLY.
+/// Exports and other commands of operators still work.
+#[cold]
+pub(crate) fn check_sealed(connection: &Connection, spec: &CommandSpec) -> CommandResult {
+    let is_read = |spec: &CommandSpec| {
+        !spec.has(ADMIN | WRITE)
+            && (spec.needs_primary() && spec.has(READONLY)
+                || spec.is_script()
+                || matches!(spec.run, Run::Server(ServerCommand::Search)))
+    };
+    let reads = match (&connection.transaction, spec.run) {
+        (Some(queued), Run::Server(ServerCommand::Exec)) => {
+            queued.specs.iter().any(|it| is_read(it))
+        }
+        _ => is_read(spec),
+    };
+    match reads && !connection.reads_replica && connection.name != LOADER_NAME.as_bytes() {
+        true => Err(CommandError::new(SEALED)),
+        false => Ok(()),
     }
 }
 

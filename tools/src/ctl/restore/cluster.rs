@@ -9,8 +9,9 @@ use base::acl::password::{Hash, Passwords};
 use base::acl::record::Record;
 use base::acl::user::sets_passwords;
 use base::config::archive::{EVERY_MS_DEFAULT, EVERY_RECORD, parse_duration};
-use base::config::settings::PASSWORD;
-use base::config::shared::{ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, RECORD, TIERING};
+use base::config::shared::{
+    ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, RECORD, TIERING, password,
+};
 use base::refusal::RefusalKind;
 use engine::system::{Records, Section};
 
@@ -84,10 +85,14 @@ pub fn check_password(
     has_yes_flag: bool,
     out: &mut impl Write,
 ) -> Result<()> {
-    let settings = archived_settings(records)?;
-    let Some(archived) = settings.value(PASSWORD).filter(|hash| !hash.is_empty()) else {
-        return Ok(());
-    };
+    if requires_password(records)
+        && (server.password.is_none() && server.tls.is_none() || is_open(server))
+    {
+        let harm = "the old cluster required a password, and the new nodes require none. Give them \
+                    a requirepass";
+        require_consent(has_yes_flag, harm)?;
+    }
+    let Some(archived) = password::hash_of(records) else { return Ok(()) };
     let folder = Folder::of_profile()?;
     let password = match &folder {
         Some(folder) => Some(folder.password()?),
@@ -144,13 +149,16 @@ pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) 
         link.ask(&args).with_context(|| format!("cannot restore the user {shown}"))?;
         writeln!(out, "user        {shown}")?;
     }
-    let default = records.get(Section::Users, b"default").map(|it| Record::decode(b"default", it));
-    let had_password = settings.value(PASSWORD).is_some_and(|hash| !hash.is_empty())
-        || default.and_then(|it| it.user).is_some_and(|it| it.passwords != Passwords::Any);
-    if had_password && is_open(server) {
+    if requires_password(records) && is_open(server) {
         writeln!(out, "WARNING     the old cluster required a password, and this one does not")?;
     }
     Ok(out.flush()?)
+}
+
+fn requires_password(records: &Records) -> bool {
+    let default = records.get(Section::Users, b"default").map(|it| Record::decode(b"default", it));
+    password::hash_of(records).is_some()
+        || default.and_then(|it| it.user).is_some_and(|it| it.passwords != Passwords::Any)
 }
 
 /// Returns false if the archive is failing.

@@ -24,6 +24,11 @@ struct SourcePassword {
 }
 
 impl SourcePassword {
+    fn edit(&self) -> Edit {
+        let json = serde_json::to_vec(self).expect("it has no map");
+        (PASSWORD_RECORD.into(), Some(json.into()))
+    }
+
     /// A cluster before version 12 has the password only among its settings.
     fn of(records: &Records) -> Option<SourcePassword> {
         if let Some(record) = records.get(Section::Settings, PASSWORD_RECORD) {
@@ -32,6 +37,16 @@ impl SourcePassword {
         let record = records.get(Section::Settings, RECORD)?;
         serde_json::from_slice::<ClusterSettings>(record).ok()?.source_password(None)
     }
+}
+
+/// The hash of the password that the data requires, if any.
+pub fn hash_of(records: &Records) -> Option<String> {
+    SourcePassword::of(records).map(|source| source.hash).filter(|hash| !hash.is_empty())
+}
+
+/// The edit that gives a copy the password of these records.
+pub fn edit_for_copy(records: &Records) -> Option<Edit> {
+    SourcePassword::of(records).map(|source| source.edit())
 }
 
 impl ClusterSettings {
@@ -57,9 +72,7 @@ impl ClusterSettings {
 
     /// The record that a primary keeps for its copies. `None` if it has never had a password.
     pub fn password_edit(&self, records: &Records) -> Option<Edit> {
-        let source = self.source_password(SourcePassword::of(records))?;
-        let json = serde_json::to_vec(&source).expect("it has no map");
-        Some((PASSWORD_RECORD.into(), Some(json.into())))
+        self.source_password(SourcePassword::of(records)).map(|source| source.edit())
     }
 
     fn source_password(&self, before: Option<SourcePassword>) -> Option<SourcePassword> {

@@ -70,6 +70,9 @@ pub(crate) fn check(core: &mut Core, operation: Operation<'_>) -> Result<(), Obs
 fn check_rights(Core { context, .. }: &mut Core, operation: Operation<'_>) -> Result<(), Obstacle> {
     let revision = match operation {
         Operation::Command(connection, spec, args) | Operation::Woken(connection, spec, args) => {
+            if context.system.is_sealed {
+                crate::core::role::check_sealed(connection, spec).map_err(Obstacle::Denied)?;
+            }
             // The test here saves most commands a copy of their arguments.
             if !connection.login.is_limited() {
                 return Ok(());
@@ -79,6 +82,7 @@ fn check_rights(Core { context, .. }: &mut Core, operation: Operation<'_>) -> Re
         }
         Operation::Delegated(delegation) => delegation.acl_revision,
         Operation::Scatter(scatter, _) => scatter.acl_revision,
+        Operation::Departure { .. } if context.system.is_sealed => return Err(Obstacle::Outdated),
         // These were checked on arrival, and a script checks each of its calls.
         Operation::Departure { .. } | Operation::Forwarded(_) | Operation::Job(..) => return Ok(()),
     };

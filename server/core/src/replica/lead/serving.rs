@@ -89,6 +89,9 @@ impl Replication {
         if self.membership.is_removed {
             return Some(RefusalKind::Removed.text());
         }
+        if context.system.is_sealed {
+            return Some("this database is sealed, because another has replaced it");
+        }
         if context.system.role.standby().is_some() && context.system.role.is_loading {
             return Some("this standby is loading its data; see INFO standby");
         }
