@@ -346,7 +346,7 @@ fn upgraded_cluster_announces_its_raise_and_makes_it_unless_it_is_held() {
 #[test]
 fn upgraded_cluster_with_an_archive_asks_for_the_raise() {
     let archive = tempfile::tempdir().unwrap();
-    let flags = ["--archive", archive.path().to_str().unwrap(), "--version-raise-delay", "1ms"];
+    let flags = ["--archive", archive.path().to_str().unwrap(), "--version-raise-delay", "100ms"];
     let cluster = Cluster::start_at_version(NEWEST.0 - 1, &flags).unwrap();
     await_status(&cluster, "standbys first, and then run quoring-ctl raise-version");
     await_version(&cluster, NEWEST.0 - 1);
