@@ -42,14 +42,6 @@ pub struct Settings {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VisibleKeys(pub Option<std::sync::Arc<[Vec<u8>]>>);
 
-impl VisibleKeys {
-    #[inline]
-    pub fn include(&self, key: &[u8]) -> bool {
-        let matches = |pattern: &Vec<u8>| crate::command::glob::matches(pattern, key);
-        self.0.as_ref().is_none_or(|patterns| patterns.iter().any(matches))
-    }
-}
-
 /// Whether the process has enough free memory to grow and copy a buffer of this size.
 pub type CanSpare = fn(usize) -> bool;
 

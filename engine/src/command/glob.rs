@@ -206,6 +206,13 @@ pub(super) fn tagged_prefix(pattern: &[u8]) -> Option<&[u8]> {
     crate::slot::has_tag(prefix).then_some(prefix)
 }
 
+impl crate::settings::VisibleKeys {
+    #[inline]
+    pub fn include(&self, key: &[u8]) -> bool {
+        self.0.as_ref().is_none_or(|patterns| patterns.iter().any(|it| matches(it, key)))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{matches, matches_after_star};

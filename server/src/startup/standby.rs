@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use archive::seal::Seal;
 use archive::standby::role::{Mode, Role};
 use base::config::shared::node::NodeSettings;
+use base::directory::public_id;
 use engine::keyspace::Shards;
 use replication::log::LogIdentity;
 
@@ -116,7 +117,12 @@ pub(super) fn with_cluster_settings(
 ) -> Config {
     let (mut effective, mut settings) = (config.clone(), NodeSettings::new(config));
     if let Some(first) = shards.get(0) {
-        settings.load(&mut effective, first.system.records(), identity);
+        settings.load(
+            &mut effective,
+            first.system.records(),
+            public_id(identity.cluster),
+            identity.node,
+        );
         settings.apply(&mut effective);
     }
     effective

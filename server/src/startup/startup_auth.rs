@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::directory::public_id;
 use engine::args::OwnedArgs;
 use engine::command::table::find_command;
 use engine::system::Records;
@@ -66,12 +67,17 @@ impl StartupAuth {
 }
 
 /// Compares the stored users with the configuration, once the data are loaded. Returns all.
-pub fn check_users(config: &Config, records: &Records, node: LogIdentity) -> Result<Users, String> {
+pub fn check_users(
+    config: &Config,
+    records: &Records,
+    identity: LogIdentity,
+) -> Result<Users, String> {
     let (mut users, mut effective) = (config.users(), config.clone());
     let mut settings = NodeSettings::new(config);
-    settings.load(&mut effective, records, node);
+    let (public_id, node) = (public_id(identity.cluster), identity.node);
+    settings.load(&mut effective, records, public_id, node);
     settings.apply_password(&mut effective, &mut users);
-    users.preview(&UserLines::new(&config.access.users, node, 0), records);
+    users.preview(&UserLines::new(&config.access.users, public_id, node, 0), records);
     users.set_records(records);
     let names = users.overruled_names().join(", ");
     if !names.is_empty() {

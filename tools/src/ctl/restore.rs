@@ -22,7 +22,7 @@ use clap::builder::FalseyValueParser;
 use delivery::Delivery;
 use engine::command::glob::matches;
 use engine::keyspace::Shard;
-use engine::system::Section;
+use engine::system::{Records, Section};
 use fallback::Bases;
 use storage::archive::{Directory, random_hasher};
 use storage::new_directory::NewDirectory;
@@ -162,18 +162,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         plan = older.context("the archive has no other base for this moment")?;
         _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
     };
-    if let Some(work) = unfinished_work(shards[0].system.records(), false) {
-        let harm = format!("at that moment the database was incomplete: {}", work.escape_ascii());
-        require_consent(options.yes, &harm)?;
-    }
-    if let Some(standby) = Role::of(shards[0].system.records()).unwrap_or_default().standby() {
-        let harm = format!(
-            "at that moment the database was a standby, which may have only part of a transaction. \
-             Restore from its primary's archive, {}",
-            escape_controls(&standby.source.location)
-        );
-        require_consent(options.yes, &harm)?;
-    }
+    check_moment(options, shards[0].system.records())?;
     let mut shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
     if (options.cluster || directory.is_some()) && !options.old_users && !options.latest {
         // The cache is for the objects of the restore's own base.
@@ -232,6 +221,23 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     }
     Folder::update_for(target.server(), out, |folder| folder.end_recovery())?;
     target.retry_printing(out, cluster::report_archive)
+}
+
+/// Asks for consent to restore a moment whose data may be partial.
+fn check_moment(options: &Options, records: &Records) -> Result<()> {
+    if let Some(work) = unfinished_work(records, false) {
+        let harm = format!("at that moment the database was incomplete: {}", work.escape_ascii());
+        require_consent(options.yes, &harm)?;
+    }
+    if let Some(standby) = Role::of(records).unwrap_or_default().standby() {
+        let harm = format!(
+            "at that moment the database was a standby, which may have only part of a transaction. \
+             Restore from its primary's archive, {}",
+            escape_controls(&standby.source.location)
+        );
+        require_consent(options.yes, &harm)?;
+    }
+    Ok(())
 }
 
 /// The name includes the cut, so that a repeated command restores the same moment.

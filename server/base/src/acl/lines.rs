@@ -7,14 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::system::{Edit, Records, Section};
-use replication::log::LogIdentity;
 use serde::{Deserialize, Serialize};
 
 use super::password::Hash;
 use super::record::Record;
 use super::table::Users;
 use super::user::{DEFAULT, User};
-use crate::directory::public_id;
 
 /// The record of the lines that were applied last. That of a node adds a colon and its id.
 const RECORD: &str = "user-lines";
@@ -41,15 +39,15 @@ struct Digests {
 
 impl UserLines {
     /// The lines that a node has read at its start with this number.
-    pub fn new(users: &[User], identity: LogIdentity, start: u64) -> UserLines {
+    pub fn new(users: &[User], public_id: u128, node: u64, start: u64) -> UserLines {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let rules: BTreeMap<_, _> =
             users.iter().map(|user| (text(&user.name), text(&user.describe()))).collect();
         let digest = |rules: &str| Hash::of(rules.as_bytes()).to_string()[..16].to_owned();
         let lines = rules.iter().map(|(name, rules)| (name.clone(), digest(rules))).collect();
-        let owner = format!("{:x}", public_id(identity.cluster));
+        let owner = format!("{public_id:x}");
         let digests = Digests { owner, start, lines };
-        UserLines { node: identity.node, digests, rules, is_edit: true }
+        UserLines { node, digests, rules, is_edit: true }
     }
 
     /// Marks lines that ACL SAVE has written or ACL LOAD has applied. They change no user.

@@ -15,7 +15,8 @@ use crate::context::Context;
 
 /// Lets the edits of the configured users apply at once, before the leader has stored them.
 pub(crate) fn preview_lines(context: &mut Context, start: u64) {
-    let lines = UserLines::new(&context.config.access.users, context.node, start);
+    let lines =
+        UserLines::new(&context.config.access.users, context.public_id(), context.node.node, start);
     context.auth.users.preview(&lines, &context.system.released);
     context.auth.unrecorded_lines = Some(lines);
     context.auth.start = start;
@@ -23,7 +24,8 @@ pub(crate) fn preview_lines(context: &mut Context, start: u64) {
 
 /// The lines of the `aclfile` after ACL SAVE or ACL LOAD of these users.
 pub(crate) fn applied_lines(context: &Context, users: &[User]) -> UserLines {
-    UserLines::new(users, context.node, context.auth.start).already_applied()
+    UserLines::new(users, context.public_id(), context.node.node, context.auth.start)
+        .already_applied()
 }
 
 /// Applies the committed user records to all clients. Returns the clients to disconnect. Clients

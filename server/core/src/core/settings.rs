@@ -145,7 +145,8 @@ fn write_standalone_records(core: &mut Core) -> Result<bool, String> {
 pub(super) fn on_system_records(core: &mut Core) {
     let context = &mut core.context;
     let previous = context.system.settings.cluster.clone();
-    context.system.settings.load(&mut context.config, &context.system.released, context.node);
+    let (public_id, node) = (context.public_id(), context.node.node);
+    context.system.settings.load(&mut context.config, &context.system.released, public_id, node);
     if inherit_tiering(&mut core.context) {
         apply_values(core, &[]);
     }

@@ -3,13 +3,14 @@
 //! The reply waits for the connected nodes, for at most a lease. The order is repeated until each
 //! member has confirmed it, and closes only the connections that are older than the order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use engine::args::OwnedArgs;
 use replication::group::NodeId;
 use replication::version::Version;
 
 use super::Replication;
+use super::kill_state::{Order, Running};
 use super::settings::Message;
 use super::settings_exchange::{Kill, KillReport};
 use super::system::lease_duration_ns;
@@ -21,29 +22,6 @@ use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester};
 const RESEND_INTERVAL_NS: u64 = 1_000_000_000;
 /// Orders that are kept for nodes that are down.
 const ORDERS_MAX: usize = 256;
-
-#[derive(Default)]
-pub struct Kills {
-    orders: VecDeque<Order>,
-    /// Orders of other nodes that this node's cores are carrying out, by ticket.
-    running: BTreeMap<u64, Running>,
-}
-
-struct Order {
-    kill: Kill,
-    began_ns: u64,
-    next_send_ns: u64,
-    unconfirmed: BTreeSet<NodeId>,
-    count: u64,
-    /// Until the client has its reply.
-    requester: Option<Requester>,
-}
-
-struct Running {
-    from: NodeId,
-    report: KillReport,
-    pending_cores: usize,
-}
 
 impl Replication {
     /// Relays a kill that has closed `count` clients of this core.

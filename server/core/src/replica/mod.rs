@@ -13,7 +13,8 @@
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
-//! - `user_lines`: edits of the configured users. `kills`: CLIENT KILL USER at all nodes.
+//! - `user_lines`: edits of the configured users.
+//! - `kills`, with `kill_state`: CLIENT KILL USER at all nodes.
 //! - [`events`]: the cluster's event history. `apply_limit`: a follower's read point.
 
 mod alignment;
@@ -26,6 +27,7 @@ pub mod dependencies;
 pub mod drive;
 pub mod durability;
 pub mod events;
+mod kill_state;
 mod kills;
 pub mod lead;
 pub mod leadership;
@@ -68,7 +70,7 @@ pub struct Replication {
     pub catch_up: CatchUp,
     pub handover: Handover,
     pub membership: Membership,
-    kills: kills::Kills,
+    kills: kill_state::Kills,
     /// Since when all members are known to support a higher cluster version.
     upgraded_at_ns: Option<u64>,
     /// Watches for WAIT and WAITAOF.
@@ -97,7 +99,7 @@ impl Replication {
             catch_up: CatchUp::default(),
             handover: Handover::default(),
             membership: Membership::default(),
-            kills: kills::Kills::default(),
+            kills: kill_state::Kills::default(),
             upgraded_at_ns: None,
             holders: DurabilityWatches::default(),
             system: SystemLeases::default(),

@@ -4,7 +4,6 @@ use archive::standby::role::{Role, TIERING_RECORD};
 use engine::system::{Records, Section};
 use engine::tier::Mode;
 use replication::fault::{Fault, is_injected};
-use replication::log::LogIdentity;
 
 use super::{
     ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, ENCRYPTION_REQUIRED, Electorate, MAXMEMORY, OFF,
@@ -15,7 +14,6 @@ use crate::acl::password::Hash;
 use crate::acl::table::Users;
 use crate::config::settings::{PASSWORD, cluster_rows};
 use crate::config::{Config, Durability};
-use crate::directory::public_id;
 
 #[derive(Default)]
 pub struct NodeSettings {
@@ -48,9 +46,9 @@ impl NodeSettings {
 
     /// Takes the settings from committed records. A standalone server reads them once, since it
     /// decides in memory and stores the result afterwards.
-    pub fn load(&mut self, config: &mut Config, records: &Records, identity: LogIdentity) {
+    pub fn load(&mut self, config: &mut Config, records: &Records, public_id: u128, node: u64) {
         let record = records.get(Section::Settings, RECORD).map(|record| &record[..]);
-        let decode = || ClusterSettings::decode(record, public_id(identity.cluster));
+        let decode = || ClusterSettings::decode(record, public_id);
         if config.has_port_for_nodes() {
             // A server that has just grown may have stored nothing yet.
             if record.is_some() || !self.cluster.is_complete {
@@ -58,7 +56,7 @@ impl NodeSettings {
             }
         } else if !self.cluster.is_complete {
             self.cluster = decode();
-            self.start_standalone(config, identity.node);
+            self.start_standalone(config, node);
         }
         self.cluster.inherit_password(records);
     }

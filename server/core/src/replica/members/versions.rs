@@ -42,7 +42,7 @@ impl Replication {
                 // A deferred change is judged anew, since an operator may hold it meanwhile.
                 && self.membership.deferred_change.take().is_none()
             {
-                tracing::info!(%newest, "raising the cluster version, as version-raise-delay has passed");
+                tracing::info!(%newest, "raising the cluster version by itself");
             }
         }
     }
