@@ -1,11 +1,11 @@
-//! Further deliberate bugs. [`super::Fault`] is released, and cannot grow.
+//! Deliberate bugs beside those of [`super::Fault`].
 
 use crate::open_list::open_list;
 
 open_list! {
     /// Each variant describes the wrong behaviour, and needs a test that detects it.
     pub enum ExtraFault {
-        /// With tiering, clients' buffers cause evictions.
+        /// Clients' buffers cause evictions.
         BuffersEvict,
         /// A core does not tell the others that it has no value left to offload.
         ExhaustionUnreported,
@@ -113,10 +113,24 @@ open_list! {
         NewMemberMoveIgnored,
         /// A leader is assumed to have the scripts that were forwarded to it in an earlier term.
         OldScriptsSkipped,
-        /// A change of leader fails a script that only waits for its shards.
+        /// A change of leader fails a script, instead of starting it again.
         WaitingScriptFails,
         /// A stopping standby applies its source's writes during its own archive's final cut.
         StandbyIgnoresFinalCut,
+        /// A command does not wait for its connection's commands that were forwarded earlier.
+        ForwardedCommandOvertaken,
+        /// An owner confirms that a forwarded command has run although it is still queued.
+        OrderConfirmedEarly,
+        /// A leader ignores the answer to a lease round once it has begun the next round.
+        LateLeaseAnswerIgnored,
+        /// After a split, the rest of a long send counts as settled although it can still run.
+        RestOfSendAssumedSettled,
+        /// A follower without a leader answers from its copy, which lacks its client's own write.
+        OwnWriteForgotten,
+        /// A follower forwards a write behind an error for which libraries repeat the pipeline.
+        WriteFollowsRetryableError,
+        /// A leader gives elements to the blocked clients of a silent follower.
+        SilentFollowerServed,
     }
 }
 

@@ -6,14 +6,24 @@
 //! for an election timeout. Clocks may drift by [`DRIFT_PER_MILLE`]; the tick in progress at
 //! arrival does not count.
 //!
+//! Rounds overlap if the round trip is longer than their interval, and each answer counts.
+//!
 //! While rounds begin on time and are confirmed quickly, they ask for a short lease. Followers that
 //! lose their link with the leader then vote sooner (`docs/adr/0051`).
+
+use std::collections::VecDeque;
+
+use crate::fault::ExtraFault;
 
 /// The tolerated difference between two nodes' clock rates.
 pub const DRIFT_PER_MILLE: u64 = 50;
 
 /// Full-lease rounds after a late or slow round: about five seconds by default.
 const FULL_ROUNDS: u32 = 64;
+
+/// The rounds of about eight election timeouts. An answer after one timeout gives no lease, but it
+/// still measures the round trip.
+const ROUNDS_IN_FLIGHT_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseLength {
@@ -39,8 +49,11 @@ pub struct LeaseRound {
 
 #[derive(Debug, Default)]
 pub struct Lease {
-    /// The round in flight, and its start time.
-    in_flight: Option<(LeaseRound, u64)>,
+    /// The rounds in flight with their start times, oldest first.
+    ///
+    /// Invariant: only the first may be short. The answer to a round also confirms the earlier
+    /// ones, so it must not promise less than they ask for.
+    in_flight: VecDeque<(LeaseRound, u64)>,
     last_round: u64,
     /// The lease expires at this time.
     until_ns: u64,
@@ -52,27 +65,34 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Begins a round, unless one has been in flight for less than `retry_ns`.
+    /// Begins a round, unless the last one has been in flight for less than `retry_ns`.
     pub fn begin_round(&mut self, now_ns: u64, retry_ns: u64) -> Option<LeaseRound> {
-        let is_pending = self.in_flight.is_some_and(|(_, since_ns)| now_ns < since_ns + retry_ns);
+        let is_pending =
+            self.in_flight.back().is_some_and(|(_, since_ns)| now_ns < since_ns + retry_ns);
         if is_pending || self.given_up {
             return None;
         }
         let is_late = self.until_ns > 0 && now_ns > self.renewal_ns + retry_ns;
-        self.full_rounds_left = match is_late || self.in_flight.is_some() {
+        self.full_rounds_left = match is_late || self.is_asking() {
             true => FULL_ROUNDS,
             false => self.full_rounds_left.saturating_sub(1),
         };
         self.last_round += 1;
         let length = if self.full_rounds_left > 0 { LeaseLength::Full } else { LeaseLength::Short };
         let round = LeaseRound { number: self.last_round, length };
-        self.in_flight = Some((round, now_ns));
+        if self.in_flight.len() == ROUNDS_IN_FLIGHT_MAX
+            || ExtraFault::LateLeaseAnswerIgnored.is_injected()
+        {
+            self.in_flight.pop_front();
+        }
+        self.in_flight.push_back((round, now_ns));
         Some(round)
     }
 
     /// A majority has confirmed this round, and does not vote within `timeout_ns`.
     pub fn on_confirmed(&mut self, round: LeaseRound, timeout_ns: u64) {
-        if let Some((_, since_ns)) = self.in_flight.take_if(|(pending, _)| *pending == round) {
+        if let Some(since_ns) = self.start_of(round) {
+            self.in_flight.retain(|(pending, _)| pending.number > round.number);
             let lease_ns = lease_ns(timeout_ns);
             self.until_ns = self.until_ns.max(since_ns + lease_ns);
             // For either length, this is about one heartbeat interval.
@@ -84,7 +104,7 @@ impl Lease {
 
     /// `None` unless this round is in flight.
     pub(super) fn start_of(&self, round: LeaseRound) -> Option<u64> {
-        self.in_flight.filter(|(pending, _)| *pending == round).map(|(_, since_ns)| since_ns)
+        self.in_flight.iter().find(|(pending, _)| *pending == round).map(|(_, since_ns)| *since_ns)
     }
 
     pub(super) fn inherit(&mut self, until_ns: u64) {
@@ -102,7 +122,7 @@ impl Lease {
 
     /// Whether a round is in flight, and so may need a retry.
     pub fn is_asking(&self) -> bool {
-        self.in_flight.is_some()
+        !self.in_flight.is_empty()
     }
 
     pub fn until_ns(&self) -> u64 {
@@ -113,7 +133,7 @@ impl Lease {
     pub fn give_up(&mut self) {
         (self.until_ns, self.renewal_ns) = (0, 0);
         self.given_up = true;
-        self.in_flight = None;
+        self.in_flight.clear();
     }
 
     pub fn is_given_up(&self) -> bool {
@@ -145,15 +165,16 @@ mod tests {
     }
 
     #[test]
-    fn an_older_round_confirms_nothing() {
+    fn overlapping_rounds_each_count_from_their_own_start() {
         let mut lease = Lease::default();
         let old = lease.begin_round(0, 100).unwrap();
         assert_eq!(lease.begin_round(99, 100), None);
         let new = lease.begin_round(100, 100).unwrap();
+        assert_eq!(new.length, LeaseLength::Full);
         lease.on_confirmed(old, 10_000);
-        assert!(!lease.holds(100));
+        assert_eq!((lease.until_ns(), lease.is_asking()), (lease_ns(10_000), true));
         lease.on_confirmed(new, 10_000);
-        assert!(lease.holds(100));
+        assert_eq!((lease.until_ns(), lease.is_asking()), (100 + lease_ns(10_000), false));
     }
 
     #[test]

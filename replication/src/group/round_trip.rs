@@ -1,15 +1,23 @@
 //! The round trip between a leader and a majority, by which nodes space their log writes (ADR 105).
 //! The leader times its lease rounds, which wait for no disk, and tells its followers.
 
+use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Group;
+use super::lease::{LeaseLength, lease_ns};
+use super::{Group, Role};
+
+/// A leader resigns after this many election timeouts in which its rounds were too slow for a
+/// lease. That outlasts the delays behind a long message.
+const DISTANT_TIMEOUTS_MAX: usize = 10;
 
 #[derive(Default)]
 pub(super) struct RoundTrip {
     /// 0 before the first sample.
     smoothed_ns: u64,
     sample: Option<Sample>,
+    /// The ticks since this leader became too distant, and last held its lease.
+    distant_ticks: usize,
 }
 
 enum Sample {
@@ -24,6 +32,40 @@ impl Group {
     #[inline]
     pub fn take_round_trip_ns(&mut self, now_ns: u64) -> Option<u64> {
         self.round_trip.update(now_ns)
+    }
+
+    /// Whether the leader's leases end before its next ones are confirmed, so that it cannot serve.
+    /// The margin is the tick that may pass between a confirmation and its measurement.
+    pub fn is_leader_too_distant(&self) -> bool {
+        self.round_trip.smoothed_ns + self.config.tick_ns > self.full_lease_ns()
+    }
+
+    /// A leader whose answers take an election timeout is deposed before it has measured a round.
+    /// So a candidate's wait for its votes counts as a measurement.
+    pub(super) fn measure_campaign(&mut self) {
+        if self.raft.raft.state == StateRole::Candidate {
+            let waited_ns = self.raft.raft.election_elapsed as u64 * self.config.tick_ns;
+            if waited_ns + self.config.tick_ns > self.full_lease_ns() {
+                self.round_trip.smoothed_ns = self.round_trip.smoothed_ns.max(waited_ns);
+            }
+        }
+    }
+
+    fn full_lease_ns(&self) -> u64 {
+        lease_ns(self.lease_timeout_ns(LeaseLength::Full))
+    }
+
+    /// Late answers pass the quorum check, so without this a leader that can never serve would keep
+    /// its clients waiting. The other nodes may be nearer to each other.
+    pub(super) fn resign_if_too_distant(&mut self, now_ns: u64) {
+        let is_futile = self.role() == Role::Leader
+            && self.is_leader_too_distant()
+            && !self.holds_lease(now_ns);
+        let ticks = &mut self.round_trip.distant_ticks;
+        *ticks = if is_futile { *ticks + 1 } else { 0 };
+        if *ticks > DISTANT_TIMEOUTS_MAX * self.config.election_ticks {
+            self.stand_aside();
+        }
     }
 }
 

@@ -31,6 +31,8 @@ impl Group {
             return;
         }
         self.promise.tick();
+        self.measure_campaign();
+        self.resign_if_too_distant(now_ns);
         if self.must_sync_before_campaign() {
             return;
         }

@@ -1,8 +1,9 @@
 //! Checks progress while a fault lasts: a connected majority must serve, and every command must end
 //! at every node, although its client has no timeout.
 //!
-//! The fault cuts links in one or both directions. A machine that loses all its links has vanished
-//! for the others. As in Linux, links then time out, whereas tunnels with unsent data never do.
+//! The fault cuts links in one or both directions, and may delay the others. A machine that loses
+//! all its links has vanished for the others. As in Linux, links then time out, whereas tunnels with
+//! unsent data never do.
 
 use engine::rng::Rng;
 
@@ -53,8 +54,12 @@ impl World {
             1 => self.newest_leader(),
             _ => Some(members[0]),
         };
-        let outcome = self.outcome;
-        self.check_lasting_fault(&cut, restarted, rng.below(3_000 * MS))?;
+        let (outcome, downtime_ns) = (self.outcome, rng.below(3_000 * MS));
+        if rng.below(3) == 0 {
+            // The round trip stays below half an election timeout.
+            self.peer_distance_ns = rng.below(self.timeouts.now_ms * MS / 4);
+        }
+        self.check_lasting_fault(&cut, restarted, downtime_ns)?;
         self.outcome = outcome;
         Ok(())
     }

@@ -100,6 +100,14 @@ impl Replication {
             // With per-shard leaders, other shards are served even while shard 0 has no leader.
             _ if self.has_any_shard_leader() => incomplete,
             Serving::AsReplica(None) => Some("no node leads"),
+            _ if self
+                .replicas
+                .iter()
+                .next()
+                .is_some_and(|it| it.1.group.is_leader_too_distant()) =>
+            {
+                Some("the round trip between the nodes is too long for election-timeout-ms")
+            }
             Serving::Waits => Some("this node cannot tell whether it still leads"),
             Serving::Everything | Serving::AsReplica(Some(_)) => incomplete,
         }
