@@ -66,7 +66,9 @@ impl Checkpoints {
         // The log is freed in whole segments only.
         let total_threshold_bytes = threshold.sum::<u64>().max(segment_bytes);
         let pinning = store.log.as_ref().map(|log| log.pinned_by(&|it| self.covered_index(it)));
-        let pinning = pinning.unwrap_or_default();
+        // A follower asks for all idle shards at once, since each would be the next to pin the log.
+        let is_idle = |shard: &ShardId| self.logged_bytes.get(usize::from(shard.0)) == Some(&0);
+        let is_pinned_by_idle = pinning.unwrap_or_default().iter().any(is_idle);
         for shard in local_shards {
             let size_at_checkpoint = self.log_growth.size_at_checkpoint[usize::from(shard)];
             if log_bytes.saturating_sub(size_at_checkpoint)
@@ -78,7 +80,7 @@ impl Checkpoints {
                 self.schedule(shard);
             } else if may_write(shard) {
                 self.advance_idle_shard(store, shard);
-            } else if pinning.contains(&ShardId(shard)) {
+            } else if is_pinned_by_idle {
                 self.log_growth.idle_followed.insert(shard);
             }
         }
