@@ -87,7 +87,7 @@ impl Settings {
 pub const ENTRY_TOO_LARGE: &str = "ERR too much to change at once";
 
 /// How large a shard's entry in the log may become; see `limits.rs`. Tests lower it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct EntryLimits {
     /// The size at which an entry is closed early, and a new one begins.
     pub closed_bytes: usize,
@@ -95,7 +95,13 @@ pub struct EntryLimits {
     pub words_bytes_max: usize,
     /// The limit on an entry's size when it takes data from stored values, as for COPY.
     pub copied_bytes_max: usize,
+    /// Set in a cluster, whose nodes hold an entry several times while they replicate it.
+    pub can_spare: Option<CanSpare>,
 }
+
+/// The memory for a replicated entry is checked from this size on, and again after each further
+/// quarter of this size.
+const REPLICATED_UNCHECKED_BYTES_MAX: usize = 64 << 20;
 
 impl Default for EntryLimits {
     fn default() -> EntryLimits {
@@ -103,6 +109,7 @@ impl Default for EntryLimits {
             closed_bytes: ENTRY_CLOSED_BYTES,
             words_bytes_max: ENTRY_WORDS_BYTES_MAX,
             copied_bytes_max: ENTRY_COPIED_BYTES_MAX,
+            can_spare: None,
         }
     }
 }
@@ -115,8 +122,14 @@ impl EntryLimits {
 
     /// Fails if a command's arguments could produce too many log bytes.
     pub fn check_words(&self, effect_bytes: usize) -> CommandResult {
+        self.check_more_words(0, effect_bytes)
+    }
+
+    /// As [`EntryLimits::check_words`], for a job that has passed the check with `checked_bytes`.
+    pub fn check_more_words(&self, checked_bytes: usize, effect_bytes: usize) -> CommandResult {
         if effect_bytes <= self.words_bytes_max {
-            return Ok(());
+            // The bound counts each argument twice.
+            return self.check_memory(checked_bytes / 2, effect_bytes / 2);
         }
         let limit = self.words_bytes_max;
         Err(CommandError::from_text(format!(
@@ -128,11 +141,37 @@ impl EntryLimits {
     pub fn check_copied(&self, len: usize, effect_bytes: usize) -> CommandResult {
         let (wanted, limit) = (len.saturating_add(effect_bytes), self.copied_bytes_max);
         if wanted <= limit {
-            return Ok(());
+            return self.check_memory(len, wanted);
         }
         Err(CommandError::from_text(format!(
             "{ENTRY_TOO_LARGE}: {wanted} bytes of the log, which takes {limit}"
         )))
+    }
+
+    #[inline]
+    fn check_memory(&self, bytes_before: usize, bytes: usize) -> CommandResult {
+        if bytes <= REPLICATED_UNCHECKED_BYTES_MAX {
+            return Ok(());
+        }
+        self.check_replication_memory(bytes_before, bytes)
+    }
+
+    /// A follower cannot refuse an entry, so the leader judges by its own memory.
+    #[cold]
+    fn check_replication_memory(&self, bytes_before: usize, bytes: usize) -> CommandResult {
+        let step_bytes = REPLICATED_UNCHECKED_BYTES_MAX / 4;
+        let is_due = bytes / step_bytes > bytes_before / step_bytes;
+        // `can_spare` asks for twice the given size.
+        match self.can_spare {
+            Some(can_spare) if is_due && !can_spare(2 * bytes) => {
+                let mib = bytes >> 20;
+                Err(CommandError::from_text(format!(
+                    "{NO_MEMORY}. To replicate {mib} MiB at once, each node needs {} MiB free",
+                    4 * mib
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use super::call::Call;
 use super::parse::integer;
 use super::random::{self, parse_count};
 use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
+use crate::effect::EFFECT_BYTES;
 use crate::error::{CommandError, CommandResult, NOT_POSITIVE, SYNTAX};
 use crate::keyspace::{Missing, Update};
 use crate::reply::Reply;
@@ -108,7 +109,6 @@ fn spop_one(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Pops fewer members than requested if they would not fit in one log entry.
 fn spop_count(call: &mut Call<'_, '_>) -> CommandResult {
     let key = call.args.at(1);
     let count = positive_count(call.args.at(2))?;
@@ -125,29 +125,19 @@ fn spop_count(call: &mut Call<'_, '_>) -> CommandResult {
     }
     // If few members remain, Redis rebuilds the set.
     let repacks = (set.len() - count) * REPACK_RATIO <= count;
-    let rng = &mut *call.rng;
-    let popped = call.space.update(key, Missing::Skip, |set| {
-        let set: &mut Update<'_, Set> = set;
-        let mut popped: Vec<Vec<u8>> = Vec::new();
-        while popped.len() < count {
-            let Some(member) = set.random(rng.next_u64()).map(|member| member.to_vec()) else {
-                unreachable!("the set holds more members than are popped")
-            };
-            match set.check_room(member.len()) {
-                Ok(()) => {}
-                // An empty reply would claim that the set is empty.
-                Err(error) if popped.is_empty() => return Err(error),
-                Err(_) => break,
-            }
-            set.remove(&member);
-            popped.push(member);
+    let chosen =
+        random::distinct(count as i64, set.len(), call.rng, set.iter(), |it| set.random(it));
+    let popped: Vec<Vec<u8>> = chosen.iter().map(|member| member.to_vec()).collect();
+    let logged_bytes = popped.iter().map(|member| member.len() + EFFECT_BYTES).sum();
+    call.space.check_room(key, logged_bytes)?;
+    call.space.update(key, Missing::Skip, |set: &mut Update<'_, Set>| {
+        for member in &popped {
+            set.remove(member);
         }
         if repacks && count > 0 {
             set.repack();
         }
-        Ok(popped)
     })?;
-    let popped = popped.transpose()?.unwrap_or_default();
     call.reply.set(popped.len());
     popped.iter().for_each(|member| call.reply.bulk(member));
     Ok(())

@@ -224,7 +224,7 @@ impl Fixture {
 
     /// Makes the key's shard behave as if older server versions had to read its log.
     pub fn await_version(&mut self, key: &[u8]) {
-        self.shards.of_key(key).0.awaits_version = true;
+        self.shards.of_key(key).0.cluster_version = 1;
     }
 
     /// Verifies replay. Returns whether there were effects.
@@ -297,7 +297,8 @@ fn describe(value: ValueRef<'_>) -> String {
 /// Settings that refuse all they can. Replay must succeed under any limits, since they may be
 /// lower at a follower or after a restart.
 fn strictest(settings: &Settings) -> Settings {
-    let entry = EntryLimits { closed_bytes: 0, words_bytes_max: 0, copied_bytes_max: 0 };
+    let entry =
+        EntryLimits { closed_bytes: 0, words_bytes_max: 0, copied_bytes_max: 0, can_spare: None };
     Settings {
         string_bytes_max: 0,
         maxmemory_bytes: 1,

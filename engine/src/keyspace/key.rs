@@ -70,12 +70,12 @@ impl Space<'_> {
     /// Whether the cluster version allows one effect for many removed elements of this key.
     pub(crate) fn allows_compact_removal(&mut self, key: &[u8]) -> bool {
         let shard = self.shards.of_key(key).0;
-        crate::effect::removal::VERSION <= shard.cluster_version && !shard.awaits_version
+        crate::effect::removal::VERSION <= shard.cluster_version
     }
 
     /// Fails if the key's shard has a lower cluster version.
     pub fn require_version(&mut self, key: &[u8], version: u16) -> CommandResult {
-        let allows = |shard: &Shard| version <= shard.cluster_version && !shard.awaits_version;
+        let allows = |shard: &Shard| version <= shard.cluster_version;
         let is_allowed = version <= 1 || allows(self.shards.of_key(key).0);
         if is_allowed { Ok(()) } else { Err(version_not_raised(version)) }
     }

@@ -61,8 +61,6 @@ pub struct Shard {
     pub(super) stats_epoch: u64,
     /// Types that need a higher version are refused, since some nodes could not read them.
     pub cluster_version: u16,
-    /// Acts as a `cluster_version` of 1. It remains for users of the released API.
-    pub awaits_version: bool,
     /// Randomness for LFU counters.
     pub(super) rng: Rng,
     /// The last log entry that changed each bucket of keys.
@@ -120,7 +118,6 @@ impl Shard {
             stats: ShardStats::default(),
             stats_epoch: 0,
             cluster_version: u16::MAX,
-            awaits_version: false,
             rng: Rng::new(hasher.hash(&id.to_le_bytes())),
             touched: Touched::default(),
             last_expired_ms: None,

@@ -98,7 +98,7 @@ impl Shard {
         let mut child = Box::new(Shard::new(id, self.databases[0].table.hasher().clone()));
         child.links = self.links.for_child();
         child.upstream.clone_from(&self.upstream);
-        (child.cluster_version, child.awaits_version) = (self.cluster_version, self.awaits_version);
+        child.cluster_version = self.cluster_version;
         (child.unobserved_ms, child.last_expired_ms) = (self.unobserved_ms, self.last_expired_ms);
         (child.stats_epoch, child.notices.is_on) = (self.stats_epoch, self.notices.is_on);
         child

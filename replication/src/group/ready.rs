@@ -175,6 +175,11 @@ impl Group {
         self.lease.on_confirmed(round, self.lease_timeout_ns(length));
     }
 
+    /// Reports that the log is written further. A disk that is busy with a long entry is not hung.
+    pub fn on_log_progress(&mut self) {
+        self.early_heartbeat_acks = 0;
+    }
+
     /// Reports that the writes of all [`Work`] up to `number` are durable.
     pub fn on_durable(&mut self, number: u64) {
         self.early_heartbeat_acks = 0;

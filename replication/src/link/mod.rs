@@ -46,7 +46,7 @@ pub const PART_BYTES: usize = 1 << 20;
 pub const MESSAGE_BYTES_MAX: usize = crate::log::limits::PAYLOAD_BYTES_MAX + FRAME_BYTES_MAX;
 
 /// Limit on a link's queued and in-flight bytes. Further messages are dropped, which the group sees
-/// as a missing reply. An empty link accepts one message of any length.
+/// as a missing reply. Beside those bytes, a link accepts one message of any length.
 pub const LINK_BYTES_MAX: usize = 32 << 20;
 
 /// The maximum core count of a node; a hello with more is invalid. Two nodes have as many links as

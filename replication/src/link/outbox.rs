@@ -91,7 +91,10 @@ impl Outbox {
     pub fn push_pieces(&mut self, shard: ShardId, pieces: &[Bytes]) -> bool {
         let message_bytes = pieces.iter().map(Bytes::len).sum();
         assert!(message_bytes <= MESSAGE_BYTES_MAX, "{message_bytes} bytes");
-        let has_capacity = self.check_capacity(self.bytes(), message_bytes);
+        // A busy link is never empty, so short messages must not keep a long one out.
+        let is_only_long = self.unframed.is_empty() && self.bytes() <= LINK_BYTES_MAX;
+        let queued_bytes = if is_only_long { 0 } else { self.bytes() };
+        let has_capacity = self.check_capacity(queued_bytes, message_bytes);
         if has_capacity {
             self.unframed_bytes += message_bytes + pieces.len() * FRAME_HEAD_BYTES;
             self.unframed.extend(pieces.iter().zip(1..).map(|(bytes, number)| Piece {

@@ -93,10 +93,6 @@ pub const UNSENT_REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// turn, and small even with ten thousand clients.
 pub const WAITING_QUERY_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of such backlogs for each core that do not count towards `maxmemory`. Up to 8 MiB arrive
-/// before a pause takes effect, and a buffer grows by doubling.
-pub const BACKLOG_UNCOUNTED_BYTES_MAX: usize = 16 * 1024 * 1024;
-
 /// Bytes waiting for the log at which clients' next commands wait: some ten full writes.
 pub const LOG_QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -420,7 +416,8 @@ pub const UNREAD_DRAIN_NS_MAX: u64 = 5_000_000_000;
 pub const GROUP_MESSAGE_BYTES_MAX: u64 = 64 << 10;
 pub const GROUP_MESSAGES_IN_FLIGHT_MAX: usize = 64;
 
-/// A leader's uncommitted entry bytes above which clients wait. One turn's entries may exceed it.
+/// A leader's uncommitted entry bytes above which clients wait. One turn's entries may exceed it,
+/// and one longer entry of each shard does not count.
 pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 
 /// Entry bytes that a follower core applies per turn. Each shard advances by at least one entry.
@@ -433,9 +430,9 @@ pub const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
 pub const CATCH_UP_MEMORY_BYTES: usize = replication::group::restart::KEPT_BYTES;
 pub const CATCH_UP_MEMORY_BYTES_MIN: u64 = 1 << 20;
 
-/// With tiering, the default for all shards together: a sixth of the 20 % that the manual plans
-/// beyond `maxmemory`, and a ninth of its 150 MB.
-pub(crate) fn tiered_catch_up_bytes(maxmemory_bytes: u64) -> usize {
+/// The default for all shards together: a sixth of the 20 % that the manual plans beyond
+/// `maxmemory` with tiering, and a ninth of its 150 MB.
+pub(crate) fn node_catch_up_bytes(maxmemory_bytes: u64) -> usize {
     (16 << 20) + maxmemory_bytes as usize / 32
 }
 
@@ -452,10 +449,14 @@ pub const CATCH_UP_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Log bytes per catch-up read: the size of a checkpoint chunk, so that decoding keeps turns short.
 pub const CATCH_UP_PIECE_BYTES: usize = 256 << 10;
 
-/// Log entry limits in a cluster. Sending an entry blocks heartbeats, and 64 MB (a 32 MB value)
-/// take 0.1 s at 10 Gbit/s.
-pub const MEMBER_ENTRY: EntryLimits =
-    EntryLimits { closed_bytes: 4 << 20, words_bytes_max: 64 << 20, copied_bytes_max: 64 << 20 };
+/// Log entry limits in a cluster (ADR 124). They are those of a standalone server, except that
+/// entries close earlier, so that followers apply them in shorter steps.
+pub const MEMBER_ENTRY: EntryLimits = EntryLimits {
+    closed_bytes: 4 << 20,
+    words_bytes_max: engine::limits::ENTRY_WORDS_BYTES_MAX,
+    copied_bytes_max: engine::limits::ENTRY_COPIED_BYTES_MAX,
+    can_spare: Some(|_| true),
+};
 
 /// Chunk size of a checkpoint transfer. The next chunk follows once the peer has written this one.
 pub const TRANSFER_PIECE_BYTES: usize = 256 << 10;

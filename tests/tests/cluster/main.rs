@@ -22,6 +22,7 @@ mod growth;
 mod handover;
 mod healing;
 mod info;
+mod large_entries;
 mod lasting_faults;
 mod links;
 mod logins;

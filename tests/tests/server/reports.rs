@@ -1,7 +1,6 @@
 //! Cases from public bug reports on Redis and its clients, in which Quoring once differed.
 
 use tests::harness::cases::{converse, hear};
-use tests::harness::client::encode;
 use tests::harness::site::Site;
 use tests::harness::{Client, Cluster, Server, Value};
 
@@ -82,22 +81,13 @@ fn slowlog_ids_count_the_commands_of_all_cores() {
 
 #[test]
 fn oversized_write_is_refused_before_its_value_arrives() {
-    const BYTES: usize = 40 << 20;
     let cluster = Cluster::start_steady(3).unwrap();
     cluster.leader().unwrap();
     for server in cluster.servers.iter().flatten() {
-        for in_transaction in [false, true] {
-            let mut client = server.client().unwrap();
-            converse(&mut client, if in_transaction { "MULTI; SET k 1" } else { "PING" });
-            let command = encode(&["SET", "k", &"v".repeat(BYTES), "EX", "100"]);
-            let (head, rest) = command.split_at(100);
-            client.send_raw(head).unwrap();
-            assert!(client.read().unwrap().flat().starts_with("ERR too much to change"));
-            client.send_raw(rest).unwrap();
-            if in_transaction {
-                assert!(client.run("EXEC").unwrap().flat().starts_with("EXECABORT"));
-            }
-            converse(&mut client, "EXISTS k => 0");
-        }
+        let mut client = server.client().unwrap();
+        converse(&mut client, "CONFIG SET proto-max-bulk-len 1073741823");
+        client.await_reply("CONFIG GET proto-max-bulk-len", "1073741823").unwrap();
+        client.send_raw(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1073741823\r\nv").unwrap();
+        assert!(client.read().unwrap().flat().starts_with("ERR too much to change"));
     }
 }

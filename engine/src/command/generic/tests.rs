@@ -206,6 +206,16 @@ fn removal_beyond_an_entry_is_logged_as_one_effect() {
     }
 }
 
+#[test]
+fn a_replicated_entry_needs_free_memory_of_four_times_its_size() {
+    // The function is asked for half of the memory that must be free.
+    let limits = EntryLimits { can_spare: Some(|bytes| bytes <= 200 << 20), ..Default::default() };
+    assert!(limits.check_copied(0, 100 << 20).is_ok() && limits.check_words(200 << 20).is_ok());
+    for result in [limits.check_copied(90 << 20, 30 << 20), limits.check_words(240 << 20)] {
+        assert!(result.unwrap_err().0.ends_with(b"120 MiB at once, each node needs 480 MiB free"));
+    }
+}
+
 /// With a log entry limit of 2,000 bytes, a command that would log more stored data than that is
 /// refused and changes nothing.
 #[test]
@@ -241,6 +251,7 @@ fn what_an_entry_has_no_room_for_is_refused_whole() {
         "ZRANGESTORE {s}new {s}z 0 -1",
         "SORT {s}l ALPHA STORE {s}new",
         "SORT {s}one GET {s}* STORE {s}new",
+        "SPOP {s}a 290",
         "ZPOPMIN {s}z 300",
         "ZMPOP 1 {s}z MAX COUNT 250",
         "ZREMRANGEBYRANK {s}z 0 -1",
@@ -261,11 +272,6 @@ fn what_an_entry_has_no_room_for_is_refused_whole() {
     let replies: Vec<String> =
         (0..20).map(|n| fixture.run(&format!("RENAME {{s}}wider to:{n}"))).collect();
     assert!(replies.iter().any(|reply| reply.starts_with(refused)), "{replies:?}");
-    // SPOP may return fewer members than requested.
-    let popped = fixture.run("SPOP {s}a 290");
-    let count = popped[1..].split('\r').next().and_then(|n| n.parse::<usize>().ok());
-    assert!(count.is_some_and(|count| count > 100 && count < 200), "{count:?} were popped");
-    assert_eq!(fixture.run("SCARD {s}a"), format!(":{}\r\n", 300 - count.unwrap_or(0)));
     fixture.settings.entry.copied_bytes_max = 1;
     assert!(fixture.run("SPOP {s}a 5").starts_with(refused));
     // A short argument that produces a long value.

@@ -493,7 +493,10 @@ impl Config {
             maxmemory_bytes: self.maxmemory_bytes,
             has_log: self.durability != Durability::None,
             eviction: self.eviction,
-            entry: self.entry,
+            entry: EntryLimits {
+                can_spare: self.entry.can_spare.and(self.can_spare),
+                ..self.entry
+            },
             shared_bytes_min: self.large.string_bytes,
             tiering: self.tiering.clone(),
             visible_keys: Default::default(),

@@ -3,7 +3,7 @@
 use engine::tier::{Mode, Usage};
 
 use super::{Config, Durability};
-use crate::limits::{CATCH_UP_MEMORY_BYTES, CATCH_UP_MEMORY_BYTES_MIN, tiered_catch_up_bytes};
+use crate::limits::{CATCH_UP_MEMORY_BYTES, CATCH_UP_MEMORY_BYTES_MIN, node_catch_up_bytes};
 
 impl Config {
     /// Turns tiering on although no file names it. Returns whether it was off.
@@ -20,12 +20,14 @@ impl Config {
         Some(self.maxmemory_bytes).filter(|bytes| *bytes > 0 && self.tiering.mode != Mode::No)
     }
 
-    /// One shard's `catch-up-memory-bytes`. With tiering, the default shrinks so that all shards
-    /// together fit the manual's memory plan.
+    /// One shard's `catch-up-memory-bytes`. The default shrinks so that all shards together fit
+    /// beside the data, into the memory plan of `maxmemory` or else into the machine.
     pub fn shard_catch_up_bytes(&self, shard_count: usize) -> usize {
         let bytes = self.catch_up_memory_bytes;
-        match self.tiered_memory_bytes().filter(|_| bytes == CATCH_UP_MEMORY_BYTES) {
-            Some(limit) => bytes.min(tiered_catch_up_bytes(limit) / shard_count),
+        let maxmemory_bytes = Some(self.maxmemory_bytes).filter(|bytes| *bytes > 0);
+        let limit_bytes = maxmemory_bytes.or(self.told.overrides.maxmemory_cap_bytes);
+        match limit_bytes.filter(|_| bytes == CATCH_UP_MEMORY_BYTES) {
+            Some(limit_bytes) => bytes.min(node_catch_up_bytes(limit_bytes) / shard_count),
             None => bytes,
         }
     }
@@ -73,10 +75,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_catch_up_memory_of_all_shards_is_bounded_with_tiering() {
-        let mut config = Config { maxmemory_bytes: 32 << 20, ..Config::default() };
-        assert_eq!(config.shard_catch_up_bytes(256), 64 << 20);
-        config.adopt_tiering();
+    fn default_catch_up_memory_of_all_shards_is_bounded() {
+        let mut config = Config::default();
+        config.told.overrides.maxmemory_cap_bytes = Some(2 << 30);
+        assert_eq!([1, 16].map(|count| config.shard_catch_up_bytes(count)), [64 << 20, 5 << 20]);
+        config.maxmemory_bytes = 32 << 20;
         for count in [1, 256, 4096] {
             assert_eq!(config.shard_catch_up_bytes(count) * count, 17 << 20);
         }

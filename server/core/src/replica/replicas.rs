@@ -99,6 +99,7 @@ impl Replicas {
                 dependencies: Dependencies::recovered(applied),
                 append_failed: false,
                 last_proposed: replication::ids::Index(0),
+                long_entry: (replication::ids::Index(0), 0),
                 doubt: None,
                 aside: None,
                 offered_checkpoint: None,
@@ -274,7 +275,9 @@ impl Replicas {
                     && group.role() == Role::Leader,
                 any_deposed: summary.any_deposed || replica.has_lost_leadership(),
                 leased_until_ns: summary.leased_until_ns.min(group.leased_until_ns()),
-                uncommitted_bytes: summary.uncommitted_bytes.max(group.uncommitted_bytes()),
+                uncommitted_bytes: summary
+                    .uncommitted_bytes
+                    .max(replica.counted_uncommitted_bytes()),
             }
         });
         self.summary.set(Some(summary));

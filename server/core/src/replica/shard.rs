@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use base::limits::UNCOMMITTED_BYTES_MAX;
 use bytes::Bytes;
 use engine::keyspace::Shard;
 use replication::group::{Entry, Group, SnapshotMeta};
@@ -36,6 +37,8 @@ pub struct Replica {
     pub(crate) append_failed: bool,
     /// The last entry that was executed here and appended.
     pub(crate) last_proposed: Index,
+    /// The index and size of the last entry that alone would fill the uncommitted bytes.
+    pub(crate) long_entry: (Index, usize),
     /// Since this node was deposed: the term in which it led, and its last entry that may still
     /// take effect.
     pub(crate) doubt: Option<(Term, Index)>,
@@ -116,6 +119,9 @@ impl Replica {
 
     /// Proposes an executed entry, which must get `index`. False means the node must stop serving.
     pub(crate) fn propose(&mut self, index: Index, payload: Bytes) -> bool {
+        if payload.len() > UNCOMMITTED_BYTES_MAX && self.long_entry.0 <= self.group.committed() {
+            self.long_entry = (index, payload.len());
+        }
         let appended = match self.append_failed {
             // The payload encodes its own index.
             false if self.is_executing() && self.group.last().0 + 1 == index.0 => {
@@ -128,6 +134,13 @@ impl Replica {
             self.last_proposed = index;
         }
         !self.append_failed
+    }
+
+    /// The uncommitted bytes for which clients wait. One long entry must not stop the other shards.
+    pub(crate) fn counted_uncommitted_bytes(&self) -> usize {
+        let (index, bytes) = self.long_entry;
+        let exempt_bytes = if index > self.group.committed() { bytes } else { 0 };
+        self.group.uncommitted_bytes().saturating_sub(exempt_bytes)
     }
 
     /// Records that no entry of the deposed leader from `first` on will take effect.

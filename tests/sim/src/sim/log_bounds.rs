@@ -35,8 +35,12 @@ fn so_many_log_writes_are_under_way_and_the_rest_waits_for_them() {
     assert_eq!(driver.replies(0), 2 * LOG_WRITES_IN_FLIGHT_MAX);
 }
 
-const SMALL: EntryLimits =
-    EntryLimits { closed_bytes: 128 << 10, words_bytes_max: 4 << 20, copied_bytes_max: 2 << 20 };
+const SMALL: EntryLimits = EntryLimits {
+    closed_bytes: 128 << 10,
+    words_bytes_max: 4 << 20,
+    copied_bytes_max: 2 << 20,
+    can_spare: None,
+};
 const VALUE_BYTES: usize = 300_000;
 
 /// The log ends the process if it is given more than `SMALL` allows in one entry.
@@ -355,5 +359,22 @@ fn a_stop_makes_a_checkpoint_where_the_log_is_long() {
     for (bytes, checkpoints) in [(threshold * 9 / 10, 0), (threshold, 1)] {
         let disk = node_with_log(bytes).stop().expect("it stops");
         assert_eq!(disk.files.named(), checkpoints, "{bytes} bytes");
+    }
+}
+
+#[test]
+fn the_rest_of_a_refused_write_is_discarded() {
+    let command = encode(&["SET", "k", &"v".repeat(SMALL.words_bytes_max), "EX", "100"]);
+    let (head, rest) = command.split_at(100);
+    for (first, last, ending) in [("PING", "PING", "+PONG"), ("MULTI", "EXEC", "-EXECABORT")] {
+        let mut driver =
+            ManualDriver::start(server::config::Config { entry: SMALL, ..config(1) }, 1);
+        driver.send(0, [&encode(&[first]), head].concat());
+        driver.settle();
+        assert!(driver.text(0).contains("-ERR too much to change"));
+        driver.send(0, [rest, &encode(&[last]), &encode(&["EXISTS", "k"])].concat());
+        driver.settle();
+        let text = driver.text(0);
+        assert!(text.starts_with(ending) && text.ends_with(":0\r\n"), "{text}");
     }
 }

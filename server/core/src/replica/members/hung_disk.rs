@@ -33,6 +33,15 @@ impl Replication {
             if previous.stalled_checks > DISK_LOOKS_MAX {
                 tracing::info!(core = context.id, "disk I/O resumed");
             }
+            if is_waiting {
+                self.for_each_writing(|_, _, replica| {
+                    if replica.unsynced_writes.front().is_some_and(|(lsn, _)| *lsn > log.durable())
+                    {
+                        replica.group.on_log_progress();
+                    }
+                    true
+                });
+            }
             return;
         }
         watchdog.stalled_checks += 1;

@@ -378,11 +378,13 @@ impl<'a> JobSlice<'a> {
         }
         // The size limit of transactions. It also bounds the undo log, which can grow without
         // effects.
+        let checked_bytes = self.job.written_bytes;
         self.job.written_bytes += bytes_of_words(args);
         if self.core.context.config.event_streams().are_on() {
             self.job.written_bytes += streams::log_bytes(spec, args);
         }
-        self.core.context.settings.entry.check_words(self.job.written_bytes).map_err(Halt::Failed)
+        let limits = &self.core.context.settings.entry;
+        limits.check_more_words(checked_bytes, self.job.written_bytes).map_err(Halt::Failed)
     }
 
     /// Adds shards to the job and starts their undo logs. Halts if the job cannot use them here.

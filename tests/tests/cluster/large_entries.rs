@@ -1,0 +1,45 @@
+//! Tests that a cluster takes the values that a standalone server takes (ADR 124).
+
+use tests::harness::Cluster;
+use tests::harness::site::Site;
+
+/// More than a link queues, and more than may be uncommitted.
+const VALUE_BYTES: usize = 70 << 20;
+
+#[test]
+fn large_value_reaches_a_follower_that_was_down_and_survives_a_failover() {
+    let flags = ["--election-timeout-ms", "3000", "--shards", "4", "--cores", "2"];
+    let mut cluster = Cluster::start_with(3, &flags).unwrap();
+    let leader = cluster.leader().unwrap();
+    let [follower, absent] = [1, 2].map(|distance| (leader + distance) % 3);
+    cluster.await_equal().unwrap();
+    cluster.kill(absent).unwrap();
+    let mut client = cluster.servers[follower].as_ref().unwrap().client().unwrap();
+    client.send(&["SET", "a", &format!("{}end", "v".repeat(VALUE_BYTES))]).unwrap();
+    assert_eq!(client.read().unwrap().flat(), "OK");
+    // The keys are in different shards, so the whole value is logged again.
+    assert_eq!(client.run("RENAME a b").unwrap().flat(), "OK");
+    cluster.start_node(absent).unwrap();
+    cluster.await_equal().unwrap();
+    cluster.kill(leader).unwrap();
+    let read = format!("GETRANGE b {} -1", VALUE_BYTES - 1);
+    assert_eq!(cluster.ask(&read).unwrap().flat(), "vend");
+}
+
+#[test]
+fn backup_with_a_large_sketch_is_restored_into_a_cluster() {
+    let site = Site::new().unwrap();
+    let source = site.start("source", "--archive @archive").unwrap();
+    let mut client = source.client().unwrap();
+    // The sketch has 56 MB, and travels as one RESTORE.
+    for command in ["SET small 1", "CMS.INITBYPROB big 0.000001 0.01", "CMS.INCRBY big a 5"] {
+        client.run(command).unwrap();
+    }
+    site.run(&source, "archive mark @archive full", true);
+    let cluster = Cluster::start_steady(3).unwrap();
+    let target = cluster.servers[cluster.leader().unwrap()].as_ref().unwrap();
+    site.run(target, "restore @archive --to-mark full --all", true);
+    assert_eq!(cluster.ask("CMS.QUERY big a").unwrap().flat(), "5");
+    assert_eq!(cluster.ask("GET small").unwrap().flat(), "1");
+    cluster.await_equal().unwrap();
+}
