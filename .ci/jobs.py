@@ -246,6 +246,12 @@ SOAK = [
         f"timeout 1200 python3 -B tests/lifecycle/replays.py {SERVER} {CTL}",
         FOR_SOAK,
     ),
+    Job(
+        "defaults under a memory limit",
+        SCENARIO,
+        f"timeout 1200 python3 -B tests/lifecycle/memory_limits.py {SERVER} {CTL}",
+        FOR_SOAK,
+    ),
     timed("cost of commands", f"timeout 2400 python3 -B benches/peers/costs.py {SERVER}"),
     scripted("reader of the formats", SERVER, 300, ", release server"),
     Job(

@@ -15,7 +15,7 @@
 //! | 9 | time series, sketches, suggestions, synonyms, index options; splits with an archive |
 //! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
 //! | 11 | notices of long turns; LOADING; removals of ranges; logged cuts of spread leaders |
-//! | 12 | entries in parts; digests of `user` lines; the password for copies; kills on all nodes |
+//! | 12 | digests of `user` lines; the password for copies; kills on all nodes |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.

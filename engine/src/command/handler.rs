@@ -1,4 +1,4 @@
-//! The server commands that [`ServerCommand`] lacks. That type is released and cannot grow.
+//! The server commands that have no variant of their own in [`ServerCommand`].
 
 use super::call::{Run, ServerCommand};
 

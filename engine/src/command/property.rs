@@ -1,5 +1,5 @@
 //! The properties in a command's row, by which the server treats it specially. Clients do not see
-//! them. [`CommandSpec`] is released and cannot grow, so a second table holds them.
+//! them. A table beside that of [`CommandSpec`] holds them.
 
 use std::sync::LazyLock;
 

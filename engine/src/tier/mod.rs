@@ -49,7 +49,7 @@ pub use task::{Task, TaskReport};
 
 /// The error of a command that meets a cold value where it cannot wait. The server normally runs
 /// the command again instead.
-pub const COLD: &str = "TRYAGAIN the value is on disk, and cannot be loaded now";
+pub const COLD: &str = "ERR the value is on disk, and cannot be loaded now";
 pub const UNREADABLE: &str =
     "IOERR the value cannot be read from disk. The server's log has the cause";
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use base::limits::CORES_MAX;
 use base::machine::audit::AuditQueue;
 use base::machine::busy::BusyNodes;
-use base::machine::host::{ClientCounts, Heap, Host, RestartObstacle, ShouldMove};
+use base::machine::host::{ClientCounts, Heap, Host, MemoryPressure, RestartObstacle, ShouldMove};
 use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
 use base::machine::tls::{TlsSettings, TlsStats};
@@ -125,6 +125,10 @@ impl Host for Machine {
 
     fn memory_bytes(&self) -> (u64, u64) {
         (process::resident_bytes(), process::system_bytes())
+    }
+
+    fn memory_pressure(&self, core: u16, data_bytes: u64, maxmemory_bytes: u64) -> MemoryPressure {
+        super::memory_guard::judge(core, data_bytes, maxmemory_bytes)
     }
 
     fn cpu_seconds(&self) -> (f64, f64) {

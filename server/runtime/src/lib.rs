@@ -9,6 +9,7 @@
 //! - [`supervisor`]: systemd notifications. [`config`]: runtime options.
 //! - [`processors`]: CPU affinity. `contention`: whether a core shares its processor.
 //! - [`topology`], `cgroups`: what the machine offers. [`placement`]: where each thread runs.
+//! - `memory_guard`: keeps the process within the memory of its machine.
 //! - [`error`]: every way it can fail. [`limits`]: every constant.
 //! - [`probe`]: checks the kernel for io_uring support. [`arguments`]: hides secret flags.
 //! - `driver`: one core's loop. `ring`: operations and their rules, carried out by `uring` or by
@@ -53,6 +54,7 @@ pub mod jobs;
 pub mod limits;
 mod listeners;
 pub mod log_output;
+mod memory_guard;
 mod mesh;
 pub mod names;
 pub mod newest;

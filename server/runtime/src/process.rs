@@ -47,11 +47,16 @@ pub fn can_spare(bytes: usize) -> bool {
     }
 }
 
-fn has_room_for(bytes: usize) -> bool {
-    use rustix::process::{Resource, getrlimit};
+/// The memory that the machine can still give to any process without swapping.
+pub(crate) fn available_bytes() -> Option<u64> {
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let available = meminfo.split_whitespace().skip_while(|word| *word != "MemAvailable:").nth(1);
-    let host_free = available.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib << 10);
+    available.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib << 10)
+}
+
+fn has_room_for(bytes: usize) -> bool {
+    use rustix::process::{Resource, getrlimit};
+    let host_free = available_bytes();
     let usable = |limit: u64| limit - (limit / 8).min(RESERVED_BYTES_MAX);
     let cgroup_free = limit_bytes().map(|limit| usable(limit).saturating_sub(resident_bytes()));
     if host_free.into_iter().chain(cgroup_free).any(|free| free / 2 < bytes as u64) {

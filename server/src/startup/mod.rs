@@ -341,7 +341,7 @@ fn check_logs_after_shutdown(directory: &Path, is_removed: bool) -> Result<(), S
 fn warn_of_memory_limit(config: &Config) {
     let Some(limit_bytes) = crate::process::limit_bytes() else { return };
     let mb = |bytes: u64| bytes / 1_000_000;
-    if config.maxmemory_bytes == 0 || config.maxmemory_bytes > limit_bytes / 4 * 3 {
+    if config.maxmemory_bytes > limit_bytes / 4 * 3 {
         tracing::warn!(
             "this process is killed if it takes more than {} MB, the limit of its container: set \
              --maxmemory to three quarters of that at most",

@@ -1,6 +1,6 @@
 //! The product features that a run selects, and those that it was seen to use.
 //!
-//! Both sets belong to the thread, since a run has one thread and its plan is a released type. A
+//! Both sets belong to the thread, since a run has one thread. A
 //! run without a selection derives each feature from its plan and seed, as its test expects.
 
 use std::cell::Cell;

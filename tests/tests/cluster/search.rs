@@ -237,7 +237,7 @@ fn queries_past_the_limit_are_refused_and_those_of_departed_clients_end() {
     client.run("FT.CREATE i SCHEMA t TEXT").unwrap();
     let clients = Vec::from_iter((0..QUERIES_MAX).map(|_| start_slow_query(server.address())));
     client.await_reply("INFO search", &format!("shard_queries:{}", 16 * QUERIES_MAX)).unwrap();
-    client.await_reply("FT.SEARCH i w7x7", "TRYAGAIN too many search queries").unwrap();
+    client.await_reply("FT.SEARCH i w7x7", "ERR too many search queries").unwrap();
     drop(clients);
     client.await_reply("INFO search", "shard_queries:0").unwrap();
     client.await_reply("FT.SEARCH i w7x7 NOCONTENT", "1 k7").unwrap();

@@ -69,12 +69,8 @@ fn huge_wake_and_removal_of_its_consumer_leave_the_cores_of_all_nodes() {
     let leader = cluster.leader().unwrap();
     let mut writer = client(&cluster, leader);
     let fill = "for n = 1, 101000 do redis.call('xadd', 'a', n, 'f', 1) end";
-    // A new cluster pins its nodes' keys about now. Each such change of members undoes the script.
-    let mut replies = (0..4).map(|_| {
-        writer.send(&["EVAL", fill, "1", "a"]).unwrap();
-        writer.read().unwrap().flat()
-    });
-    let filled = replies.find(|reply| !reply.starts_with("TRYAGAIN"));
+    writer.send(&["EVAL", fill, "1", "a"]).unwrap();
+    let filled = writer.read().unwrap().flat();
     assert_eq!(writer.run("XGROUP CREATE a g $").unwrap().flat(), "OK", "after {filled:?}");
     let mut reader = block(&cluster, (leader + 1) % 3, "XREADGROUP GROUP g c BLOCK 0 STREAMS a >");
     await_blocked(&cluster, leader, 1);

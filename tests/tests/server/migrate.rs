@@ -88,7 +88,7 @@ fn migrate_keeps_keys_that_changed_or_were_not_confirmed() {
         let mut target = accept(&listener);
         run_all(other, "INCR a; XREADGROUP GROUP g c STREAMS c >");
         target.write_all(b"+OK\r\n+OK\r\n+OK\r\n").unwrap();
-        assert!(client.read().unwrap().flat().starts_with("TRYAGAIN"));
+        assert!(client.read().unwrap().flat().starts_with("ERR a key changed"));
         assert_eq!(other.run("MGET a b").unwrap().flat(), "2 nil");
         assert_eq!(other.run("XLEN c").unwrap().flat(), "1");
 
@@ -96,7 +96,7 @@ fn migrate_keeps_keys_that_changed_or_were_not_confirmed() {
         accept(&listener).write_all(b"+OK\r\n").unwrap();
         assert!(client.read().unwrap().flat().starts_with("IOERR"));
         migrate(client, port, "a 2 20", "IOERR");
-        migrate(client, server.address().port(), "a 0 60000 REPLACE", "TRYAGAIN");
+        migrate(client, server.address().port(), "a 0 60000 REPLACE", "ERR a key changed");
         assert_eq!(other.run("KEYS *").unwrap().flat(), "a");
     });
 }

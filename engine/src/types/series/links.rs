@@ -19,7 +19,7 @@ const SLOTS_PER_BIT: u16 = (SLOT_COUNT / u64::BITS) as u16;
 
 const OTHER_SHARD: &str = "CROSSSLOT TSDB: a compaction rule connects this series with another \
     shard, and leaders are spread. Delete it with TS.DELETERULE, or bring the leaders together";
-const NEW_RULE: &str = "TRYAGAIN TSDB: a compaction rule was created while this command waited";
+const NEW_RULE: &str = "ERR TSDB: a compaction rule was created while this command waited";
 
 /// For each slot, the ranges of slots that its rules lead to. All cores of a node share it.
 #[derive(Debug, Default)]

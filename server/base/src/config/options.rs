@@ -1,4 +1,4 @@
-//! The settings that `Config` lacks as fields, because that type is released and cannot grow.
+//! The settings that have no field of their own in `Config`.
 //! A new setting gets its field and its default here, and is read through `Config::options`.
 
 use super::unix_socket::UnixSocket;

@@ -14,6 +14,10 @@ pub const ROUND_BYTES_MAX: usize = 8 * SCATTER_BYTES_MAX;
 /// Commands of one client's pipeline in a scatter.
 pub const SCATTER_COMMANDS_MAX: usize = 256;
 
+/// A pipeline that is expected to run in a scatter is parsed one command at a time for this many
+/// commands. With two cores, 15 of 16 pipelines have needed the other core by then.
+pub const SCATTER_LEADING_COMMANDS_MAX: usize = 4;
+
 /// One owner's replies to scattered reads. Beyond it a trip is cheaper, which copies them once.
 pub const SCATTER_REPLY_BYTES_MAX: usize = 1024 * 1024;
 

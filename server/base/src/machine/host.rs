@@ -80,6 +80,21 @@ impl ClientCounts {
     }
 }
 
+/// What the memory of the machine or control group allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryPressure {
+    pub refuses_writes: bool,
+    /// Set if the process is about to be killed: the memory that all clients together may keep.
+    pub client_bytes_max: Option<u64>,
+    /// The process cannot come near its limit within this time.
+    pub valid_ns: u64,
+}
+
+impl MemoryPressure {
+    pub const NONE: MemoryPressure =
+        MemoryPressure { refuses_writes: false, client_bytes_max: None, valid_ns: u64::MAX };
+}
+
 pub trait Host: Send {
     /// The current monotonic time; `Now` has the turn's start. About 25 ns: too slow per command.
     fn monotonic_ns(&self) -> u64;
@@ -90,6 +105,17 @@ pub trait Host: Send {
     /// The resident memory of the process, and the memory of its machine or container.
     fn memory_bytes(&self) -> (u64, u64) {
         (0, 0)
+    }
+
+    /// Judges the memory of the process. `data_bytes` is the data of the calling core. Reads several
+    /// files, so a core keeps the result while it is valid.
+    fn memory_pressure(
+        &self,
+        _core: u16,
+        _data_bytes: u64,
+        _maxmemory_bytes: u64,
+    ) -> MemoryPressure {
+        MemoryPressure::NONE
     }
 
     /// The user and system time of the process.

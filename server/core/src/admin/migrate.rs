@@ -29,7 +29,7 @@ use crate::mesh::lead::LeaderEpoch;
 use crate::store::Store;
 
 const KEY_CHANGED: CommandError = CommandError::new(
-    "TRYAGAIN a key changed during MIGRATE and was not deleted; the target has its earlier value",
+    "ERR a key changed during MIGRATE and was not deleted; the target has its earlier value",
 );
 
 /// The result of one run.

@@ -236,6 +236,13 @@ pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: 
     if std::mem::replace(&mut connection.last_active_ns, context.now.mono_ns) != context.now.mono_ns
     {
         connection.replies.has_overlapping_requests = connection.has_unfinished_requests();
+        if connection.replies.order.retryable_error.is_some()
+            && !connection.replies.has_overlapping_requests
+            && connection.query.is_empty()
+        {
+            // These bytes begin another pipeline.
+            connection.replies.order.retryable_error = None;
+        }
     }
     connection.needs_bytes = false;
 }

@@ -125,6 +125,14 @@ impl ReadAhead {
         self.commands[index].key_location
     }
 
+    /// The index from which on all commands have their first arguments in one shard.
+    pub(crate) fn last_shard_start(&self) -> usize {
+        let shard_of = |command: &ParsedCommand| command.key_location.map(|place| place.shard);
+        let last_shard = self.commands.iter().rev().find_map(shard_of);
+        let is_other = |it: &ParsedCommand| shard_of(it).is_some() && shard_of(it) != last_shard;
+        self.commands.iter().rposition(is_other).map_or(0, |index| index + 1)
+    }
+
     /// Whether two of the commands write, and have their first arguments in different shards.
     pub(crate) fn writes_to_several_shards(&self, bytes: &[u8]) -> bool {
         let (mut written_shard, mut last_reader) = (None, &b""[..]);

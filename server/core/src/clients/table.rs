@@ -5,15 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use base::limits::{BACKLOG_UNCOUNTED_BYTES_MAX, DEEP_ANSWERS_MAX, WAITING_QUERY_BYTES_MAX};
+use base::limits::DEEP_ANSWERS_MAX;
 use base::machine::host::ClientCounts;
 use base::machine::io::ConnId;
 use base::machine::line_rate::LineRate;
 
 use crate::connection::Connection;
-
-/// This many backlogs exceed [`BACKLOG_UNCOUNTED_BYTES_MAX`].
-const BACKLOGS_MAX: usize = BACKLOG_UNCOUNTED_BYTES_MAX / WAITING_QUERY_BYTES_MAX;
 
 /// A connection is taken out while its commands run, so that they can borrow the rest of the core.
 #[derive(Default)]
@@ -24,8 +21,6 @@ pub struct Connections {
     tunnelled: usize,
     /// Total memory of the connections, as last measured.
     bytes: usize,
-    /// Connections of which the core has received more commands than it wanted to.
-    backlogged: Vec<ConnId>,
     /// The number of replies of unknown size that the connections await from other cores.
     unsized_replies: usize,
     /// Closed connections and their unanswered forwarded commands. Those still run, so a pipeline
@@ -102,36 +97,6 @@ impl Connections {
     /// Total memory of all connections, as last measured.
     pub fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    /// Call when the core stops reading from a connection because of its backlog.
-    #[cold]
-    pub(crate) fn on_backlog(&mut self, id: ConnId) {
-        let has_room = self.backlogged.len() < BACKLOGS_MAX;
-        if has_room && !self.backlogged.contains(&id) {
-            self.backlogged.push(id);
-        }
-    }
-
-    /// [`Connections::bytes`], divided into the part that counts towards `maxmemory` and the
-    /// backlogs. Those are commands that Redis would have left in the socket.
-    #[inline]
-    pub(crate) fn memory(&self) -> (usize, usize) {
-        let all_backlogs = self.backlogged.iter().map(|id| self.backlog_bytes_of(*id));
-        let backlog_bytes = all_backlogs.sum::<usize>().min(BACKLOG_UNCOUNTED_BYTES_MAX);
-        (self.bytes - backlog_bytes, backlog_bytes)
-    }
-
-    /// Forgets the connections whose backlog has run.
-    pub(crate) fn forget_ended_backlogs(&mut self) {
-        let mut ids = std::mem::take(&mut self.backlogged);
-        ids.retain(|id| self.backlog_bytes_of(*id) > 0);
-        self.backlogged = ids;
-    }
-
-    fn backlog_bytes_of(&self, id: ConnId) -> usize {
-        let bytes = self.get(id).map_or(0, |it| it.query.capacity().min(it.noted_bytes));
-        if bytes > WAITING_QUERY_BYTES_MAX { bytes } else { 0 }
     }
 
     /// Whether few enough replies are awaited from other cores for a client to pipeline deeper.

@@ -23,7 +23,7 @@ use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
 use crate::mesh::message::UnwatchedKey;
 use crate::mesh::routing::delegation::Delegation;
-use crate::mesh::routing::forward::ForwardedHead;
+use crate::mesh::routing::forward::{ForwardedHead, OrderCheck};
 use crate::mesh::routing::trip::Claim;
 use crate::mesh::routing::trip::Gather;
 
@@ -38,6 +38,8 @@ pub enum QueuedWork {
         command: OwnedArgs,
     },
     Delegated(Box<Delegation>),
+    /// Is answered once the work before it has run.
+    OrderCheck(OrderCheck),
     /// Joins [`WaitingRoom::claims`] once the work before it has run.
     Claim(Claim),
     /// The shard left while a claim was due, which is granted at this point.
@@ -137,6 +139,7 @@ impl WaitingRoom {
             // The awaited replies identify the client to wake.
             Waiting::Tunnel { .. }
             | Waiting::Scatter { .. }
+            | Waiting::Order { .. }
             | Waiting::Delegation
             | Waiting::Answer
             | Waiting::Nothing => {}

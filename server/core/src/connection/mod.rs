@@ -317,7 +317,10 @@ impl Connection {
     pub fn awaits_shards(&self) -> bool {
         match self.replies.has_held() {
             true => self.replies.awaits_answer_soon() || self.replies.awaits_exec(),
-            false => matches!(self.waiting, Waiting::Shard { .. } | Waiting::Trip { .. }),
+            false => matches!(
+                self.waiting,
+                Waiting::Shard { .. } | Waiting::Trip { .. } | Waiting::Order { .. }
+            ),
         }
     }
 

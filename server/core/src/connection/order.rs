@@ -1,4 +1,4 @@
-//! What a connection's earlier commands require of its later ones (ADRs 90 and 91).
+//! What a connection's earlier commands require of its later ones (ADRs 2, 90 and 91).
 
 use base::placement::ShardSet;
 
@@ -9,12 +9,20 @@ pub(crate) struct Order {
     pub written_shards: ShardSet,
     /// The commands that are being run write to several shards.
     pub has_writes_ahead: bool,
-    /// Its last pipeline ran in a round, so the next one probably will. The round parses it, so
-    /// parsing it on arrival too would be wasted.
-    pub expects_round: bool,
+    /// The shard of its forwarded commands, while some of them may not have run yet.
+    pub forwarded_shard: Option<u16>,
+    /// A later command of the same pipeline needs another shard than the one that is being run.
+    pub has_other_shard_ahead: bool,
+    /// Its last pipeline ran in a scatter, so the next one probably will. The scatter parses it,
+    /// so parsing it on arrival too would be wasted.
+    pub expects_scatter: bool,
     pub proof: Proof,
     pub seen: Seen,
-    /// The leader has answered a read after READONLY, and this follower may still be behind that.
+    /// At a follower: an error of the present pipeline for which libraries send the whole pipeline
+    /// again. The later writes of that pipeline get the same error, or they would run twice.
+    pub retryable_error: Option<Box<[u8]>>,
+    /// The leader has answered a write, or a read after READONLY, and this follower may still be
+    /// behind that.
     pub has_read_ahead: bool,
 }
 
@@ -43,13 +51,24 @@ pub(crate) enum Seen {
 }
 
 impl Order {
-    /// Records a write that cannot survive without the earlier ones.
+    /// Records an error that a follower has given to a command.
+    #[cold]
+    pub fn record_error(&mut self, text: &[u8]) {
+        const RETRIED_CODES: [&[u8]; 4] =
+            [b"CLUSTERDOWN ", b"LOADING ", b"MASTERDOWN ", b"TRYAGAIN "];
+        if RETRIED_CODES.iter().any(|code| text.starts_with(code)) {
+            self.retryable_error = Some(text.into());
+        }
+    }
+
+    /// Records a write that follows all earlier commands, and cannot survive without their writes.
     #[inline]
     pub fn record_write(&mut self, shards: &[u16]) {
         if !shards.is_empty() {
             if self.proof == Proof::AfterNextWrite {
                 self.proof = Proof::Replies;
             }
+            self.forwarded_shard = None;
             self.written_shards.clear();
             shards.iter().for_each(|shard| self.written_shards.push(*shard));
         }

@@ -22,6 +22,9 @@ pub enum Waiting {
     Scatter { command: OwnedArgs, needed: ShardSet },
     /// Its whole operation was sent to another core to run there.
     Delegation,
+    /// Its command waits until its forwarded commands have run at another shard. The ticket
+    /// identifies the question that was sent behind them.
+    Order { command: OwnedArgs, ticket: u64 },
     /// With per-shard leaders: its command waits until the shard has a serving leader.
     Lead { command: OwnedArgs },
     /// Its command waits until cold values have been read.
@@ -87,6 +90,7 @@ impl Waiting {
             | Waiting::Trip { command, .. }
             | Waiting::Scatter { command, .. }
             | Waiting::Key(BlockedCommand { command, .. })
+            | Waiting::Order { command, .. }
             | Waiting::Lead { command }
             | Waiting::Load { command }
             | Waiting::Release { command }

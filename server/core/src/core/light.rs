@@ -50,6 +50,7 @@ pub(super) fn is_light(core: &Core, message: &Message) -> bool {
         },
         Message::Home { .. } => may_write,
         Message::ForRound(_)
+        | Message::OrderCheck(_)
         | Message::Claim { .. }
         | Message::Grant { grant: Grant::Reserved { .. }, .. }
         | Message::Journaled(_)

@@ -327,8 +327,10 @@ impl Core {
         self.start_client_trip();
         self.run_ready();
         self.expire_wait_timeouts();
-        // Evict clients first, so that no keys are evicted to pay for client buffers.
         self.evict_clients();
+        if self.context.now.mono_ns >= self.memory.next_pressure_check_ns {
+            self.check_memory_pressure();
+        }
         let (may_write, replicas) =
             (self.replication.may_expire_and_evict(&self.context), &self.replication.replicas);
 
@@ -346,7 +348,7 @@ impl Core {
             true => self.memory.evict_slice(
                 &mut self.context,
                 &mut self.store,
-                || self.clients.connections.memory(),
+                || self.clients.connections.bytes(),
                 self.searches.is_indexing_behind,
             ),
             false => self.memory.stop_evicting(),
@@ -375,8 +377,7 @@ impl Core {
     #[inline(never)]
     fn run_periodic_checks(&mut self) {
         self.context.housekeeping.schedule_next(self.context.now.mono_ns);
-        self.clients.connections.forget_ended_backlogs();
-        self.memory.update_all_usage(&self.context, &self.store, self.clients.connections.memory());
+        self.memory.update_all_usage(&self.context, &self.store, self.clients.connections.bytes());
         self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
         if buggify::takes_rare_path(Point::CheckpointSoon) {
             self.context.local_shards().for_each(|it| self.checkpoints.request_advance(it));

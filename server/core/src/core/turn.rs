@@ -421,6 +421,8 @@ impl Core {
             Message::Cold(message) => self.on_internal_message(message.0),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => self.on_answers(answers),
+            Message::OrderCheck(check) => self.on_order_check(check),
+            Message::OrderConfirmed(check) => self.on_order_confirmed(check),
             Message::Delegations(delegations) => self.on_delegations(delegations),
             Message::ClientMove(step) => client_move::on_message(self, step),
             Message::Scatter(scatter) => self.on_scatter(&scatter),
@@ -449,7 +451,7 @@ impl Core {
             Message::HasReaders => context.has_readers = true,
             Message::CheckHeap => {}
             Message::Drained(drained) => replication.handover.record_drained(*drained),
-            Message::Silent { node } => self.on_follower_timeout(node),
+            Message::Silent { node, silence } => self.on_follower_silent(node, silence),
             Message::Quiet { from, quiet } => replication.handover.on_quiet(context, from, quiet),
             Message::Reports(reports) => replication.on_commit_reports(context, store, &reports),
             Message::Released { gathering } => self.trips.on_released(context, clients, gathering),

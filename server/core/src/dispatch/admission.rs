@@ -246,6 +246,9 @@ impl Core {
         args: Args<'_>,
         text: Cow<'static, [u8]>,
     ) {
+        if self.replication.leadership.admission() == Admission::Follower {
+            connection.replies.order.record_error(&text);
+        }
         let text = self.fail_transaction(connection, args, text);
         self.reply_with_error(connection, &text);
     }
@@ -297,6 +300,7 @@ impl Core {
             self.store.single_key_shard(spec, args).filter(|_| matches!(spec.run, Run::Engine(_)));
         if let Some(shard) = single_shard
             && self.store.shards.holds(shard.into())
+            && connection.replies.order.forwarded_shard.is_none()
             && (!spec.has(WRITE) || self.order_without_link(connection, shard))
         {
             return self.run_locally(connection, spec, args, &[shard]);
@@ -305,6 +309,11 @@ impl Core {
             Some(shard) => ShardSet::from_slice(&[shard]),
             None => self.shards_of_operation(connection, spec, args),
         };
+        if connection.replies.order.forwarded_shard.is_some()
+            && self.await_forwarded(connection, spec, args, &needed)
+        {
+            return;
+        }
         let is_ordered = may_write(connection, spec) && self.orders_writes();
         if is_ordered && self.dispatch_after_writes(connection, (spec, args), &needed) {
             return;
@@ -318,7 +327,10 @@ impl Core {
             Route::Core { core, shard } if connection.scope.is_some() => {
                 self.redirect_from_core_port(connection, (core, shard), spec, args);
             }
-            Route::Core { core, shard } if may_forward(self, connection, spec, args) => {
+            Route::Core { core, shard }
+                if may_forward(self, connection, spec, args)
+                    && !starts_batch(self, connection, spec) =>
+            {
                 self.forward(connection, (core, shard), spec, args);
             }
             Route::Away(shard) if self.may_pass(shard, connection.db, spec, args) => {
@@ -549,6 +561,15 @@ fn may_forward(core: &Core, client: &Connection, spec: &CommandSpec, args: Args<
         && !needs_user(client, spec)
         && (!core.store.shards.may_have_cold_values
             || crate::routes::cold::snapshot::may_forward(client, spec, args))
+}
+
+/// Whether a command runs together with the next ones of its pipeline, which would otherwise wait
+/// for it. Only forwarded reads let the loads of cold values overlap.
+#[inline(always)]
+fn starts_batch(core: &Core, client: &Connection, spec: &CommandSpec) -> bool {
+    client.replies.order.has_other_shard_ahead
+        && spec.names_keys()
+        && !core.store.shards.may_have_cold_values
 }
 
 /// `SCAN 0` at a core's own port, with the cursor of that core's first shard instead.

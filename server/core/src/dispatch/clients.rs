@@ -6,7 +6,7 @@
 use base::config::output_limits::ClientClass;
 use base::limits::{
     COMMANDS_AHEAD_MAX, COMMANDS_PER_CLIENT_AND_TURN_MAX, LOG_QUEUED_BYTES_MAX,
-    UNSENT_REPLY_BYTES_MAX, WAITING_QUERY_BYTES_MAX,
+    SCATTER_LEADING_COMMANDS_MAX, UNSENT_REPLY_BYTES_MAX, WAITING_QUERY_BYTES_MAX,
 };
 use base::machine::io::{ConnId, Output};
 use base::placement::ShardSet;
@@ -149,7 +149,6 @@ impl Core {
         if is_full && resumes_unaided {
             if !std::mem::replace(&mut connection.receive_paused, true) {
                 self.context.outputs.push(Output::PauseReceive { conn });
-                self.clients.connections.on_backlog(conn);
             }
         } else if connection.receive_paused
             && (!resumes_unaided || !is_stalled || connection.query.is_empty())
@@ -221,6 +220,12 @@ impl Core {
         let mut used_bytes = 0;
         let mut commands = 0;
         self.forget_durable_writes(connection);
+        // The commands that may run here before the expected scatter begins.
+        let mut leading_commands =
+            match std::mem::take(&mut connection.replies.order.expects_scatter) {
+                true => SCATTER_LEADING_COMMANDS_MAX,
+                false => 0,
+            };
         while used_bytes < bytes.len() && connection.may_run() {
             let is_budget_spent =
                 commands >= COMMANDS_PER_CLIENT_AND_TURN_MAX || self.context.budget.is_spent();
@@ -235,22 +240,29 @@ impl Core {
                 }
             }
             let rest = &bytes[used_bytes..];
-            let expects_round = std::mem::take(&mut connection.replies.order.expects_round);
-            let input = (rest, if expects_round { 1 } else { COMMANDS_AHEAD_MAX });
+            let expects_scatter = leading_commands > 0;
+            leading_commands -= usize::from(expects_scatter);
+            let input = (rest, if expects_scatter { 1 } else { COMMANDS_AHEAD_MAX });
             let (parsed_bytes, next) =
                 read_ahead(&self.context, &self.store, connection, &mut ahead, input);
-            if expects_round {
-                connection.replies.order.has_writes_ahead =
-                    self.orders_writes() && parsed_bytes < rest.len();
+            let mut last_shard_start = 0;
+            if expects_scatter && parsed_bytes < rest.len() && self.orders_commands() {
+                last_shard_start = 1;
+                connection.replies.order.has_writes_ahead = self.orders_writes();
             } else if ahead.count() > 1
                 && self.context.config.cores > 1
                 && connection.scope.is_none()
+                && self.orders_commands()
             {
-                connection.replies.order.has_writes_ahead =
-                    self.orders_writes() && ahead.writes_to_several_shards(rest);
+                last_shard_start = ahead.last_shard_start();
+                connection.replies.order.has_writes_ahead = last_shard_start > 0
+                    && self.orders_writes()
+                    && ahead.writes_to_several_shards(rest);
             }
-            let executed = self.run_parsed_commands(connection, &ahead, rest);
-            connection.replies.order.has_writes_ahead = false;
+            let executed = self.run_parsed_commands(connection, &ahead, rest, last_shard_start);
+            let order = &mut connection.replies.order;
+            order.has_writes_ahead = false;
+            order.has_other_shard_ahead &= matches!(connection.waiting, Waiting::Order { .. });
             commands += executed + 1;
             self.context.spend_commands(executed + 1);
             if executed < ahead.count() {
@@ -304,12 +316,14 @@ impl Core {
         used_bytes
     }
 
-    /// Runs the commands read ahead, as long as the client's next may run; returns how many.
+    /// Runs the commands read ahead, as long as the client's next may run; returns how many. The
+    /// commands before `last_shard_start` are followed by one on another shard.
     fn run_parsed_commands(
         &mut self,
         connection: &mut Connection,
         ahead: &ReadAhead,
         bytes: &[u8],
+        last_shard_start: usize,
     ) -> usize {
         for position in 0..ahead.count() {
             if self.context.budget.is_spent() || !self.may_continue(connection) {
@@ -319,6 +333,7 @@ impl Core {
             if let (Some(key), Some(position)) = (args.get(1), ahead.key_place(position)) {
                 self.store.shards.know(key, position);
             }
+            connection.replies.order.has_other_shard_ahead = position < last_shard_start;
             self.run_command(connection, args);
             self.store.shards.forget_known();
             self.run_ready();
@@ -499,15 +514,21 @@ impl Core {
     pub(crate) fn evict_clients(&mut self) {
         let (config, connections) = (&self.context.config, &self.clients.connections);
         let share = config.maxmemory_clients.share_bytes(config.maxmemory_bytes, config.cores);
-        let Some(share_bytes) = share.filter(|bytes| connections.bytes() > *bytes) else { return };
-        let evictable = connections.iter().filter(|connection| !connection.no_evict);
+        if let Some(share_bytes) = share.filter(|bytes| connections.bytes() > *bytes) {
+            self.evict_largest_clients(share_bytes, "maxmemory-clients reached");
+        }
+    }
+
+    #[cold]
+    pub(super) fn evict_largest_clients(&mut self, share_bytes: usize, reason: &'static str) {
+        let evictable = self.clients.connections.iter().filter(|connection| !connection.no_evict);
         let mut by_size: Vec<_> = evictable.map(|c| (c.noted_bytes, c.id, c.peer)).collect();
         by_size.sort_unstable();
         while self.clients.connections.bytes() > share_bytes
             && let Some((_, conn, peer)) = by_size.pop()
         {
             self.context.stats.clients_evicted += 1;
-            self.clients.log_disconnection(&self.context, peer, "maxmemory-clients reached");
+            self.clients.log_disconnection(&self.context, peer, reason);
             self.close_connection(conn);
         }
     }

@@ -1,33 +1,113 @@
-//! A connection's writes survive a crash as a prefix (ADR 90).
+//! A connection's commands take effect in its order (ADR 2), and its writes survive a crash as a
+//! prefix (ADR 90).
+//!
+//! A forwarded command is the only one that may still be waiting to run when the next command of
+//! its connection begins. That next command either queues at the same shard, or waits until the
+//! shard's owner has confirmed the run. A pipeline over several shards avoids these waits by
+//! running in one scatter or trip.
 //!
 //! A shard's log keeps its own order. So a write needs more only if its connection's last write
 //! went to another shard, and could still be lost. It then runs in a transaction with that shard,
 //! whose entry may be empty. A round does this for a whole pipeline (`routes/scatter`).
 
 use base::placement::{ShardSet, add_shard};
-use engine::args::Args;
+use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{READONLY, SYSTEM, WRITE};
 use engine::keyspace::Shard;
-use replication::fault::{Fault, is_injected};
+use replication::fault::{ExtraFault, Fault, is_injected};
 
+use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
 use crate::connection::order::Proof;
+use crate::connection::waiting::Waiting;
 use crate::core::Core;
+use crate::mesh::message::Message;
+use crate::mesh::routing::forward::OrderCheck;
 
 impl Core {
-    /// Whether writes to different shards are kept in order now.
+    /// Whether commands on different shards are kept in order now. A follower orders its reads by
+    /// read points instead.
     #[inline]
-    pub(crate) fn orders_writes(&self) -> bool {
+    pub(crate) fn orders_commands(&self) -> bool {
         let Core { context, store, replication, .. } = self;
         store.shards.count() > 1
-            && store.log.is_some()
             && context.config.orders_writes()
             && !context.is_ordering_disabled
             && !context.pause.is_read_only()
             && !replication.leadership.routes_by_slot()
             && !replication.leadership.has_lost_leadership()
+    }
+
+    /// Whether writes to different shards are kept in order in the logs too.
+    #[inline]
+    pub(crate) fn orders_writes(&self) -> bool {
+        self.store.log.is_some() && self.orders_commands()
+    }
+
+    /// Suspends a client whose operation on the `needed` shards could overtake its forwarded
+    /// commands. Returns whether it did.
+    #[inline(never)]
+    pub(super) fn await_forwarded(
+        &mut self,
+        connection: &mut Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        needed: &[u16],
+    ) -> bool {
+        let Some(shard) = connection.replies.order.forwarded_shard else { return false };
+        // A shard is lent only after the commands that were forwarded to it earlier.
+        if connection.replies.awaited_of_cores() == 0
+            || self.store.shards.holds(shard.into())
+            || !self.orders_commands()
+        {
+            connection.replies.order.forwarded_shard = None;
+            return false;
+        }
+        // A script may use keys that it has not declared.
+        let may_use_keys = !needed.is_empty()
+            || matches!(spec.run, Run::Server(ServerCommand::Eval | ServerCommand::Exec));
+        let queues_behind = needed.contains(&shard)
+            || may_write(connection, spec) && self.earlier_writes(connection).contains(&shard);
+        if !may_use_keys
+            || queues_behind
+            || connection.pieces.is_some()
+            || ExtraFault::ForwardedCommandOvertaken.is_injected()
+        {
+            return false;
+        }
+        let ticket = self.context.next_ticket();
+        let check = OrderCheck { from: self.context.id, shard, conn: connection.id, ticket };
+        self.context.outbox.send(self.context.owner_of(shard), Message::OrderCheck(check));
+        self.waiting
+            .enter(connection, Waiting::Order { command: OwnedArgs::copy_of(args), ticket });
+        true
+    }
+
+    /// At the shard's owner. A shard that is away may be running the command on a thread.
+    pub(crate) fn on_order_check(&mut self, check: OrderCheck) {
+        let is_idle =
+            self.store.shards.holds(check.shard.into()) && !self.waiting.has_line(check.shard);
+        if is_idle || ExtraFault::OrderConfirmedEarly.is_injected() {
+            self.confirm_order(check);
+        } else {
+            self.waiting.park(check.shard, QueuedWork::OrderCheck(check));
+        }
+    }
+
+    pub(super) fn confirm_order(&mut self, check: OrderCheck) {
+        self.context.outbox.send(check.from, Message::OrderConfirmed(check));
+    }
+
+    /// At the client's core. A change of leader may have ended the wait already.
+    pub(crate) fn on_order_confirmed(&mut self, check: OrderCheck) {
+        if let Some(connection) = self.clients.connections.get_mut(check.conn)
+            && matches!(connection.waiting, Waiting::Order { ticket, .. } if ticket == check.ticket)
+        {
+            connection.replies.order.forwarded_shard = None;
+            self.waiting.wake(check.conn);
+        }
     }
 
     /// The shards with which a connection's next write must be linked.

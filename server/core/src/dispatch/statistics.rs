@@ -19,7 +19,7 @@ impl Core {
     pub(crate) fn stats_snapshot(&mut self) -> Snapshot {
         self.record_totals();
         let Core { context, store, memory, replication, waiting, .. } = self;
-        memory.update_all_usage(context, store, self.clients.connections.memory());
+        memory.update_all_usage(context, store, self.clients.connections.bytes());
         let (mut effect_bytes, mut unfreed, mut index_bytes, mut is_backfilling) = (0, 0, 0, false);
         let mut shards = ShardStats::default();
         let (mut databases, mut table_bytes) = ([(0, 0); DATABASE_COUNT], [0; DATABASE_COUNT]);
@@ -42,6 +42,7 @@ impl Core {
             output = output.max(client.replies.unsent_bytes());
         }
         let (counters, links) = (&mut context.measures.counters, &replication.links.stats);
+        counters.set(Counter::MemoryExhausted, memory.is_exhausted.into());
         counters.set(Counter::LargestInput, input as u64);
         counters.set(Counter::LargestOutput, output as u64);
         counters.set(Counter::Links, links.standing as u64);

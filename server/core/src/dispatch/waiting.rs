@@ -50,6 +50,7 @@ impl Core {
                 Some(QueuedWork::Delegated(delegation)) => {
                     crate::routes::delegation::run(self, delegation, &[shard])
                 }
+                Some(QueuedWork::OrderCheck(check)) => self.confirm_order(check),
                 Some(QueuedWork::Claim(claim)) => self.waiting.claims.push((shard, claim)),
                 Some(work @ QueuedWork::ApplyThrough(index)) => {
                     if !crate::routes::follower_read::shards::advance(self, shard, index) {
@@ -121,6 +122,10 @@ impl Core {
                 | Waiting::Tunnel { command: Some(command), .. } => {
                     self.check_and_admit(&mut connection, command.as_args());
                 }
+                Waiting::Order { command, .. } => {
+                    self.check_and_admit(&mut connection, command.as_args());
+                    connection.replies.order.has_other_shard_ahead = false;
+                }
                 Waiting::Login { command, .. } => {
                     connection.login.has_waited = true;
                     match connection.is_sentinel {
@@ -142,7 +147,11 @@ impl Core {
     fn may_resume(&self, connection: &mut Connection) -> Option<bool> {
         Some(match connection.waiting {
             Waiting::Login { until_ns, .. } if self.context.now.mono_ns < until_ns => return None,
+            Waiting::Order { .. } if connection.replies.order.forwarded_shard.is_some() => {
+                return None;
+            }
             Waiting::Login { .. }
+            | Waiting::Order { .. }
             | Waiting::Pause { .. }
             | Waiting::Lead { .. }
             | Waiting::Load { .. } => !self.replication.are_commands_paused(),

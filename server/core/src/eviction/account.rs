@@ -8,6 +8,7 @@
 //! A move of a lead changes the pool, but not the node's memory. The excess that it causes is
 //! tolerated while the node as a whole stays within `maxmemory`.
 //!
+//! The memory of clients never counts, since it passes and an evicted key does not return.
 //! With tiering, only the fixed memory of those shards counts; see `offload`.
 
 use base::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
@@ -22,7 +23,7 @@ mod offload;
 pub struct MemoryAccount {
     /// `maxmemory`. 0 means no limit, and disables accounting and reports.
     limit_bytes: u64,
-    /// The share of the limit available to the counted shards and clients.
+    /// The share of the limit available to the counted shards.
     quota_bytes: u64,
     /// The number of parts of `maxmemory`; 0 with a single leader.
     part_count: u16,
@@ -33,8 +34,7 @@ pub struct MemoryAccount {
     loans: Vec<(u64, u64)>,
     /// The part of the quota's excess that is due to moves. `u64::MAX` until it is measured.
     tolerated_bytes: u64,
-    /// Followed shards, their part of the clients, and the clients' backlogs.
-    uncounted_bytes: u64,
+    followed_bytes: u64,
     /// Per local shard, as last recorded: bytes used, and how many of them are garbage.
     shard_usage: Vec<(u64, u64)>,
     shard_totals: (u64, u64),
@@ -116,7 +116,8 @@ impl MemoryAccount {
     #[cold]
     fn limit_tolerance(&mut self) {
         let counted_bytes = if self.offload.is_on { None } else { self.node_bytes() };
-        let node_excess = counted_bytes.unwrap_or(0).saturating_sub(self.limit_bytes);
+        let node_excess =
+            counted_bytes.unwrap_or(0).saturating_sub(self.client_bytes + self.limit_bytes);
         let excess = self.live_bytes().saturating_sub(self.quota_bytes);
         self.tolerated_bytes = self.tolerated_bytes.min(excess.saturating_sub(node_excess));
     }
@@ -186,16 +187,14 @@ impl MemoryAccount {
         self.movable_bytes = self.movable_bytes + bytes as u64 - previous;
     }
 
-    /// Records the number of led shards, the memory that never counts (followed shards and the
-    /// clients' backlogs), and the other memory of clients.
-    pub fn note_rest(&mut self, led_shards: u16, exempt_bytes: usize, client_bytes: usize) {
+    /// Records the number of led shards, and the memory of the followed shards and of the clients.
+    pub fn note_rest(&mut self, led_shards: u16, followed_bytes: usize, client_bytes: usize) {
         if std::mem::replace(&mut self.led_shards.0, led_shards) != led_shards {
             self.quota_bytes = self.led_share_of(self.limit_bytes);
             self.on_shard_moved();
         }
-        let is_exempt = self.offload.is_on && !ExtraFault::BuffersEvict.is_injected();
-        self.client_bytes = if is_exempt { 0 } else { self.led_share_of(client_bytes as u64) };
-        self.uncounted_bytes = (exempt_bytes + client_bytes) as u64 - self.client_bytes;
+        self.followed_bytes = followed_bytes as u64;
+        self.client_bytes = client_bytes as u64;
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
         if self.tolerated_bytes > 0 {
             self.limit_tolerance();
@@ -239,15 +238,30 @@ impl MemoryAccount {
 
     /// Bytes used by this core's shards and clients.
     pub fn used_bytes(&self) -> u64 {
-        self.own_bytes()
-            + self.uncounted_bytes
+        self.shard_totals.0
+            + self.client_bytes
+            + self.followed_bytes
             + self.movable_bytes
             + self.loans.iter().map(|it| it.1).sum::<u64>()
     }
 
     /// The part of `used_bytes` that counts against the limit.
     pub fn own_bytes(&self) -> u64 {
-        self.shard_totals.0 + self.client_bytes
+        if ExtraFault::BuffersEvict.is_injected() {
+            return self.shard_totals.0 + self.client_bytes;
+        }
+        self.shard_totals.0
+    }
+
+    /// The part of `used_bytes` that never evicts, but that other cores must know. With tiering it
+    /// makes them offload. With spread leaders it bounds the excess that they tolerate.
+    fn uncounted_bytes(&self) -> u64 {
+        let bytes = self.used_bytes() - self.own_bytes();
+        match (self.offload.is_on, self.is_spread()) {
+            (true, _) => bytes,
+            (false, true) => bytes.saturating_sub(self.client_bytes),
+            (false, false) => 0,
+        }
     }
 
     /// The highest `used_bytes`, sampled at the end of turns.
@@ -337,11 +351,7 @@ impl MemoryAccount {
             can_evict: self.can_evict,
             led: if self.is_spread() { self.led_shards.0 } else { NOT_SPREAD },
             rank: self.rank,
-            uncounted_bytes: if self.offload.is_on || self.is_spread() {
-                self.used_bytes() - self.own_bytes()
-            } else {
-                0
-            },
+            uncounted_bytes: self.uncounted_bytes(),
             is_offload_exhausted: self.offload.is_exhausted
                 && !ExtraFault::ExhaustionUnreported.is_injected(),
             is_offload_blocked: self.offload.is_blocked,
@@ -434,7 +444,7 @@ mod tests {
         account.note_other(1, MemoryReport { garbage_bytes: 50, ..other });
         assert_eq!(account.excess_bytes(), 0);
         account.note_rest(1, 0, 70);
-        assert_eq!((account.excess_bytes(), account.own_bytes()), (70, 970));
+        assert_eq!((account.excess_bytes(), account.own_bytes()), (0, 900));
         assert_eq!(account.peak_bytes(), 970);
     }
 
@@ -444,14 +454,14 @@ mod tests {
         account.set_part_count(5);
         account.note_shard(0, 250, 0);
         account.note_rest(1, 600, 50);
-        assert_eq!((account.excess_bytes(), account.used_bytes()), (60, 900));
+        assert_eq!((account.excess_bytes(), account.used_bytes()), (50, 900));
         account.note_other(1, MemoryReport { bytes: 100, led: 1, ..MemoryReport::default() });
         assert_eq!((account.excess_bytes(), account.room_bytes()), (0, 400));
         account.set_spread(true);
         account.set_allowances(&[700, 0]);
         account.note_shard(0, 900, 0);
         account.note_rest(1, 600, 50);
-        assert_eq!((account.excess_bytes(), account.used_bytes()), (70, 1550));
+        assert_eq!((account.excess_bytes(), account.used_bytes()), (50, 1550));
         account.set_part_count(0);
         assert_eq!(account.room_bytes(), 1000);
     }

@@ -46,6 +46,9 @@ pub struct Memory {
     awaits_offload: bool,
     /// As of the last report.
     is_over_limit: bool,
+    /// The process is near the memory of its machine or control group, so writes are refused.
+    pub(crate) is_exhausted: bool,
+    pub(crate) next_pressure_check_ns: u64,
 }
 
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -70,6 +73,8 @@ impl Memory {
             awaits_eviction: false,
             awaits_offload: false,
             is_over_limit: false,
+            is_exhausted: false,
+            next_pressure_check_ns: 0,
         }
     }
 
@@ -132,12 +137,12 @@ impl Memory {
         }
     }
 
-    /// Updates the sizes of all own shards and of the clients. Their backlogs do not count.
+    /// Updates the sizes of all own shards and of the clients.
     pub(crate) fn update_all_usage(
         &mut self,
         context: &Context,
         store: &Store,
-        (client_bytes, backlog_bytes): (usize, usize),
+        client_bytes: usize,
     ) {
         let (mut led_shards, mut followed_bytes) = (0, 0);
         for index in (0..store.shards.count()).filter(|index| context.owns_shard(*index)) {
@@ -152,7 +157,7 @@ impl Memory {
                 self.update_shard_usage(context, store, index as u16);
             }
         }
-        self.account.note_rest(led_shards, followed_bytes + backlog_bytes, client_bytes);
+        self.account.note_rest(led_shards, followed_bytes, client_bytes);
     }
 
     /// Evicts before a command that may allocate while over the limit. False means out of memory.
@@ -228,7 +233,7 @@ impl Memory {
         &mut self,
         context: &mut Context,
         store: &mut Store,
-        measure_clients: impl FnOnce() -> (usize, usize),
+        measure_clients: impl FnOnce() -> usize,
         is_indexing_behind: bool,
     ) -> bool {
         let has_limit = self.account.limit_bytes() != 0;

@@ -1,5 +1,5 @@
-//! Messages between cores that are private to this crate. `Message` is released and cannot grow,
-//! so they travel in its variant `Cold`: see `Message::internal`.
+//! Messages between cores that are private to this crate. They travel in `Message::Cold`: see
+//! `Message::internal`.
 
 use engine::tier::Read;
 use replication::group::NodeId;

@@ -43,6 +43,9 @@ pub enum Message {
     Run(Box<forward::ForwardedCommands>),
     /// Replies to forwarded commands, released and ready to send.
     Answers(Box<forward::Answers>),
+    /// Is answered by `OrderConfirmed` once the commands that were forwarded before it have run.
+    OrderCheck(forward::OrderCheck),
+    OrderConfirmed(forward::OrderCheck),
     /// Scripts and transactions for the receiver's shards, or on their way back to its clients.
     Delegations(Vec<Box<Delegation>>),
     /// Reads that the receiver runs now or refuses.
@@ -107,9 +110,10 @@ pub enum Message {
     },
     /// The sender, and what it uses of the volume that all cores share.
     DiskUsage(Box<(u16, super::disk_usage::DiskUsage)>),
-    /// A follower has timed out: disconnect its proxied clients.
+    /// A follower is silent, so the receiver dismisses clients that the follower proxies.
     Silent {
         node: NodeId,
+        silence: Silence,
     },
     /// During shutdown: whether the sender has answered all its clients.
     Quiet {
@@ -212,6 +216,7 @@ impl Message {
         matches!(
             self,
             Run(_)
+                | Message::OrderCheck(_)
                 | Claim { .. }
                 | Delegations(_)
                 | Forget { .. }
@@ -222,6 +227,15 @@ impl Message {
         ) || matches!(self, Message::ReadPoint(it) if it.moves_shards())
             || matches!(self, Message::Cold(it) if it.stays_behind_commands())
     }
+}
+
+/// How long a follower has been silent, and so which of its clients the leader dismisses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Silence {
+    /// For an election timeout: the clients that are blocked, and would take an element.
+    Brief,
+    /// For the timeout of a link: all clients.
+    Lasting,
 }
 
 pub type UnwatchedKey = crate::connection::watched::WatchedKey;

@@ -1,7 +1,7 @@
 //! The mesh: messages between the cores of a node, as plain data, and the queue for sending them.
 //!
 //! - [`message`]: the enum, with [`lead`], [`members`], [`growth`] and [`notifications`].
-//! - `routing`: the messages of routes. `internal`: those that the released enum cannot list.
+//! - `routing`: the messages of routes. `internal`: those private to this crate.
 //! - [`outbox`]: batching and ordering.
 //! - [`kinds`]: type tags of the messages between nodes.
 

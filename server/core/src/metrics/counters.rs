@@ -1,6 +1,4 @@
 //! Figures that each core keeps, and that INFO shows for the whole node.
-//!
-//! `CoreStats` and `Snapshot` are released and cannot grow, so every new figure is a row here.
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -51,6 +49,7 @@ counters! {
     DoubtOfSkipped: Sum "stats" "quoring_failover_disconnects_skipped",
     DoubtOverdue: Sum "stats" "quoring_failover_disconnects_timeout",
     DoubtOfWithheld: Sum "stats" "quoring_failover_disconnects_reply",
+    MemoryExhausted: Largest "stats" "quoring_memory_exhausted",
     TrimmedEvents: Sum "stats" "event_stream_trimmed_events",
     LostEvents: Sum "stats" "event_stream_lost_events",
 }

@@ -112,7 +112,7 @@ impl MemoryStats {
         fields.extend(ratio_and_diff("allocator_rss", self.resident, self.resident));
         fields.extend(ratio_and_diff("rss_overhead", self.resident, self.resident));
         fields.extend(ratio_and_diff("mem_fragmentation", self.resident, self.used));
-        fields.push(plain("mem_not_counted_for_evict", self.log));
+        fields.push(plain("mem_not_counted_for_evict", self.log + self.clients));
         fields.push(plain("mem_replication_backlog", self.backlog));
         fields.push(plain("mem_total_replication_buffers", self.backlog));
         fields.push(plain("mem_cluster_links", self.links));

@@ -71,7 +71,7 @@ pub struct Snapshot {
 }
 
 /// By database: a number of keys, and the estimated sum of their TTLs in milliseconds.
-/// It also carries the snapshot's counters, since that type is released and cannot grow.
+/// It also carries the snapshot's counters.
 #[derive(Clone, Debug, Default)]
 pub struct TtlSums([(f64, f64); DATABASE_COUNT], Counters);
 

@@ -18,7 +18,7 @@ use engine::classes::Classes;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{ADMIN, BLOCKING, WRITE};
+use engine::command::spec::flag::{ADMIN, BLOCKING};
 use engine::command::table::find_command;
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
@@ -147,10 +147,10 @@ fn choose_route(
     });
     let input_bytes = planned.checked_sub(1).map_or(0, |last| ahead.get(last, input).1);
     let added = plan.map(|plan| add_batch(core, connection, &plan, input_bytes));
-    if let Some((ticket, writes_several_shards)) = added {
+    if let Some((ticket, has_several_shards)) = added {
         connection.replies.expect_batch(ticket, 1 + planned);
-        connection.replies.order.expects_round =
-            writes_several_shards && planned >= ROUND_SHARERS_MIN;
+        connection.replies.order.expects_scatter =
+            has_several_shards && planned >= ROUND_SHARERS_MIN && core.orders_commands();
         if planned > 0 {
             connection.parser.reset();
         }
@@ -205,7 +205,7 @@ fn may_scatter(core: &Core, connection: &Connection) -> bool {
         && !(core.pubsub.observes_keys && core.pubsub.wanted_classes().has(Classes::MISS))
 }
 
-/// Returns the ticket of the batch's replies, and whether it orders writes to several shards.
+/// Returns the ticket of the batch's replies, and whether it has keys in several shards.
 fn add_batch(
     core: &mut Core,
     connection: &Connection,
@@ -263,7 +263,7 @@ fn add_batch(
     });
     core.scatters.unsized_replies += totals.unsized_replies;
     core.context.spend_commands(totals.input_commands);
-    (ticket, is_ordered && has_several_shards)
+    (ticket, has_several_shards)
 }
 
 /// The next commands in a client's input that could share a trip, from command `first` on: whether
@@ -290,7 +290,7 @@ pub(super) fn pipelined_operations<'a>(
         }
         Run::Server(_) => None,
         _ => Some((!in_multi, core.store.shards_needed(spec, args))).filter(|(_, shards)| {
-            in_multi || shards.len() > 1 || spec.has(WRITE) && core.orders_writes()
+            in_multi || shards.len() > 1 || !shards.is_empty() && core.orders_commands()
         }),
     })
 }
@@ -308,8 +308,8 @@ pub(super) fn may_share_trip(core: &Core, spec: &CommandSpec, args: Args<'_>) ->
     if is_valid && matches!(spec.run, Run::Engine(_) | Run::Server(Eval | Exec | Multi)) {
         return !spec.has(BLOCKING | ADMIN);
     }
-    // The ordered write after each of these would otherwise need a trip of its own.
-    core.orders_writes()
+    // The command after each of these would otherwise need a trip of its own.
+    core.orders_commands()
         && (!is_valid
             || matches!(
                 spec.run,

@@ -202,6 +202,43 @@ fn tunnel_that_outlasts_a_split_runs_each_write_once() {
     check_scene(8, scene, ExtraFault::TermOfSplitIgnored, "a wrong reply");
 }
 
+#[test]
+fn rest_of_a_long_send_runs_once_after_a_split_and_a_failover() {
+    let scene = |seed| {
+        let mut world = start(seed, 3)?;
+        let (first, count) = (leader(&world), 2 * world.plan.shards);
+        let follower = others(first)[0];
+        let (client, producer) = (world.open_client(follower), world.open_client(first));
+        let links = world.wires.ids();
+        world.run_ok(client, "SET a 1")?;
+        let tunnel =
+            world.wires.ids().into_iter().find(|it| !links.contains(it)).expect("a tunnel");
+        // The first megabyte leaves before the split, and the rest after it.
+        world.wires.unread = Some(tunnel);
+        let large = format!("SET a {}; ", "v".repeat(10_000));
+        world.send_commands(client, &format!("{}BLPOP gate 0; INCR n", large.repeat(120)))?;
+        world.pass_time(100 * MS)?;
+        world.order(MembershipChange::Split(count));
+        let has_split = |world: &World| world.machines.iter().all(|it| it.shards() == count);
+        world.run_until(TIMEOUT_NS, "the split", has_split)?;
+        world.pass_time(500 * MS)?;
+        world.wires.unread = None;
+        (0..2).for_each(|end| world.on_taken(tunnel, end, Vec::new()));
+        (0..120).try_for_each(|_| world.await_ok(client))?;
+        world.pass_time(100 * MS)?;
+        world.wires.cut = others(first).into_iter().map(|other| (other, first)).collect();
+        world.send_commands(producer, "RPUSH gate first second")?;
+        world.pass_time(50 * MS)?;
+        world.stop(first, false, 3_600_000 * MS);
+        match world.next_reply(client).map(|reply| flat(&reply)) {
+            Ok(reply) if reply != "[gate first]" => Err(format!("a wrong reply: {reply}")),
+            Err(error) if !error.contains("disconnected") => Err(error),
+            _ => Ok(()),
+        }
+    };
+    check_scene(4, scene, ExtraFault::RestOfSendAssumedSettled, "a wrong reply");
+}
+
 /// Deposes the leader without stopping it, and lets it rejoin once another node leads.
 fn depose(world: &mut World, writers: &mut [Writer], rng: &mut Rng) -> Result<(), String> {
     let first = leader(world);

@@ -242,6 +242,9 @@ mod tests {
             };
             world.add_machine();
             world.run_until(20_000 * MS, "the first address", has_address)?;
+            // Otherwise the third node would take over, and bring the roster up to date.
+            let third = (leader + 2) % 3;
+            world.wires.cut.extend([(third, lagging), (lagging, third)]);
             world.stop(3, false, 100 * MS);
             world.machines[3].move_on();
             world.run_until(20_000 * MS, "the new address", has_address)

@@ -254,13 +254,13 @@ fn hand_over_with_waiting_script(seed: u64, entry: fn(usize) -> usize) -> Result
 #[test]
 fn script_that_waits_for_a_shard_runs_at_the_next_leader() {
     let scene = |seed| hand_over_with_waiting_script(seed, |leader| leader);
-    check_scene(8, scene, ExtraFault::WaitingScriptFails, "TRYAGAIN");
+    check_scene(8, scene, ExtraFault::WaitingScriptFails, "Script undone");
 }
 
 #[test]
 fn forwarded_script_that_waits_for_a_shard_runs_at_the_next_leader() {
     let scene = |seed| hand_over_with_waiting_script(seed, |leader| others(leader)[1]);
-    check_scene(8, scene, ExtraFault::WaitingScriptFails, "TRYAGAIN");
+    check_scene(8, scene, ExtraFault::WaitingScriptFails, "Script undone");
 }
 
 #[test]

@@ -105,6 +105,16 @@ impl ManualDriver {
         did_work
     }
 
+    /// Runs a turn of each of two cores at the same time, so neither gets the other's messages.
+    pub fn overlap_turns(&mut self, first: u16, second: u16) {
+        let seen_count = self.node.messages_for(second).len();
+        self.turn(first);
+        let unseen = self.node.messages_for(second).split_off(seen_count);
+        self.turn(second);
+        let messages = self.node.messages_for(second);
+        unseen.into_iter().rev().for_each(|message| messages.push_front(message));
+    }
+
     /// Runs until idle, completing disk operations at once.
     pub fn settle(&mut self) {
         for _ in 0..TURNS_MAX {

@@ -51,6 +51,8 @@ mod cold_replies;
 #[cfg(test)]
 mod cold_values;
 #[cfg(test)]
+mod command_order;
+#[cfg(test)]
 mod event_delivery;
 #[cfg(test)]
 mod event_streams;

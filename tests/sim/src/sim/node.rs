@@ -365,6 +365,12 @@ impl Node {
         !self.cores[usize::from(core)].has_only_light_messages()
     }
 
+    /// The messages that wait for a core's next turn, with their senders.
+    #[cfg(test)]
+    pub(super) fn messages_for(&mut self, core: u16) -> &mut VecDeque<(u16, Message)> {
+        &mut self.cores[usize::from(core)].mesh
+    }
+
     pub fn cores(&self) -> u16 {
         self.cores.len() as u16
     }

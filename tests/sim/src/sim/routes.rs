@@ -355,9 +355,26 @@ fn a_pipeline_that_arrives_at_once_neither_evicts_nor_is_refused() {
         let replies = run(driver, 0, &writes.replacen("; SET key:500 ", "; INFO; SET key:500 ", 1));
         assert!(!replies.contains("-OOM"), "{cores} {policy}");
         assert_eq!(run(driver, 0, "DBSIZE"), ":1000 ", "{cores} {policy}");
-        // Redis too reads the input of a blocked client, and counts it.
+        // The input of a blocked client does not count either.
         run(driver, 1, "BLPOP list 0");
         run(driver, 1, &writes);
-        assert_ne!(run(driver, 0, "SET key:0 y; DBSIZE"), "+OK :1000 ", "{cores} {policy}");
+        assert_eq!(run(driver, 0, "SET key:0 y; DBSIZE"), "+OK :1000 ", "{cores} {policy}");
     }
+}
+
+#[test]
+fn unread_replies_evict_no_key() {
+    let evicts = || {
+        let driver = &mut ManualDriver::start(config(2), 13);
+        run(driver, 0, "CONFIG SET maxmemory 4mb maxmemory-policy volatile-lru");
+        let value = "x".repeat(1000);
+        let writes =
+            (0..1000).map(|it| format!("SET session:{it} {value} EX 900; RPUSH l {value}"));
+        run(driver, 0, &Vec::from_iter(writes).join("; "));
+        driver.unread = true;
+        (1..13).for_each(|client| _ = run(driver, client, "LRANGE l 0 -1"));
+        driver.unread = false;
+        run(driver, 0, "SET one more; DBSIZE") != "+OK :1002 " || !driver.closed.is_empty()
+    };
+    assert!(!evicts() && ExtraFault::BuffersEvict.plant_in(evicts));
 }

@@ -157,7 +157,7 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "catch-up-memory-bytes",
         "BYTES",
-        "Recent entries kept in memory per shard for lagging followers",
+        "Recent entries per shard for lagging followers; the default shrinks to fit the memory",
         |c| c.catch_up_memory_bytes.to_string(),
         Text(|c, v| {
             put(&mut c.catch_up_memory_bytes, memory(v, CATCH_UP_MEMORY_BYTES_MIN, 1 << 40))

@@ -245,7 +245,7 @@ static DISK: &[Setting] = &[
     Setting::new(
         "ordered-writes",
         "yes|no",
-        "A crash never keeps a connection's write without its earlier ones; `no`: only in a shard",
+        "A connection's commands keep their order, also through a crash; `no`: only in a shard",
         |c| yes_no(c.multicore.orders_writes),
         Text(|c, v| put(&mut c.multicore.orders_writes, switch(v))),
     )

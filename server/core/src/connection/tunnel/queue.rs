@@ -42,15 +42,13 @@ pub struct ProxiedCommand {
     pub harmless: bool,
     /// The command acts only through the log, which then has its outcome (ADR 112).
     pub(crate) is_logged: bool,
-    /// The leaders that were lost while they had this logged command.
+    /// The leaders that were lost while they had this command.
     pub(crate) loss_count: u8,
     /// A read, which might overload the leader.
     pub reads: bool,
-    /// A read that is too cheap to have overloaded the leader. It is resent once if that is lost.
+    /// The command is too cheap to have overloaded the leader.
     pub(crate) is_cheap: bool,
     pub blocking: bool,
-    /// The leader reported this read as blocked, so it cannot have caused a leader failure.
-    pub is_blocked: bool,
     /// The blocking timeout, if any.
     pub patience: Option<Box<BlockingTimeout>>,
     /// The number of replies to discard before the client's reply.
@@ -93,10 +91,11 @@ pub struct Queue {
     logged_count: usize,
 }
 
-/// A costly write is given up once this many leaders were lost with it. It may be the cause.
+/// A costly command is given up once this many leaders were lost with it. It may be the cause.
 const LOSSES_MAX: u8 = 3;
-const NOT_RETRIED: &str = "CLUSTERDOWN The primary was lost repeatedly with this command. The \
-                           command has changed nothing, and was not retried";
+/// Later commands of the connection run, so the code must be one that no library retries.
+const NOT_RETRIED: &str = "ERR The primary was lost repeatedly with this command. The command has \
+                           changed nothing, and was not retried";
 
 /// Answered bytes at the front of `buffer` are discarded beyond this size.
 const ANSWERED_BYTES_MAX: usize = 64 * 1024;
@@ -182,6 +181,9 @@ impl Queue {
         let mut shorter = Vec::new();
         write_word(&mut shorter, remaining.as_bytes());
         first.bytes = first.bytes - arg_range.len() + shorter.len();
+        if self.unsent_part_bytes > 0 {
+            self.unsent_part_bytes = self.unsent_part_bytes - arg_range.len() + shorter.len();
+        }
         self.buffer.splice(start + arg_range.start..start + arg_range.end, shorter);
     }
 
@@ -194,7 +196,6 @@ impl Queue {
             return;
         };
         let old = self.answered + first.session_bytes..self.answered + first.bytes;
-        first.is_blocked = true;
         first.bytes = first.session_bytes + command.len();
         self.sent = self.sent - old.len() + command.len();
         self.buffer.splice(old, command);
@@ -290,6 +291,11 @@ impl Queue {
             && self.commands.front().is_some_and(|first| first.reads)
     }
 
+    /// Whether the reply that is being received acknowledges a write.
+    pub(crate) fn acknowledges_write(&self) -> bool {
+        !self.results.is_error() && self.commands.front().is_some_and(|first| first.is_logged)
+    }
+
     /// Records that the client has seen output of the first command.
     pub fn note_begun(&mut self) {
         self.has_partial_reply = true;
@@ -348,20 +354,15 @@ impl Queue {
         }
     }
 
-    /// After losing the leader, fails the costly reads in flight instead of resending them: one may
-    /// have overloaded that leader. Each becomes a no-op that keeps its error in reply order.
-    pub fn give_up_reads(&mut self, error: &str) {
+    /// Counts the loss of a leader against the commands in flight, which have changed nothing.
+    /// A command that is given up becomes a no-op that keeps its error in reply order.
+    pub fn count_loss(&mut self) {
         let (text, sent) = (std::mem::take(&mut self.buffer), self.sent);
         let mut start = std::mem::take(&mut self.answered);
         for item in &mut self.commands {
-            let is_cleared = std::mem::take(&mut item.is_blocked);
-            // Later commands rely on a transaction's change of the session, as on a write.
-            let should_fail = if start < sent && (item.is_logged || !item.after.is_empty()) {
-                item.loss_count = item.loss_count.saturating_add(1);
-                item.loss_count >= LOSSES_MAX && !item.is_cheap && !item.blocking
-            } else {
-                start < sent && item.reads && !is_cleared && !std::mem::take(&mut item.is_cheap)
-            };
+            let is_costly = (item.reads || item.is_logged) && !item.is_cheap && !item.blocking;
+            item.loss_count += u8::from(start < sent && is_costly);
+            let should_fail = item.loss_count >= LOSSES_MAX;
             let encoded = &text[start..start + item.bytes];
             start += item.bytes;
             if !should_fail {
@@ -378,8 +379,7 @@ impl Queue {
             let mut local_reply = Vec::new();
             self.logged_count -= usize::from(item.is_logged);
             if !item.silent {
-                let error = if item.is_logged { NOT_RETRIED } else { error };
-                Reply::new(&mut local_reply, item.protocol).error(error);
+                Reply::new(&mut local_reply, item.protocol).error(NOT_RETRIED);
             }
             *item = ProxiedCommand {
                 kind,

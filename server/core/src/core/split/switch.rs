@@ -97,7 +97,7 @@ pub(super) fn on_children(core: &mut Core, from: u16, mut shards: Vec<Box<Shard>
         }
     }
     core.on_returned(Loan::from_message(shards), from, None, None);
-    core.memory.update_all_usage(&core.context, &core.store, core.clients.connections.memory());
+    core.memory.update_all_usage(&core.context, &core.store, core.clients.connections.bytes());
 }
 
 /// Handles a message during a split, when its sender may not have switched yet.

@@ -15,12 +15,35 @@ use crate::replica::leadership::Mode;
 use crate::store::shortage::error_for_shortage;
 
 impl Core {
-    /// Evicts a bounded amount of data over `maxmemory`. False if nothing more can be evicted.
+    /// Evicts a bounded amount of data over `maxmemory`. False if nothing more can be evicted,
+    /// or the process is near the memory of its machine.
     #[inline(always)]
     pub(crate) fn evict_if_needed(&mut self) -> bool {
-        self.memory.account.limit_bytes() == 0
-            || self.memory.account.excess_bytes() == 0 && !self.memory.account.is_full()
-            || self.evict_excess()
+        let account = &self.memory.account;
+        !self.memory.is_exhausted
+            && (account.limit_bytes() == 0
+                || account.excess_bytes() == 0 && !account.is_full()
+                || self.evict_excess())
+    }
+
+    /// Keeps the process within the memory of its machine or control group (ADR 123).
+    #[inline(never)]
+    pub(crate) fn check_memory_pressure(&mut self) {
+        let Core { context, store, memory, clients, .. } = self;
+        let client_bytes = clients.connections.bytes();
+        memory.update_all_usage(context, store, client_bytes);
+        let data_bytes = memory.account.used_bytes() - client_bytes as u64;
+        let pressure =
+            context.host.memory_pressure(context.id, data_bytes, context.config.maxmemory_bytes);
+        memory.is_exhausted = pressure.refuses_writes;
+        memory.next_pressure_check_ns = context.now.mono_ns.saturating_add(pressure.valid_ns);
+        if let Some(bytes_max) = pressure.client_bytes_max {
+            let share_bytes = bytes_max as usize / context.config.cores;
+            if client_bytes > share_bytes {
+                self.evict_largest_clients(share_bytes, "the process is almost out of memory");
+                self.context.host.purge_memory();
+            }
+        }
     }
 
     fn evict_excess(&mut self) -> bool {
@@ -41,7 +64,7 @@ impl Core {
     /// entry. These checks are not repeated per command, so a transaction runs in full.
     pub(crate) fn exec_error(&mut self, transaction: &Transaction) -> Option<CommandError> {
         let any_has_flag = |flag| transaction.specs.iter().any(|spec| spec.has(flag));
-        if self.memory.account.limit_bytes() != 0
+        if (self.memory.account.limit_bytes() != 0 || self.memory.is_exhausted)
             && any_has_flag(DENYOOM)
             && !self.evict_if_needed()
         {

@@ -43,6 +43,16 @@ pub struct ForwardedHead {
     pub words: (u32, u32),
 }
 
+/// Asks a shard's owner to confirm that it has run a connection's forwarded commands. Their answers
+/// would show that too, but only after the disk has answered.
+#[derive(Clone, Copy, Debug)]
+pub struct OrderCheck {
+    pub from: u16,
+    pub shard: u16,
+    pub conn: ConnId,
+    pub ticket: u64,
+}
+
 /// Answers to forwarded commands, for connections of one core.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Answers {

@@ -233,7 +233,7 @@ fn finish_tasks(Core { context, store, cold, waiting, .. }: &mut Core) {
 fn update_pressure(core: &mut Core) -> bool {
     let Core { context, store, memory, replication, cold, clients, .. } = core;
     let (mode, now_ns) = (context.settings.tiering.mode, context.now.mono_ns);
-    memory.update_all_usage(context, store, clients.connections.memory());
+    memory.update_all_usage(context, store, clients.connections.bytes());
     context.node_memory_bytes = memory.account.node_bytes();
     let can_offload =
         cold.shards.values().any(|it| it.can_offload && now_ns < it.last_seen_ns + ABSENCE_NS_MAX);

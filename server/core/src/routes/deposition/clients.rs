@@ -115,6 +115,7 @@ fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
         Waiting::Nothing | Waiting::Delegation | Waiting::Publishing(_) => Some((0, 0)),
         Waiting::Shard { .. }
         | Waiting::Trip { .. }
+        | Waiting::Order { .. }
         | Waiting::Load { .. }
         | Waiting::Key(_)
         | Waiting::Nodes(_)

@@ -1,5 +1,5 @@
 //! A survey runs a function on every core, and makes a reply of its results. It needs no variant of
-//! `CoreRequest`, `CoreResponse` or `ReplyKind`, which are released and cannot grow.
+//! `CoreRequest`, `CoreResponse` or `ReplyKind`.
 
 use std::sync::Arc;
 

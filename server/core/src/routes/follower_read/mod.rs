@@ -26,7 +26,7 @@ use crate::core::Core;
 use crate::mesh::routing::follower_read::Fallback;
 
 const BEHIND_CLIENT: &str = "CLUSTERDOWN This node has lost its primary, and may be behind what \
-    this connection has read. Connect again to read its copy";
+    this connection has seen. Connect again to read its copy";
 
 /// Whether a read that this follower would answer goes to the leader, for lack of a read point.
 /// Such reads go one at a time, since the leader's cores would run them concurrently.

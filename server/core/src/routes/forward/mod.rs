@@ -45,6 +45,7 @@ impl Core {
             // A later write must not survive without this command's outcome.
             add_shard(&mut connection.replies.order.written_shards, shard);
         }
+        connection.replies.order.forwarded_shard = Some(shard);
         self.context.stats.forwarded += 1;
         self.context.polling.awaits_answers = true;
         connection.replies.affinity.record(core, 1, connection.commands_total);

@@ -28,7 +28,10 @@ use crate::routes::trip::alignment;
 use crate::routes::trip::state::Purpose;
 use crate::store::custody::{Holder, Loan};
 
-const INTERRUPTED: &str = "TRYAGAIN Script undone: this node stops, or the cluster changes";
+/// A stopping node runs no later command of the client, so its library may send them all again.
+const INTERRUPTED: &str = "TRYAGAIN Script undone: this node stops";
+/// A follower sends the later commands to the next leader, so they must not be sent again.
+const INTERRUPTED_FORWARDED: &str = "ERR Script undone: the leader stops";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const FUNCTION_KILLED: &str = "ERR Script killed by user with FUNCTION KILL...";
 
@@ -266,7 +269,7 @@ impl Core {
         }
         let busy = self.jobs.busy_shards(&self.context);
         let is_handing_over = self.replication.handover.is_draining();
-        let is_ending = self.context.lifecycle.is_draining() || is_handing_over;
+        let is_stopping = self.context.lifecycle.is_draining();
         for _ in 0..self.jobs.jobs.len() {
             let Some(long_job) = self.jobs.jobs.pop_front() else { break };
             if long_job.is_on_thread {
@@ -284,18 +287,17 @@ impl Core {
                 large::abort_and_requeue(self, long_job);
                 continue;
             }
-            // A script that only waits for its shards runs at the next leader instead.
-            let awaits_shards =
-                matches!(long_job.hand, ShardHold::Wants(_) | ShardHold::Fetches { .. });
             let since_ns = match long_job.hand {
                 ShardHold::Holds { since_ns, .. } => since_ns,
                 _ => long_job.began_ns,
             };
             let is_overdue = self.context.now.mono_ns >= since_ns + SCRIPT_GRACE_NS;
-            if awaits_shards
-                && long_job.is_script()
+            // The script starts again, at the next leader or after the change of members. An error
+            // would make libraries repeat the later commands of its pipeline too.
+            let must_yield = is_handing_over || long_job.is_recalled && !is_stopping;
+            if long_job.is_script()
                 && !long_job.is_killed
-                && (is_stale || is_handing_over && is_overdue)
+                && (is_stale || must_yield && is_overdue)
                 && !ExtraFault::WaitingScriptFails.is_injected()
             {
                 large::abort_and_requeue(self, long_job);
@@ -309,9 +311,13 @@ impl Core {
                 }
                 _ if long_job.is_killed => KILLED,
                 _ if long_job.is_script()
-                    && (is_stale || (is_ending || long_job.is_recalled) && is_overdue) =>
+                    && (is_stale || (is_stopping || must_yield) && is_overdue) =>
                 {
-                    INTERRUPTED
+                    let client = self.clients.connections.get(long_job.conn);
+                    match client.is_some_and(|it| it.is_tunnelled()) {
+                        true => INTERRUPTED_FORWARDED,
+                        false => INTERRUPTED,
+                    }
                 }
                 ShardHold::Wants(wanted) if wanted.iter().any(|shard| busy.contains(shard)) => BUSY,
                 _ => {

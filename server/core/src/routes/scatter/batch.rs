@@ -69,7 +69,8 @@ impl<'a> BatchPlan<'a> {
         let (totals, waking_keys) = Default::default();
         let commands = Vec::with_capacity(1 + ahead.count());
         let (context, orders_writes) = (&core.context, core.orders_writes());
-        let may_grow = orders_writes && core.scatters.unsized_replies < DEEP_ANSWERS_MAX;
+        let orders_commands = core.orders_commands();
+        let may_grow = orders_commands && core.scatters.unsized_replies < DEEP_ANSWERS_MAX;
         let unsized_max = connection.replies.room_for_scattered(may_grow);
         let mut plan = BatchPlan {
             connection,
@@ -99,15 +100,13 @@ impl<'a> BatchPlan<'a> {
         if plan.totals.writes && plan.totals.unsized_replies > UNSIZED_REPLIES_MAX {
             return None;
         }
-        // Commands on one key are cheaper to forward, so the batch does not end with them. A
-        // write that must follow the batch's writes cannot be forwarded.
+        // Commands on one key are cheaper to forward, unless each must follow the one before it.
         let mut accepted = plan.totals;
         while plan.totals.input_commands < accepted.input_commands + COMMANDS_AHEAD_MAX
             && let Some(is_multi_key) = plan.add_next_operation(context, ahead, input)
             && (!plan.totals.writes || plan.totals.unsized_replies <= unsized_max)
         {
-            let is_write = || plan.commands.last().is_some_and(|(last, _)| last.spec.has(WRITE));
-            if is_multi_key || orders_writes && accepted.writes && is_write() {
+            if is_multi_key || orders_commands && plan.totals.unsized_replies <= unsized_max {
                 accepted = plan.totals;
             }
         }

@@ -231,12 +231,8 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
         let Some(mut connection) = connection else { continue };
         connection.replies.answer(batch.ticket, Hold::Open, &out);
         let replies = &mut connection.replies;
-        match (out.len().checked_div(batch.unsized_replies), resumption.written_shard) {
-            (Some(bytes), Some(_)) => {
-                (0..batch.unsized_replies).for_each(|_| replies.record_pipeline_answer(bytes))
-            }
-            (Some(bytes), None) => replies.record_answer_size(bytes),
-            (None, _) => {}
+        if let Some(bytes) = out.len().checked_div(batch.unsized_replies) {
+            (0..batch.unsized_replies).for_each(|_| replies.record_pipeline_answer(bytes));
         }
         if resumption.is_early {
             replies.scattered_unsized =

@@ -214,11 +214,12 @@ impl Core {
         context.measures.counters.add(Counter::RecoveredWrites, settlement.recovered_count);
         context.measures.counters.add(Counter::ResentWrites, settlement.resent_count);
         context.measures.counters.add(Counter::OvertakenCommands, settlement.overtaken_count);
-        connection.replies.order.has_read_ahead |= connection.reads_replica;
+        connection.replies.order.has_read_ahead |=
+            connection.reads_replica || settlement.recovered_count > 0;
         if let Some(cause) = settlement.failure {
             return tunnels.give_up(context, waiting, connection, cause);
         }
-        tunnel.queue.give_up_reads(super::upstream::LEADER_LOST_ERROR);
+        tunnel.queue.count_loss();
         tunnels.disconnect_upstream(context, waiting, connection, true);
         if !settlement.session_changes.is_empty() {
             self.apply_session_changes(connection, settlement.session_changes);

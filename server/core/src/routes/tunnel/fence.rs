@@ -123,7 +123,7 @@ impl Core {
             OutcomeMessage::Skipped => {
                 for tunnel in self.clients.connections.iter_mut().flat_map(|it| &mut it.tunnel) {
                     if let Some(ledger) = &mut tunnel.ledger {
-                        ledger.skipped_before = ledger.id_after(tunnel.queue.sent_count());
+                        ledger.skipped_before = ledger.id_after(tunnel.queue.begun_count());
                     }
                 }
             }

@@ -217,6 +217,7 @@ pub(crate) fn fail_proxied_commands(
     tunnel.queue.refuse_all(text, out);
     tunnel.session.clear();
     tunnel.session_stale = true;
+    connection.replies.order.record_error(text.as_bytes());
     context.count_error(text.as_bytes());
 }
 

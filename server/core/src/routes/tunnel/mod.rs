@@ -56,7 +56,8 @@ use crate::connection::tunnel::{TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
 use crate::core::{Core, subscribers};
-use crate::mesh::message::Message;
+use crate::dispatch::order::{is_writer, may_write};
+use crate::mesh::message::{Message, Silence};
 use crate::replica::lead::Serving;
 use crate::routes::follower_read;
 
@@ -85,6 +86,14 @@ impl Core {
         if let Some(text) = moved.or_else(refusal).or_else(unscoped) {
             self.context.measures.calls.reject(spec);
             return self.reject_command(connection, args, text.into_bytes().into());
+        }
+        if let Some(text) = &connection.replies.order.retryable_error
+            && may_write(connection, spec)
+            && !ExtraFault::WriteFollowsRetryableError.is_injected()
+        {
+            let text = text.to_vec();
+            self.context.measures.calls.reject(spec);
+            return self.reject_command(connection, args, text.into());
         }
         if connection.transaction.is_some() && !spec.runs_inside_multi() {
             return connection.behind_tunnel(|connection| match spec.has(SETS_REPLY_MODE) {
@@ -543,28 +552,39 @@ impl Core {
             return self.tunnels.follower_liveness = Default::default();
         }
         for (node, _) in self.replication.membership.other_nodes().collect::<Vec<_>>() {
-            let last_seen_ns = self.replication.links.heard_ns(node);
-            if !self.tunnels.follower_liveness.check_timeout(
-                node,
-                last_seen_ns,
-                self.context.now.mono_ns,
-            ) {
-                continue;
-            }
+            let (heard_ns, now_ns) =
+                (self.replication.links.heard_ns(node), self.context.now.mono_ns);
+            // Only a member of the first shard's group sends this core a message in each heartbeat.
+            let members = self.replication.replicas.first_shard_members();
+            let is_busy = [node, NodeId(self.context.node.node)]
+                .into_iter()
+                .any(|it| self.context.is_node_busy(Some(it)));
+            let brief_ns = (members.is_some_and(|it| it.contains(node)) && !is_busy)
+                .then(|| self.context.config.election_timeout_ns());
+            let liveness = &mut self.tunnels.follower_liveness;
+            let Some(silence) = liveness.check(node, heard_ns, now_ns, brief_ns) else { continue };
             for core in self.context.other_cores() {
-                self.context.outbox.send(core, Message::Silent { node });
+                self.context.outbox.send(core, Message::Silent { node, silence });
             }
-            self.on_follower_timeout(node);
+            self.on_follower_silent(node, silence);
         }
     }
 
-    pub(crate) fn on_follower_timeout(&mut self, node: NodeId) {
-        let clients = self.close_inbound_tunnels(|client| client.speaker == Some(node));
+    pub(crate) fn on_follower_silent(&mut self, node: NodeId, silence: Silence) {
+        let takes_elements = |client: &Connection| {
+            matches!(&client.waiting, Waiting::Key(blocked) if !blocked.retrying)
+                && client.last_command.is_some_and(is_writer)
+                && !client.has_running_command()
+                && !ExtraFault::SilentFollowerServed.is_injected()
+        };
+        let clients = self.close_inbound_tunnels(|client| {
+            client.speaker == Some(node) && (silence == Silence::Lasting || takes_elements(client))
+        });
         if clients > 0 {
             tracing::warn!(
                 node = node.0,
                 clients,
-                "follower timed out; closing its forwarded connections"
+                "follower is silent; closing forwarded connections, which it reopens if it returns"
             );
         }
     }

@@ -1,6 +1,7 @@
-//! Detects hung followers. Their kernel still acknowledges TCP data, so their proxied clients would
-//! stay blocked here and pop elements that they may never receive. After a timeout those clients
-//! are dismissed. If the follower recovers, it resends their commands.
+//! Detects followers that have vanished or hang. Their proxied clients would stay blocked here, and
+//! pop elements that they may never receive. So those clients are dismissed after an election
+//! timeout. If the follower recovers, it resends their commands, and they have lost only their place
+//! in line. The other clients are dismissed later, since their commands may be running.
 //!
 //! The coordinator core gets traffic from every live node, and notifies the other cores.
 
@@ -8,6 +9,8 @@ use std::collections::BTreeMap;
 
 use base::limits::TUNNEL_SILENCE_NS_MAX;
 use replication::group::NodeId;
+
+use crate::mesh::message::Silence;
 
 /// Peer activity, tracked while this node leads.
 #[derive(Default)]
@@ -23,13 +26,15 @@ struct PeerActivity {
 }
 
 impl FollowerLiveness {
-    /// Records a peer's last traffic. Returns whether to dismiss its clients now.
-    pub(crate) fn check_timeout(
+    /// Records a peer's last traffic. Returns which of its clients to dismiss now. A brief
+    /// silence is reported at every call, since further clients may have blocked.
+    pub(crate) fn check(
         &mut self,
         node: NodeId,
         last_received_ns: Option<u64>,
         now_ns: u64,
-    ) -> bool {
+        brief_ns: Option<u64>,
+    ) -> Option<Silence> {
         let activity = self
             .nodes
             .entry(node)
@@ -39,7 +44,11 @@ impl FollowerLiveness {
         {
             *activity = PeerActivity { last_seen_ns, is_dismissed: false };
         }
-        let has_timed_out = now_ns.saturating_sub(activity.last_seen_ns) > TUNNEL_SILENCE_NS_MAX;
-        has_timed_out && !std::mem::replace(&mut activity.is_dismissed, true)
+        let silent_ns = now_ns.saturating_sub(activity.last_seen_ns);
+        if silent_ns > TUNNEL_SILENCE_NS_MAX {
+            let is_news = !std::mem::replace(&mut activity.is_dismissed, true);
+            return is_news.then_some(Silence::Lasting);
+        }
+        brief_ns.is_some_and(|ns| silent_ns > ns).then_some(Silence::Brief)
     }
 }

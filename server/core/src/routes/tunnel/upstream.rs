@@ -1,9 +1,8 @@
 //! A tunnel (a proxied client's connection to the leader): connecting, sending and reconnecting.
 //!
 //! Commands are sent after the leader's hello. If the connection then breaks, reads are repeated,
-//! and writes wait for the log to show their outcome (`doubt`). A costly read gets an error
-//! instead, since a command that crashed one leader must not crash the next. A leader that hands
-//! over reports that the rest did not run, and the rest is resent to its successor.
+//! and writes wait for the log to show their outcome (`doubt`). A leader that hands over reports
+//! that the rest did not run, and the rest is resent to its successor.
 //!
 //! While the leader is unknown or silent, nothing is sent to it, and every command has a deadline.
 
@@ -34,9 +33,6 @@ use crate::replica::lead::Serving;
 
 const NO_LEADER_ERROR: &str = "CLUSTERDOWN No primary was found in time. The command did not run; \
                           use READONLY to read this node's copy";
-
-pub(super) const LEADER_LOST_ERROR: &str =
-    "CLUSTERDOWN The primary was lost while this command read from it. It was not retried";
 
 impl Tunnels {
     /// Advances a tunnel's state machine.
@@ -333,7 +329,7 @@ impl Tunnels {
             return self.give_up(context, waiting, connection, Unknowable::Overdue);
         }
         if !is_outcome_known {
-            tunnel.queue.give_up_reads(LEADER_LOST_ERROR);
+            tunnel.queue.count_loss();
         }
         connection.watch_lost |= tunnel.queue.rewind();
         tunnel.schedule_retry(context.now.mono_ns);

@@ -4,7 +4,8 @@ use replication::fault::ExtraFault;
 use server::limits::LOG_PER_CHECKPOINT;
 
 use super::super::bounds::{leader, others};
-use super::super::scripted::{check_scene, on_seeds, quiet_plan};
+use super::super::exactly_once::flat;
+use super::super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
 use super::*;
 
 fn both_ways(pairs: &[(usize, usize)]) -> Vec<(usize, usize)> {
@@ -252,4 +253,132 @@ fn slow_catch_up_from_the_log_outlasts_the_release_of_segments() {
         }
     };
     check_scene(3, scene, ExtraFault::ReaderEndsWithSegment, "sent a checkpoint");
+}
+
+/// The readiness that a node reports in INFO.
+fn is_ready(world: &mut World, machine: usize) -> Result<bool, String> {
+    let client = world.open_client(machine);
+    Ok(flat(&world.run_command(client, "INFO server")?).contains("quoring_ready:1"))
+}
+
+#[test]
+fn cluster_serves_and_fails_over_at_a_round_trip_of_half_the_election_timeout() {
+    let scene = |seed: u64| {
+        let mut world = World::with_leader(Plan { shards: 4, cores: 2, ..quiet_plan(seed) })?;
+        let (first, timeout_ns) = (leader(&world), world.plan.election_timeout_ms * MS);
+        world.peer_distance_ns = timeout_ns / [4, 6, 10][seed as usize % 3];
+        let terms = world.leaders.len();
+        world.pass_time(20 * timeout_ns)?;
+        for machine in 0..3 {
+            let client = world.open_client(machine);
+            (0..5).try_for_each(|_| world.run_ok(client, "MSET a 1 b 1 c 1"))?;
+            assert!(is_ready(&mut world, machine)?);
+        }
+        assert_eq!(world.leaders.len(), terms, "the distance has caused an election");
+        world.check_lasting_fault(&[], Some(first), 20_000 * MS).map(drop)?;
+        limit_ms("the failover", world.check_lasting_fault(&[], world.newest_leader(), 0)?, 6_000)
+    };
+    check_scene(9, scene, ExtraFault::LateLeaseAnswerIgnored, "gets no reply");
+}
+
+#[test]
+fn commands_end_and_no_node_is_ready_at_a_round_trip_beyond_the_lease() {
+    let scene = |seed: u64| {
+        let mut world = World::with_leader(Plan { shards: 4, cores: 2, ..quiet_plan(seed) })?;
+        let timeout_ns = world.plan.election_timeout_ms * MS;
+        world.peer_distance_ns = timeout_ns / 20 * [9, 12, 30][seed as usize % 3];
+        world.pass_time(10 * timeout_ns)?;
+        for machine in (0..3).cycle().take(9) {
+            let client = world.open_client(machine);
+            match world.run_command(client, "SET a 1") {
+                Ok(Reply::Error(text)) if text.starts_with("CLUSTERDOWN ") => {}
+                Err(error) if error.contains("disconnected") => {}
+                other => return Err(format!("a write at node {} gets {other:?}", machine + 1)),
+            }
+            if is_ready(&mut world, machine)? {
+                return Err(format!("node {} calls itself ready", machine + 1));
+            }
+        }
+        world.peer_distance_ns = 0;
+        world.pass_time(30 * timeout_ns)?;
+        let client = world.open_client(0);
+        world.run_ok(client, "SET a 1")?;
+        assert!(is_ready(&mut world, 0)?);
+        Ok(())
+    };
+    on_seeds(6, scene).unwrap();
+}
+
+#[test]
+fn blocked_clients_of_a_vanished_follower_take_no_jobs() {
+    let scene = |seed| {
+        let mut world = World::with_leader(Plan { shards: 2, cores: 2, ..quiet_plan(seed) })?;
+        let (producer, follower) = (world.open_client(leader(&world)), others(leader(&world))[0]);
+        let workers = [(); 3].map(|()| world.open_client(follower));
+        workers.iter().try_for_each(|worker| world.send_commands(*worker, "BRPOP jobs 0"))?;
+        world.pass_time(200 * MS)?;
+        world.cut_off(follower);
+        world.pass_time(world.plan.election_timeout_ms * MS + 200 * MS)?;
+        world.run_command(producer, "LPUSH jobs a a a a")?;
+        match world.run_command(producer, "LLEN jobs")? {
+            Reply::Integer(4) => {}
+            other => return Err(format!("jobs are lost: {other:?} remain")),
+        }
+        // The follower returns, and its workers have noticed nothing.
+        world.wires.cut.clear();
+        world.let_go()?;
+        for worker in workers {
+            assert_eq!(flat(&world.next_reply(worker)?), "[jobs a]");
+        }
+        assert_eq!(world.run_command(producer, "LLEN jobs")?, Reply::Integer(1));
+        Ok(())
+    };
+    check_scene(4, scene, ExtraFault::SilentFollowerServed, "jobs are lost");
+}
+
+/// Such a library sends the whole pipeline again, as go-redis does.
+#[test]
+fn no_write_runs_behind_an_error_for_which_libraries_repeat_the_pipeline() {
+    let scene = |seed| {
+        let mut world = World::with_leader(Plan { shards: 2, ..quiet_plan(seed) })?;
+        let follower = others(leader(&world))[0];
+        let client = world.open_client(follower);
+        world.run_ok(client, "CONFIG SET replica-serve-stale-data no")?;
+        world.run_ok(client, "READONLY")?;
+        world.pass_time(500 * MS)?;
+        world.cut_off(follower);
+        world.pass_time(1_500 * MS)?;
+        world.send_commands(client, "GET n; INCR n")?;
+        assert!(flat(&world.next_reply(client)?).starts_with("MASTERDOWN "));
+        world.wires.cut.clear();
+        world.let_go()?;
+        world.next_reply(client)?;
+        world.pass_time(2_000 * MS)?;
+        match world.run_command(client, "INCR n")? {
+            Reply::Integer(1) => Ok(()),
+            other => Err(format!("the repeated write gets {other:?}")),
+        }
+    };
+    check_scene(2, scene, ExtraFault::WriteFollowsRetryableError, "the repeated write");
+}
+
+#[test]
+fn reader_at_a_cut_off_follower_does_not_miss_its_own_write() {
+    let scene = |seed| {
+        let mut world = World::with_leader(Plan { shards: 2, ..quiet_plan(seed) })?;
+        let follower = others(leader(&world))[0];
+        let client = world.open_client(follower);
+        world.run_ok(client, "READONLY")?;
+        world.run_ok(client, "SET k old")?;
+        world.run_command(client, "GET k")?;
+        world.machines[follower].disk_stands_until_ns = world.now_ns + TIMEOUT_NS;
+        world.run_ok(client, "SET k new")?;
+        world.cut_off(follower);
+        world.pass_time(1_500 * MS)?;
+        match flat(&world.run_command(client, "GET k")?) {
+            reply if reply.contains("may be behind") => Ok(()),
+            reply => Err(format!("the reader gets {reply}")),
+        }
+    };
+    check_scene(2, scene, ExtraFault::OwnWriteForgotten, "the reader gets old");
 }

@@ -185,8 +185,7 @@ fn leader_dies_under_reads(seed: u64) -> Result<(), String> {
     world.pass_time(100 * MS)?;
     world.machines[first].is_lost = true;
     world.stop(first, false, 1);
-    let refusal = "Error(\"CLUSTERDOWN";
-    let replies = ["Bulk", refusal, refusal, "Many", "Simple", "Simple", "Simple", "Many"];
+    let replies = ["Bulk", "Many", "Integer", "Many", "Simple", "Simple", "Simple", "Many"];
     clients.into_iter().try_for_each(|client| expect(&mut world, client, &replies))
 }
 
@@ -227,7 +226,7 @@ fn node_that_restarts_between_two_ticks_gets_the_text_of_the_password() {
 }
 
 #[test]
-fn cheap_reads_are_resent_when_the_leader_dies() {
+fn reads_are_resent_when_the_leader_dies() {
     on_seeds(SEEDS, leader_dies_under_reads).unwrap();
 }
 

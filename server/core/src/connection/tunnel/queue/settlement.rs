@@ -8,9 +8,9 @@ use super::{Kind, ProxiedCommand, Queue};
 use crate::connection::tunnel::ledger::{Finding, Ledger};
 
 /// For a command without a logged reply, before a write that has survived. Running it again would
-/// put it after that write.
-const OVERTAKEN: &str = "CLUSTERDOWN The primary was lost before it replied. The command has \
-                         changed nothing";
+/// put it after that write. With the code CLUSTERDOWN, libraries would send the write again too.
+const OVERTAKEN: &str =
+    "ERR The primary was lost before it replied. The command has changed nothing";
 
 /// Why the log cannot tell what became of a connection's commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +57,17 @@ impl Queue {
         self.answered_count + self.in_flight().map(ProxiedCommand::command_count).sum::<u64>()
     }
 
+    /// Like [`Queue::sent_count`], with the rest of a send that has begun. That rest follows under
+    /// the present numbering, even if the term changes meanwhile.
+    pub(crate) fn begun_count(&self) -> u64 {
+        let rest_bytes = match ExtraFault::RestOfSendAssumedSettled.is_injected() {
+            true => 0,
+            false => self.unsent_part_bytes,
+        };
+        let begun = self.starting_before(self.sent + rest_bytes);
+        self.answered_count + begun.map(ProxiedCommand::command_count).sum::<u64>()
+    }
+
     /// Whether a command might be overtaken by a write, and so need its logged reply.
     /// `expects_more`: a lone write may be followed by another before its reply.
     #[inline]
@@ -72,11 +83,15 @@ impl Queue {
 
     /// The items of which the leader may have received a part.
     pub(super) fn in_flight(&self) -> impl Iterator<Item = &ProxiedCommand> {
+        self.starting_before(self.sent)
+    }
+
+    fn starting_before(&self, offset: usize) -> impl Iterator<Item = &ProxiedCommand> {
         let mut end = self.answered;
         self.commands.iter().take_while(move |item| {
-            let is_sent = end < self.sent;
+            let start = end;
             end += item.bytes;
-            is_sent
+            start < offset
         })
     }
 

@@ -130,7 +130,7 @@ fn only_reads_of_which_nothing_was_told_may_be_repeated() {
 }
 
 #[test]
-fn reads_that_a_lost_primary_had_are_not_sent_again() {
+fn costly_reads_are_given_up_with_the_third_lost_primary() {
     let read = || ProxiedCommand { harmless: true, reads: true, ..ProxiedCommand::default() };
     let mut queue = Queue::default();
     push(&mut queue, "GET first", read());
@@ -140,14 +140,19 @@ fn reads_that_a_lost_primary_had_are_not_sent_again() {
     queue.commands[3].reads = true;
     queue.take_unsent(usize::MAX);
     assert_eq!(answer(&mut queue, &["$-1\r\n"]), "$-1\r\n");
+    for _ in 0..2 {
+        queue.count_loss();
+        assert!(!queue.rewind());
+        assert!(queue.take_unsent(usize::MAX).starts_with(b"two;KEYS"));
+    }
     push(&mut queue, "GET later", read());
-    queue.give_up_reads("LOST it");
+    queue.count_loss();
     assert!(!queue.rewind());
     let rest =
         [b"two;".to_vec(), ["PING", "WAIT 1 0", "UNWATCH", "GET later"].map(command).concat()];
     assert_eq!(queue.take_unsent(usize::MAX), rest.concat());
     let said = answer(&mut queue, &["+PONG\r\n", ":1\r\n", "+OK\r\n", "$1\r\nx\r\n"]);
-    assert_eq!(said, "-LOST it\r\n:1\r\n-LOST it\r\n$1\r\nx\r\n");
+    assert_eq!(said, format!("-{NOT_RETRIED}\r\n:1\r\n-{NOT_RETRIED}\r\n$1\r\nx\r\n"));
     assert!(queue.is_empty() && queue.bytes() == 0 && queue.session() == b"two;");
 }
 

@@ -140,7 +140,5 @@ impl Searches {
 }
 
 pub fn too_many_queries_error() -> String {
-    format!(
-        "TRYAGAIN too many search queries are running: the limit is {QUERIES_MAX} for each core"
-    )
+    format!("ERR too many search queries are running: the limit is {QUERIES_MAX} for each core")
 }
