@@ -62,6 +62,7 @@ impl NodeSettings {
     }
 
     fn start_standalone(&mut self, config: &mut Config, node: u64) {
+        self.cluster.retain_nodes(|other| other == node);
         let (stored, copy_id) = (self.cluster.standalone.take(), &config.archive.policy.copy_id);
         if stored.as_ref().is_none_or(|stored| stored.copy_id != *copy_id) {
             let is_of_archive = |name: &str| name == ARCHIVE || ARCHIVE_CONNECTION.contains(&name);
@@ -72,7 +73,6 @@ impl NodeSettings {
         if is_synced {
             config.durability = Durability::Sync;
         }
-        self.cluster.retain_nodes(|other| other == node);
         self.decide_alone(config, node, &Order::new(), 0);
     }
 

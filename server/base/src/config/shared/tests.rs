@@ -246,3 +246,18 @@ fn password_changes_by_edits_at_members_and_never_by_joining() {
     (4..7).for_each(|node| nodes.start(node, "requirepass=edited"));
     assert_eq!(nodes.shared.value(PASSWORD), Some(&*hash("edited")));
 }
+
+#[test]
+fn detached_node_keeps_the_password_and_has_only_the_archive_of_its_own_file() {
+    let record = Nodes::found(&["archive=a requirepass=p"; 3], false).shared.encode();
+    let mut shard = engine::keyspace::Shard::new(0, engine::hash::Hasher64::new([1; 4]));
+    let edits = vec![(RECORD.into(), Some(record.into()))];
+    shard.edit_system(&Default::default(), engine::system::Section::Settings, edits).unwrap();
+    for (file, archive) in [("", ""), ("archive=a", "a"), ("archive=b", "b")] {
+        let mut config = config_of(file);
+        let mut node = NodeSettings::new(&config);
+        node.load(&mut config, shard.system.records(), 7, 2);
+        assert_eq!(node.cluster.value(ARCHIVE), Some(archive));
+        assert_ne!(node.cluster.value(PASSWORD), Some(""));
+    }
+}
