@@ -38,6 +38,7 @@ fn backup_with_a_large_sketch_is_restored_into_a_cluster() {
     site.run(&source, "archive mark @archive full", true);
     let cluster = Cluster::start_steady(3).unwrap();
     let target = cluster.servers[cluster.leader().unwrap()].as_ref().unwrap();
+    cluster.ask("FLUSHALL").unwrap();
     site.run(target, "restore @archive --to-mark full --all", true);
     assert_eq!(cluster.ask("CMS.QUERY big a").unwrap().flat(), "5");
     assert_eq!(cluster.ask("GET small").unwrap().flat(), "1");

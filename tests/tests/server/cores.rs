@@ -93,10 +93,15 @@ fn reads_too_large_to_scatter_are_answered_in_order() {
     let (server, _directory) = start("4");
     let client = &mut server.client().unwrap();
     run_all(client, "SETRANGE k 2000000 z; SET x 1");
-    client.send_raw(&[encode(&["MGET", "k", "x"]), encode(&["INCR", "x"])].concat()).unwrap();
+    // PING keeps the write out of the read's batch. Owners cannot refuse a batch that writes.
+    let [read, ping, write] = [&["MGET", "k", "x"][..], &["PING"], &["INCR", "x"]].map(encode);
+    client.send_raw(&[&read[..], &ping, &write].concat()).unwrap();
     assert!(client.read().unwrap().flat().ends_with("z 1"));
-    assert_eq!(client.read().unwrap().flat(), "2");
+    assert_eq!([(); 2].map(|()| client.read().unwrap().flat()), ["PONG", "2"]);
     assert_eq!(counter(client, "scattered_operations:"), 0);
+    client.send_raw(&[read, write].concat()).unwrap();
+    assert!(client.read().unwrap().flat().ends_with("z 2"));
+    assert_eq!(client.read().unwrap().flat(), "3");
 }
 
 #[test]
