@@ -107,8 +107,8 @@ pub trait Host: Send {
         (0, 0)
     }
 
-    /// Judges the memory of the process. `data_bytes` is the data of the calling core. Reads several
-    /// files, so a core keeps the result while it is valid.
+    /// Judges the memory of the process. `data_bytes` is the data of the calling core. Reads
+    /// several files, so a core keeps the result while it is valid.
     fn memory_pressure(
         &self,
         _core: u16,

@@ -2,8 +2,8 @@
 //! at every node, although its client has no timeout.
 //!
 //! The fault cuts links in one or both directions, and may delay the others. A machine that loses
-//! all its links has vanished for the others. As in Linux, links then time out, whereas tunnels with
-//! unsent data never do.
+//! all its links has vanished for the others. As in Linux, links then time out, whereas tunnels
+//! with unsent data never do.
 
 use engine::rng::Rng;
 

@@ -1,7 +1,7 @@
 //! Detects followers that have vanished or hang. Their proxied clients would stay blocked here, and
 //! pop elements that they may never receive. So those clients are dismissed after an election
-//! timeout. If the follower recovers, it resends their commands, and they have lost only their place
-//! in line. The other clients are dismissed later, since their commands may be running.
+//! timeout. If the follower recovers, it resends their commands, and they have lost only their
+//! place in line. The other clients are dismissed later, since their commands may be running.
 //!
 //! The coordinator core gets traffic from every live node, and notifies the other cores.
 
