@@ -92,6 +92,7 @@ impl Archiver {
             peers: std::mem::take(&mut self.peers),
             donor: std::mem::take(&mut self.donor),
             wants_base: self.wants_base,
+            inspection: self.inspection.restarted(),
             cuts: std::mem::take(&mut self.cuts),
             split_positions: std::mem::take(&mut self.split_positions),
             ..Archiver::default()
@@ -187,6 +188,7 @@ impl Archiver {
                 return Ok((Need::Nothing, true));
             }
             self.last_written = Some((name, bytes[..FINGERPRINT_BYTES].to_vec()));
+            self.inspection.sizes.set(number, store.listed_size(bytes.len() as u64));
             self.written.record(&std::mem::take(&mut draft.body), bytes);
             let before = self.stored.replace(draft.head.catalogue.clone());
             self.is_swept &= before.is_some_and(|it| it.bases == draft.head.catalogue.bases);

@@ -38,9 +38,12 @@ pub struct Catalogue {
     pub request: Option<Request>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub copy_id: String,
-    /// Bases that cannot be restored because an object is missing.
+    /// Bases that cannot be restored because an object is missing or corrupt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<String>,
+    /// Pairs of such a base and a corrupt object. A listing would not show that it is still corrupt.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub corrupt: Vec<(String, String)>,
     #[serde(default, skip_serializing_if = "Flushes::is_empty")]
     pub flushes: Flushes,
     /// Online splits, oldest first.

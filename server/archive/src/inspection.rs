@@ -2,28 +2,87 @@
 //!
 //! The writer's check runs between two uploads. So each of its rounds makes a bounded number of
 //! requests, whatever the size and age of the archive, and the next round continues from there.
+//! It lists the objects, compares the sizes of log objects, and slowly reads all objects again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 
 use crate::Result;
-use crate::catalogue::{Base, Catalogue, Image, LOG_PREFIX, log_name};
+use crate::catalogue::{Base, Catalogue, Image, LOG_PREFIX, log_name, log_number};
 use crate::failure::Loss;
-use crate::limits::{LISTING_NAMES_MAX, LISTINGS_PER_ROUND, PROBES_PER_ROUND};
-use crate::object::check_end;
-use crate::store::ObjectStore;
+use crate::limits::{
+    LISTING_NAMES_MAX, LISTINGS_PER_ROUND, PROBES_PER_ROUND, REREAD_BYTES_PER_ROUND,
+    REREADS_PER_ROUND,
+};
+use crate::object::{check_end, check_whole};
+use crate::store::{Listed, ObjectStore};
 
 /// The writer's periodic check. Each round works on the newest base, and on an older one in turn.
 #[derive(Default)]
 pub struct Inspection {
     pub is_due: bool,
-    /// The first missing object of the last base that was found damaged, for the log.
+    /// The first lost object of the last base that was found damaged, for the log.
     pub last_fault: Option<String>,
     /// The number of finished passes over older bases.
     older_passes: usize,
     older: Inspector,
     newest: Inspector,
-    /// Base names and whether each is damaged, to be recorded in the catalogue.
-    findings: Vec<(String, bool)>,
+    older_reader: Rereader,
+    newest_reader: Rereader,
+    pub(crate) sizes: LogSizes,
+    /// Base names and their new states, to be recorded in the catalogue. `None` if a base is whole.
+    findings: Vec<(String, Option<Fault>)>,
+}
+
+#[derive(Clone)]
+struct Fault {
+    description: String,
+    /// An object that is listed, and whose contents are wrong.
+    corrupt: Option<String>,
+}
+
+impl From<String> for Fault {
+    fn from(description: String) -> Fault {
+        Fault { description, corrupt: None }
+    }
+}
+
+/// The sizes of log objects, as they were written or first listed. A size that differs only causes
+/// the object to be read. Each takes four bytes, since an archive can have millions.
+#[derive(Default)]
+pub(crate) struct LogSizes(BTreeMap<u64, Box<[Option<NonZeroU32>; SIZES_PER_PAGE]>>);
+
+const SIZES_PER_PAGE: usize = 1024;
+
+impl LogSizes {
+    fn slot(&mut self, number: u64) -> &mut Option<NonZeroU32> {
+        let page = self.0.entry(number / SIZES_PER_PAGE as u64);
+        &mut page.or_insert_with(|| Box::new([None; _]))[number as usize % SIZES_PER_PAGE]
+    }
+
+    pub(crate) fn set(&mut self, number: u64, bytes: u64) {
+        *self.slot(number) = NonZeroU32::new(bytes as u32);
+    }
+
+    /// Reads a listed log object if its size is not the known one.
+    fn compare(&mut self, store: &dyn ObjectStore, (name, size): &Listed) -> Result<Option<Fault>> {
+        let Some((number, size)) = log_number(name).zip(*size) else { return Ok(None) };
+        let is_expected = self.slot(number).map_or(size > 0, |known| known.get() == size as u32);
+        if !is_expected && let Err(fault) = reread(store, name)? {
+            return Ok(Some(fault));
+        }
+        self.set(number, size);
+        Ok(None)
+    }
+}
+
+/// Reads the objects of one base after another.
+#[derive(Default)]
+struct Rereader {
+    pass: Option<Pass>,
+    passes: usize,
+    /// Bytes that earlier rounds have read beyond their share.
+    debt_bytes: u64,
 }
 
 #[derive(Default)]
@@ -47,43 +106,106 @@ struct Pass {
 enum Progress {
     Unfinished,
     Whole,
-    Damaged(String),
+    Damaged(Fault),
 }
 
 impl Inspection {
+    /// Begins anew, since another writer may have changed the archive. The sizes stay true.
+    pub(crate) fn restarted(&mut self) -> Inspection {
+        Inspection { sizes: std::mem::take(&mut self.sizes), ..Inspection::default() }
+    }
+
     /// Returns whether the catalogue needs a change.
     pub(crate) fn run(&mut self, store: &dyn ObjectStore, stored: &Catalogue) -> Result<bool> {
         let Some(newest) = stored.bases.len().checked_sub(1) else { return Ok(false) };
         self.findings.clear();
+        let first_page = stored.bases[0].first_object / SIZES_PER_PAGE as u64;
+        self.sizes.0.retain(|page, _| *page >= first_page);
         for index in self.older_passes.checked_rem(newest).into_iter().chain([newest]) {
             let inspector = if index == newest { &mut self.newest } else { &mut self.older };
-            let fault = match inspector.advance(store, stored, index)? {
+            let fault = match inspector.advance(store, stored, index, &mut self.sizes)? {
                 Progress::Unfinished => continue,
                 Progress::Whole => None,
                 Progress::Damaged(fault) => Some(fault),
             };
             inspector.pass = None;
             self.older_passes += usize::from(index != newest);
-            let name = &stored.bases[index].name;
-            if fault.is_some() != stored.damaged.contains(name) {
-                self.findings.push((name.clone(), fault.is_some()));
-                self.last_fault = fault.or(self.last_fault.take());
+            self.note(stored, index, fault);
+        }
+        for index in self.older_reader.passes.checked_rem(newest).into_iter().chain([newest]) {
+            let reader =
+                if index == newest { &mut self.newest_reader } else { &mut self.older_reader };
+            // The other requests of a step report an outage, and the next round tries again.
+            if let Ok(fault @ Some(_)) = reader.advance(store, stored, index) {
+                self.note(stored, index, fault);
             }
         }
         self.is_due = false;
         Ok(!self.findings.is_empty())
     }
 
+    fn note(&mut self, stored: &Catalogue, base_index: usize, fault: Option<Fault>) {
+        let name = &stored.bases[base_index].name;
+        if fault.is_some() != stored.damaged.contains(name) {
+            self.last_fault = fault.clone().map(|it| it.description).or(self.last_fault.take());
+            self.findings.push((name.clone(), fault));
+        }
+    }
+
     /// Records the findings. Returns whether they change the catalogue.
     pub(crate) fn record_findings(&self, catalogue: &mut Catalogue) -> bool {
         let is_damaged = |name: &String| {
             let found = self.findings.iter().find(|(base, _)| base == name);
-            found.map_or(catalogue.damaged.contains(name), |(_, is_damaged)| *is_damaged)
+            found.map_or(catalogue.damaged.contains(name), |(_, fault)| fault.is_some())
         };
         let names = catalogue.bases.iter().map(|base| base.name.clone());
-        let damaged = names.filter(is_damaged).collect();
+        let damaged: Vec<_> = names.filter(is_damaged).collect();
+        for (base, fault) in self.findings.iter().filter(|it| !catalogue.damaged.contains(&it.0)) {
+            let object = fault.as_ref().and_then(|fault| fault.corrupt.clone());
+            catalogue.corrupt.extend(object.map(|object| (base.clone(), object)));
+        }
+        catalogue.corrupt.retain(|(base, _)| damaged.contains(base));
         std::mem::replace(&mut catalogue.damaged, damaged) != catalogue.damaged
     }
+}
+
+impl Rereader {
+    fn advance(
+        &mut self,
+        store: &dyn ObjectStore,
+        catalogue: &Catalogue,
+        base_index: usize,
+    ) -> Result<Option<Fault>> {
+        let name = &catalogue.bases[base_index].name;
+        self.debt_bytes = self.debt_bytes.saturating_sub(REREAD_BYTES_PER_ROUND);
+        self.pass.take_if(|pass| pass.base != *name);
+        if self.pass.is_none() && !catalogue.damaged.contains(name) {
+            self.pass = Pass::begin(store, catalogue, base_index)?.ok();
+        }
+        for _ in 0..REREADS_PER_ROUND {
+            if self.debt_bytes >= REREAD_BYTES_PER_ROUND {
+                break;
+            }
+            let next =
+                |pass: &mut Pass| pass.parts.pop().or_else(|| pass.logs.next().map(log_name));
+            let outcome = self.pass.as_mut().and_then(next).map(|name| reread(store, &name));
+            match outcome.transpose()? {
+                Some(Ok(bytes)) => self.debt_bytes += bytes,
+                end => {
+                    self.pass = None;
+                    self.passes += 1;
+                    return Ok(end.and_then(|outcome| outcome.err()));
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the object's length. The outer error may be transient.
+fn reread(store: &dyn ObjectStore, name: &str) -> Result<std::result::Result<u64, Fault>> {
+    let outcome = lasting(check_whole(store, name))?;
+    Ok(outcome.map_err(|description| Fault { description, corrupt: Some(name.into()) }))
 }
 
 impl Inspector {
@@ -92,6 +214,7 @@ impl Inspector {
         store: &dyn ObjectStore,
         catalogue: &Catalogue,
         base_index: usize,
+        sizes: &mut LogSizes,
     ) -> Result<Progress> {
         let name = &catalogue.bases[base_index].name;
         self.pass.take_if(|pass| pass.base != *name);
@@ -99,11 +222,11 @@ impl Inspector {
             Some(pass) => pass,
             none => match Pass::begin(store, catalogue, base_index)? {
                 Ok(pass) => none.insert(pass),
-                Err(fault) => return Ok(Progress::Damaged(fault)),
+                Err(fault) => return Ok(Progress::Damaged(fault.into())),
             },
         };
         for _ in 0..LISTINGS_PER_ROUND {
-            if let Some(fault) = pass.list_next(store)? {
+            if let Some(fault) = pass.list_next(store, sizes)? {
                 return Ok(Progress::Damaged(fault));
             }
         }
@@ -113,14 +236,22 @@ impl Inspector {
         for _ in 0..probe_count.min(pass.parts.len() - pass.probed_count) {
             let part = &pass.parts[self.next_probe % pass.parts.len()];
             if let Err(fault) = lasting(check_end(store, part))? {
-                return Ok(Progress::Damaged(fault));
+                return Ok(Progress::Damaged(fault.into()));
             }
             self.next_probe += 1;
             pass.probed_count += 1;
         }
         // A damaged base is whole again only if all its parts can be read.
         let has_probed = pass.probed_count == pass.parts.len() || !catalogue.damaged.contains(name);
-        Ok(if pass.is_listed() && has_probed { Progress::Whole } else { Progress::Unfinished })
+        if !pass.is_listed() || !has_probed {
+            return Ok(Progress::Unfinished);
+        }
+        for (_, object) in catalogue.corrupt.iter().filter(|(base, _)| base == name) {
+            if let Err(fault) = reread(store, object)? {
+                return Ok(Progress::Damaged(fault));
+            }
+        }
+        Ok(Progress::Whole)
     }
 }
 
@@ -148,38 +279,43 @@ impl Pass {
         self.listed_count == self.parts.len() && self.logs.is_empty()
     }
 
-    /// Lists one page, unless all objects have been found. Describes a missing one.
-    fn list_next(&mut self, store: &dyn ObjectStore) -> Result<Option<String>> {
-        let missing = match self.parts.get(self.listed_count) {
+    /// Lists one page, unless all objects have been found. Describes a lost one.
+    fn list_next(
+        &mut self,
+        store: &dyn ObjectStore,
+        sizes: &mut LogSizes,
+    ) -> Result<Option<Fault>> {
+        let fault = match self.parts.get(self.listed_count) {
             Some(first) => {
                 let mut before = first.clone();
                 before.pop();
                 let wanted = self.parts[self.listed_count..].iter().cloned();
-                let (count, missing) = find_in_page(store, "base/", &before, wanted)?;
+                let (count, fault) = find_in_page(store, "base/", &before, wanted, sizes)?;
                 self.listed_count += count;
-                missing
+                fault
             }
             None if self.logs.is_empty() => None,
             None => {
                 let wanted = self.logs.clone().rev().map(log_name);
-                let (count, missing) =
-                    find_in_page(store, LOG_PREFIX, &log_name(self.logs.end), wanted)?;
+                let (count, fault) =
+                    find_in_page(store, LOG_PREFIX, &log_name(self.logs.end), wanted, sizes)?;
                 self.logs.end -= count as u64;
-                missing
+                fault
             }
         };
-        Ok(missing.map(|name| Loss::Missing.of_object(&name)))
+        Ok(fault)
     }
 }
 
 /// Lists the names that follow `after`. Returns how many of the sorted `wanted` names are among
-/// them, and the next one if it is missing.
+/// them, and the fault of the next one if it is lost.
 fn find_in_page(
     store: &dyn ObjectStore,
     prefix: &str,
     after: &str,
     wanted: impl Iterator<Item = String>,
-) -> Result<(usize, Option<String>)> {
+    sizes: &mut LogSizes,
+) -> Result<(usize, Option<Fault>)> {
     let mut wanted = wanted.peekable();
     let (mut after, mut count) = (after.to_owned(), 0);
     // A page of other names must not end the round, since the next one would list them again.
@@ -188,11 +324,16 @@ fn find_in_page(
             LOG_PREFIX => wanted.size_hint().0.clamp(1, LISTING_NAMES_MAX),
             _ => LISTING_NAMES_MAX,
         };
-        let page = store.list(prefix, &after, limit)?;
-        let end = page.last().filter(|last| page.len() == limit && **last > after);
+        let page = store.list_sizes(prefix, &after, limit)?;
+        let end =
+            page.last().map(|(name, _)| name).filter(|last| page.len() == limit && **last > after);
         while let Some(name) = wanted.next_if(|name| end.is_none_or(|end| name <= end)) {
-            if page.binary_search(&name).is_err() {
-                return Ok((count, Some(name)));
+            let fault = match page.binary_search_by_key(&&name, |(listed, _)| listed) {
+                Ok(at) => sizes.compare(store, &page[at])?,
+                Err(_) => Some(Loss::Missing.of_object(&name).into()),
+            };
+            if fault.is_some() {
+                return Ok((count, fault));
             }
             count += 1;
         }
@@ -213,8 +354,8 @@ pub fn find_missing(
         Err(fault) => return Ok(Some(fault)),
     };
     while !pass.is_listed() {
-        if let Some(fault) = pass.list_next(store)? {
-            return Ok(Some(fault));
+        if let Some(fault) = pass.list_next(store, &mut LogSizes::default())? {
+            return Ok(Some(fault.description));
         }
     }
     Ok(None)

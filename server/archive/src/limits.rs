@@ -45,6 +45,11 @@ pub(crate) const LISTINGS_PER_ROUND: usize = 2;
 /// takes two requests in an encrypted archive.
 pub(crate) const PROBES_PER_ROUND: usize = 2;
 
+/// The objects that a round reads whole, for each of its two bases, and their bytes on average.
+/// By default that is 11,520 objects or 6 GB a day for each.
+pub(crate) const REREADS_PER_ROUND: usize = 8;
+pub(crate) const REREAD_BYTES_PER_ROUND: u64 = 4 << 20;
+
 /// The names of one listing: a page at S3.
 pub(crate) const LISTING_NAMES_MAX: usize = 1000;
 
@@ -70,6 +75,9 @@ pub(crate) const BACKFILL_ENTRIES_MAX: u64 = 1 << 30;
 
 /// Cap on the age added between two cuts, so that a clock jump expires nothing.
 pub const AGE_STEP_MS_MAX: i64 = 300_000;
+
+/// A running server's cuts are at most this far apart: an idle minute, and time for a failover.
+pub const CUT_DISTANCE_MS_MAX: i64 = 90_000;
 
 /// Marks in the catalogue, which every object repeats. The oldest goes first.
 pub const MARKS_MAX: usize = 256;

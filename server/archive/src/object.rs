@@ -110,6 +110,19 @@ pub(crate) fn check_end(store: &dyn ObjectStore, name: &str) -> Result<()> {
     Err(format!("{}: it is truncated to {len} bytes", Loss::Corrupt.of_object(name)))
 }
 
+/// Reads an object, and checks all its checksums without expanding it. Returns its length.
+pub(crate) fn check_whole(store: &dyn ObjectStore, name: &str) -> Result<u64> {
+    let bytes = store.require(name)?;
+    let (IgnoredAny, mut reader) = Reader::begin(name, &bytes)?;
+    while let Some((len, _, rest)) = reader.check_frame() {
+        reader.rest = rest;
+        if len == 0 && rest.is_empty() {
+            return Ok(bytes.len() as u64);
+        }
+    }
+    Err(reader.corruption_error())
+}
+
 /// Stores an object. True also if an earlier attempt, whose reply was lost, has stored it.
 pub fn create(store: &dyn ObjectStore, name: &str, bytes: &[u8]) -> Result<bool> {
     Ok(store.create(name, bytes)? || store.require(name)? == bytes)

@@ -200,6 +200,7 @@ impl Archiver {
             if !store.create(&name, &bytes)? {
                 return self.on_name_conflict(store, head.catalogue.object).map(|()| false);
             }
+            self.inspection.sizes.set(head.catalogue.object, store.listed_size(bytes.len() as u64));
             self.written.record(&draft.body, &bytes);
         }
         (draft.body, draft.has_gap) = (Vec::new(), false);

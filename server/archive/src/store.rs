@@ -9,6 +9,9 @@ use crate::failure::Loss;
 /// Substring of every error for a missing object.
 pub const MISSING: &str = "is missing";
 
+/// An object's name and size.
+pub type Listed = (String, Option<u64>);
+
 /// After an error a request may or may not have taken effect.
 pub trait ObjectStore: Send + Sync {
     /// Stores an object atomically and durably. False, and no change, if the name is taken.
@@ -19,6 +22,16 @@ pub trait ObjectStore: Send + Sync {
 
     /// The first `limit` names greater than `after`, ascending. The prefix ends in `/`.
     fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>>;
+
+    /// As [`ObjectStore::list`], with the bytes that each object takes, if the store tells them.
+    fn list_sizes(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Listed>> {
+        Ok(self.list(prefix, after, limit)?.into_iter().map(|name| (name, None)).collect())
+    }
+
+    /// The size that a listing shows for an object of `len` bytes.
+    fn listed_size(&self, len: u64) -> u64 {
+        len
+    }
 
     /// An absent object is no error.
     fn delete(&self, name: &str) -> Result<()>;
@@ -79,6 +92,11 @@ impl ObjectStore for MemoryStore {
     fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
         let fits = |name: &&String| name.starts_with(prefix) && name.as_str() > after;
         Ok(self.objects().keys().filter(fits).take(limit).cloned().collect())
+    }
+
+    fn list_sizes(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Listed>> {
+        let size = |name: &str| self.objects().get(name).map(|bytes| bytes.len() as u64);
+        Ok(self.list(prefix, after, limit)?.iter().map(|name| (name.clone(), size(name))).collect())
     }
 
     fn delete(&self, name: &str) -> Result<()> {

@@ -47,7 +47,11 @@ pub fn list(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {
     }
     for (from, until) in catalogue.damaged_spans() {
         let until = until.map_or("the next base".into(), |point| utc(point.time_ms));
-        writeln!(out, "damaged     {} .. {until}: objects are missing", utc(from.time_ms))?;
+        writeln!(
+            out,
+            "damaged     {} .. {until}: objects are missing or corrupt",
+            utc(from.time_ms)
+        )?;
     }
     if catalogue.ranges.is_empty() {
         writeln!(out, "nothing is restorable until the first base is whole")?;

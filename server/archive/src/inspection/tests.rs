@@ -19,7 +19,15 @@ struct AgedStore {
     bases: MemoryStore,
     absent_logs: Mutex<BTreeSet<u64>>,
     unreadable: Mutex<Option<String>>,
+    /// The log objects with other contents.
+    damaged_logs: MemoryStore,
     request_count: AtomicUsize,
+}
+
+impl AgedStore {
+    fn log_object(&self, name: &str) -> Vec<u8> {
+        self.damaged_logs.require(name).unwrap_or_else(|_| crate::object::seal(name, &(), b"data"))
+    }
 }
 
 impl ObjectStore for AgedStore {
@@ -31,6 +39,7 @@ impl ObjectStore for AgedStore {
         self.request_count.fetch_add(1, Relaxed);
         match self.unreadable.lock().unwrap().as_deref() == Some(name) {
             true => Err(Loss::Missing.of_object(name)),
+            false if log_number(name).is_some() => Ok(Some(self.log_object(name))),
             false => self.bases.get(name, first_bytes),
         }
     }
@@ -45,6 +54,13 @@ impl ObjectStore for AgedStore {
         };
         self.request_count.fetch_add(names.len().div_ceil(1000).max(1), Relaxed);
         Ok(names)
+    }
+
+    fn list_sizes(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Listed>> {
+        let whole_len = crate::object::seal("", &(), b"data").len();
+        let damaged = self.damaged_logs.objects();
+        let size = |name: &String| Some(damaged.get(name).map_or(whole_len, Vec::len) as u64);
+        Ok(self.list(prefix, after, limit)?.iter().map(|name| (name.clone(), size(name))).collect())
     }
 
     fn delete(&self, name: &str) -> Result<()> {
@@ -81,7 +97,7 @@ fn inspect(inspection: &mut Inspection, store: &AgedStore, catalogue: &mut Catal
     let has_changed = |_: &usize| {
         store.request_count.store(0, Relaxed);
         inspection.run(store, catalogue).unwrap();
-        assert!(store.request_count.load(Relaxed) <= 10);
+        assert!(store.request_count.load(Relaxed) <= 10 + 2 * (REREADS_PER_ROUND + 1));
         inspection.record_findings(catalogue)
     };
     (1..200).find(has_changed).expect("the inspection finds the change")
@@ -106,9 +122,8 @@ fn listed_part_that_cannot_be_read_damages_its_base_until_it_can() {
     catalogue.bases.drain(..DAYS as usize - 1);
     catalogue.object = catalogue.bases[0].first_object;
     *store.unreadable.lock().unwrap() = Some(format!("{}/{}", catalogue.bases[0].name, PARTS - 1));
-    assert_eq!(
-        inspect(&mut Inspection::default(), &store, &mut catalogue),
-        PARTS / PROBES_PER_ROUND
+    assert!(
+        inspect(&mut Inspection::default(), &store, &mut catalogue) <= PARTS / PROBES_PER_ROUND
     );
     let mut successor = Inspection::default();
     assert!((0..2 * PARTS).all(|_| !successor.run(&store, &catalogue).unwrap()));
@@ -129,7 +144,33 @@ fn truncated_part_damages_its_base() {
         catalogue.damaged.clear();
         let mut inspection = Inspection::default();
         inspect(&mut inspection, &store, &mut catalogue);
-        assert!(inspection.last_fault.unwrap().ends_with(&format!("truncated to {len} bytes")));
+        assert!(inspection.last_fault.unwrap().starts_with(&Loss::Corrupt.of_object(&part)));
+    }
+}
+
+#[test]
+fn damaged_log_object_damages_its_base_until_it_is_put_back() {
+    type Damage = fn(&mut Vec<u8>);
+    // The rereads do not get as far as the truncated object.
+    let cases: [(u64, Damage); 2] =
+        [(2_500, |bytes| bytes.truncate(bytes.len() / 2)), (40, |bytes| bytes[50] ^= 1)];
+    for (offset, damage) in cases {
+        let (store, mut catalogue) = aged_archive();
+        catalogue.bases.drain(..DAYS as usize - 1);
+        catalogue.object = catalogue.bases[0].first_object + 3_000;
+        let mut inspection = Inspection::default();
+        assert!((0..2).all(|_| !inspection.run(&store, &catalogue).unwrap()));
+        let name = log_name(catalogue.bases[0].first_object + offset);
+        let mut bytes = store.log_object(&name);
+        damage(&mut bytes);
+        store.damaged_logs.create(&name, &bytes).unwrap();
+        inspect(&mut inspection, &store, &mut catalogue);
+        assert_eq!(catalogue.corrupt, [(catalogue.bases[0].name.clone(), name.clone())]);
+        let mut successor = Inspection::default();
+        assert!((0..2 * PARTS).all(|_| !successor.run(&store, &catalogue).unwrap()));
+        store.damaged_logs.delete(&name).unwrap();
+        inspect(&mut successor, &store, &mut catalogue);
+        assert!(catalogue.damaged.is_empty() && catalogue.corrupt.is_empty());
     }
 }
 

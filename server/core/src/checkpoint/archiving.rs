@@ -539,7 +539,7 @@ impl Archiving {
                 base,
                 cause,
                 is_replaced,
-                "base backup objects are missing from the archive. Run `quoring-ctl archive verify`"
+                "objects of the archive are missing or corrupt. Run `quoring-ctl archive verify`"
             );
         } else if stats.catalogue.is_whole() && !new.is_whole() {
             tracing::error!(

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use archive::Result;
 use archive::catalogue::{LOG_PREFIX, log_name, log_number};
-use archive::store::ObjectStore;
+use archive::store::{Listed, ObjectStore};
 
 /// Holds temporary files. Only `open` creates it, so writes fail if the volume is unmounted.
 const DRAFTS: &str = "drafts";
@@ -203,6 +203,11 @@ impl ObjectStore for Directory {
         };
         self.walk(prefix, &mut keep).map_err(failure("list", &path))?;
         Ok(first.into_sorted_vec())
+    }
+
+    fn list_sizes(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Listed>> {
+        let size = |name: &str| self.0.join(name).metadata().ok().map(|it| it.len());
+        Ok(self.list(prefix, after, limit)?.iter().map(|name| (name.clone(), size(name))).collect())
     }
 
     fn delete(&self, name: &str) -> Result<()> {

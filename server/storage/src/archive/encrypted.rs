@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use archive::Result;
 use archive::failure::{Loss, undecryptable};
-use archive::store::ObjectStore;
+use archive::store::{Listed, ObjectStore};
 use replication::cipher::chunks::{self, PLAIN_BYTES, STORED_BYTES};
 use replication::cipher::{Cipher, CipherError, DataKey, KeyId, Keyring, LABEL_BYTES, Label};
 use runtime::secrets::random_bytes;
@@ -310,6 +310,16 @@ impl ObjectStore for EncryptedStore {
     fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
         *self.keys.stored() = None;
         self.store.list(prefix, after, limit)
+    }
+
+    fn list_sizes(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Listed>> {
+        *self.keys.stored() = None;
+        self.store.list_sizes(prefix, after, limit)
+    }
+
+    fn listed_size(&self, len: u64) -> u64 {
+        let tag_bytes = (STORED_BYTES - PLAIN_BYTES) as u64;
+        HEAD_BYTES as u64 + len + len.div_ceil(PLAIN_BYTES as u64) * tag_bytes
     }
 
     fn preferred_object_bytes(&self) -> usize {

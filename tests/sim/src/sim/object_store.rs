@@ -99,6 +99,15 @@ impl ObjectStore for FaultyStore {
         self.request(None, || self.inner.list(prefix, after, limit))
     }
 
+    fn list_sizes(
+        &self,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<archive::store::Listed>> {
+        self.request(None, || self.inner.list_sizes(prefix, after, limit))
+    }
+
     fn delete(&self, name: &str) -> Result<()> {
         self.request(None, || self.inner.delete(name))
     }

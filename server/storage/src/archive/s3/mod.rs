@@ -13,13 +13,13 @@ pub(crate) mod signature;
 
 pub use environment::{lasting_access_key, read_text};
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use archive::Result;
-use archive::store::ObjectStore;
+use archive::store::{Listed, ObjectStore};
 use base::config::archive::{Checksum, S3Settings};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bucket::Bucket;
@@ -212,7 +212,11 @@ impl ObjectStore for S3 {
     }
 
     fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
-        let (root, mut names) = (&self.bucket.prefix, BTreeSet::new());
+        Ok(self.list_sizes(prefix, after, limit)?.into_iter().map(|(name, _)| name).collect())
+    }
+
+    fn list_sizes(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Listed>> {
+        let (root, mut names) = (&self.bucket.prefix, BTreeMap::new());
         let mut cursor = (!after.is_empty()).then(|| ("start-after", format!("{root}{after}")));
         for _ in 0..PAGES_MAX {
             let mut query = vec![
@@ -223,12 +227,15 @@ impl ObjectStore for S3 {
             ];
             query.extend(cursor.clone());
             let request = self.bucket.listing(encode_query(query));
-            let (keys, token) = self.send(("list", prefix), &request, |reply, _| page(reply))?;
+            let ((keys, token), sizes) =
+                self.send(("list", prefix), &request, |reply, _| page(reply).zip(sizes(reply)))?;
             // Skip folder placeholders, whose names end in a slash.
             let is_wanted =
                 |name: &&str| name.starts_with(prefix) && *name > after && !name.ends_with('/');
-            let found = keys.iter().filter_map(|key| key.strip_prefix(root));
-            names.extend(found.filter(is_wanted).map(String::from));
+            for (at, key) in keys.iter().enumerate() {
+                let size = sizes.get(at).copied().filter(|_| sizes.len() == keys.len());
+                names.extend(key.strip_prefix(root).filter(is_wanted).map(|it| (it.into(), size)));
+            }
             match token.filter(|_| names.len() < limit).map(|token| ("continuation-token", token)) {
                 None => return Ok(names.into_iter().take(limit).collect()),
                 next if next == cursor => break,
@@ -278,6 +285,10 @@ pub fn page(reply: &Reply) -> Option<(Vec<String>, Option<String>)> {
         _ => Some(xml.texts("NextContinuationToken").next()?),
     };
     Some((xml.texts("Key").collect(), token))
+}
+
+fn sizes(reply: &Reply) -> Option<Vec<u64>> {
+    Some(reply.xml()?.texts("Size").filter_map(|size| size.parse().ok()).collect())
 }
 
 #[cfg(test)]
