@@ -7,6 +7,10 @@ open_list! {
     pub enum ExtraFault {
         /// Clients' buffers cause evictions.
         BuffersEvict,
+        /// A recycled segment gets its header before its rename is durable, and a start refuses it.
+        RecycledNameUnsynced,
+        /// A time that the wall clock has leapt over is restored from the cut before the leap.
+        LeapClaimsTimes,
         /// A core does not tell the others that it has no value left to offload.
         ExhaustionUnreported,
         /// A large load does not keep its values in memory until its command runs.

@@ -183,9 +183,9 @@ fn restore_leaves_a_cluster_that_still_writes_unsealed() {
     site.run(&source, "archive mark @first last", true);
     let application = Application::start(vec![source.address()], None, "PING".into());
     let clone = site.start("clone", "").unwrap();
-    assert!(
-        site.run(&clone, "restore @first --latest --cluster", true).contains("counts as a drill")
-    );
+    let refusal = site.run(&clone, "restore @first --latest --cluster", false);
+    assert!(refusal.contains("still writes its archive"), "{refusal}");
+    site.run(&clone, "restore @first --latest --cluster --drill", true);
     application.await_more(true);
     application.stop();
     assert!(!site.path("first/seal").exists());

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
-use archive::catalogue::{Catalogue, End};
-use archive::plan::{Plan, Target};
+use archive::catalogue::{Catalogue, Cut, End};
+use archive::plan::{Plan, Target, cuts_at};
 use archive::standby::role::{Role, TIERING_RECORD};
 use archive::store::ObjectStore;
 use base::loading::unfinished_work;
@@ -29,7 +29,7 @@ use storage::new_directory::NewDirectory;
 
 use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;
-use super::archive::{distinct_ranges, hold, list, time};
+use super::archive::{distinct_ranges, hold, list, orders, time};
 use super::client::{Server, escape_controls};
 use super::destination::{self, Destination};
 use super::failover::Failover;
@@ -38,9 +38,10 @@ use super::loading::{self, Closes, Loading};
 use super::memory::MemoryFlags;
 use super::operator::require_consent;
 use super::plan::folder::Folder;
+use super::server_flags::is_named;
 
 #[derive(clap::Args)]
-#[command(group(clap::ArgGroup::new("moment").required(true).args(["to", "to_mark", "latest"])))]
+#[command(group(clap::ArgGroup::new("moment").required(true).args(["to", "to_mark", "to_cut", "latest"])))]
 #[command(group(clap::ArgGroup::new("goal").required(true).multiple(true)
     .args(["dir", "keys", "all", "cluster", "dry_run"])))]
 pub struct Options {
@@ -52,6 +53,9 @@ pub struct Options {
     /// The moment that `archive mark` has named
     #[arg(long, value_name = "NAME")]
     to_mark: Option<String>,
+    /// A moment by its number, as another command has printed it
+    #[arg(long, value_name = "NUMBER")]
+    to_cut: Option<u64>,
     /// The newest moment in the archive
     #[arg(long)]
     latest: bool,
@@ -109,7 +113,12 @@ enum Ttl {
 
 /// Returns false if the moment is not restorable.
 pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let (store, catalogue, keys) = options.location.open_with_keys()?;
+    let (store, mut catalogue, keys) = options.location.open_with_keys()?;
+    // An idle server makes only one cut a minute.
+    let has_server = options.destination.dir.is_none() && !options.dry_run || is_named(server);
+    if has_server && options.is_ahead_of(&catalogue) && options.to <= Some(time::now_ms()) {
+        catalogue = orders::update(&options.location, catalogue, server)?;
+    }
     let opened_at = Instant::now();
     if options.all {
         loading::act_as_loader();
@@ -302,6 +311,12 @@ fn prepare_system(first: &mut Shard, out: &mut impl Write) -> Result<()> {
 }
 
 impl Options {
+    /// Whether the time has not reached the archive yet.
+    fn is_ahead_of(&self, catalogue: &Catalogue) -> bool {
+        let newest = distinct_ranges(catalogue).pop().filter(|range| range.end == End::Open);
+        newest.is_some_and(|range| Some(range.last.time_ms) < self.to)
+    }
+
     fn selects(&self, db: u16, key: &[u8]) -> bool {
         self.all
             || self.db.is_none_or(|only| only == db)
@@ -313,7 +328,7 @@ impl Options {
         let moment = match (self.to, &self.to_mark) {
             (Some(at_ms), _) => format!("--to '{}'", time::utc(at_ms)),
             (_, Some(name)) => format!("--to-mark {name}"),
-            _ => "--latest".into(),
+            _ => self.to_cut.map_or("--latest".into(), |number| format!("--to-cut {number}")),
         };
         let keys = self.keys.iter().map(|pattern| format!(" --keys '{pattern}'"));
         let db = self.db.map(|db| format!(" --db {db}"));
@@ -334,16 +349,19 @@ fn find_and_print_plan(
     let target = match (options.to, &options.to_mark) {
         (Some(at_ms), _) => {
             writeln!(out, "asked for   {}", time::both(at_ms))?;
-            if distinct_ranges(catalogue).iter().filter(|range| range.has_time(at_ms)).count() > 1 {
-                writeln!(
-                    out,
-                    "The leader's clock showed this time twice. The later one is taken."
-                )?;
+            let cuts = cuts_at(&*fetcher.store, catalogue, at_ms).map_err(Error::msg)?;
+            if cuts.len() > 1 && resumed.is_none() {
+                writeln!(out, "The leader's clock went back over this time. Choose a moment:")?;
+                for Cut { point, keys, .. } in &cuts {
+                    let (at, keys) = (time::utc(point.time_ms), keys.iter().sum::<u64>());
+                    writeln!(out, "--to-cut {}  {at}, {keys} keys", point.number)?;
+                }
+                return Ok(None);
             }
             Target::TimeMs(at_ms)
         }
         (_, Some(name)) => Target::Mark(name.clone()),
-        _ => Target::Latest,
+        _ => options.to_cut.map_or(Target::Latest, Target::Cut),
     };
     if resumed.is_some() {
         writeln!(out, "This restore was interrupted. It goes on with the same moment.")?;
@@ -364,8 +382,7 @@ fn find_and_print_plan(
         None => {
             writeln!(out, "The archive does not have this moment. It has:")?;
             list(catalogue, out)?;
-            let newest = distinct_ranges(catalogue).pop().filter(|range| range.end == End::Open);
-            if newest.is_some_and(|range| Some(range.last.time_ms) < options.to) {
+            if options.is_ahead_of(catalogue) {
                 writeln!(out, "A running server sends it within about a minute. Repeat then.")?;
             }
         }

@@ -41,3 +41,8 @@ impl ServerFlags {
         Ok(Server { host: host.into(), port, user, password, tls: self.tls.connector()? })
     }
 }
+
+/// Whether `--at`, its variable or a profile has chosen the server.
+pub(super) fn is_named(server: &Server) -> bool {
+    format!("{}:{}", server.host, server.port) != AT_DEFAULT || super::plan::profile::is_applied()
+}

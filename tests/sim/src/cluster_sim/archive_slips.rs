@@ -260,6 +260,25 @@ mod tests {
         check(|seed| archived(seed)?.make_archive_mistakes(), 6, &faults);
     }
 
+    /// The wall clocks of all nodes are an hour off for a moment, in which clients write.
+    fn step_wall_clocks(seed: u64) -> Result<(), String> {
+        let mut world = World::new(Plan { shards: 1, cores: 1, ..slowly_archived(seed) })?;
+        world.hosts.store().end_faults();
+        world.await_archive_base()?;
+        for ahead_ms in [0, -3_600_000, 0, 3_600_000, 0] {
+            world.machines.iter_mut().for_each(|machine| machine.set_wall_clock(ahead_ms));
+            world.left = 20;
+            world.wake_clients();
+            world.run_for(300 * MS)?;
+        }
+        check_no_gap(world)
+    }
+
+    #[test]
+    fn steps_of_the_wall_clock_hide_no_cut() {
+        check_scene(2, step_wall_clocks, ExtraFault::LeapClaimsTimes, "the time of Cut");
+    }
+
     #[test]
     fn change_of_cores_leaves_no_gap() {
         check(cut_power_under_writes, 8, &[(Fault::EarlierLogsUnread, "a gap")]);

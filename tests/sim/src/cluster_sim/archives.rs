@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use archive::catalogue::{Catalogue, End};
+use archive::limits::CUT_DISTANCE_MS_MAX;
 use archive::node::Policy;
 use archive::plan::{Plan, Target};
 use archive::replay::Replay;
@@ -63,7 +64,9 @@ impl World {
                 let time_ms = plan.cut.point.time_ms;
                 let found =
                     Plan::find(store, &catalogue, &Target::TimeMs(time_ms))?.map(|it| it.cut.point);
-                if found.is_none_or(|found| found.number < number || found.time_ms > time_ms) {
+                let plausible_ms = time_ms - CUT_DISTANCE_MS_MAX..=time_ms;
+                if found.is_none_or(|it| it.number < number || !plausible_ms.contains(&it.time_ms))
+                {
                     return Err(format!("the time of {:?} leads to {found:?}", plan.cut));
                 }
                 self.outcome.restored += 1;

@@ -70,6 +70,15 @@ pub fn mark(
     Ok(false)
 }
 
+/// Asks the server for a cut, and returns the catalogue that has it. Returns `catalogue` if the
+/// server does not write this archive, or if the user may not ask.
+pub fn update(location: &Location, catalogue: Catalogue, server: &Server) -> Result<Catalogue> {
+    let name = format!("before-restore-{}", time::now_ms());
+    let marked = check_owner(location, &catalogue, server)
+        .and_then(|()| mark(location, &name, server, &mut std::io::sink()));
+    if matches!(marked, Ok(true)) { Ok(location.open()?.1) } else { Ok(catalogue) }
+}
+
 fn check_owner(location: &Location, catalogue: &Catalogue, server: &Server) -> Result<()> {
     let info = Info::parse(&command(server, &["INFO", "replication"])?);
     let (served, archived) = (info.data_id()?, u128::from_str_radix(&catalogue.cluster, 16)?);

@@ -16,7 +16,6 @@ use crate::ctl::archive::time;
 use crate::ctl::client::{Server, escape_controls};
 use crate::ctl::operator::require_consent;
 use crate::ctl::plan::folder::{self, Folder};
-use crate::ctl::plan::profile;
 
 /// An idle cluster makes a cut once a minute. The rest allows for a failover.
 const IDLE_SILENCE: Duration = Duration::from_secs(70);
@@ -89,14 +88,12 @@ impl<'a> OldCluster<'a> {
                 Err(error) if options.fence => return Err(error),
                 Err(error) => format!("NONE, so keep the old nodes stopped: {error:#}"),
             }
-        } else if profile::is_applied() {
+        } else {
             bail!(
                 "the old cluster still writes its archive, so it is not lost. Stop it and repeat \
                  this command, or give --fence to make it read-only, or --drill to leave it. \
                  Nothing was changed"
             );
-        } else {
-            "NONE: the old cluster still runs, so this counts as a drill. See --fence".into()
         };
         writeln!(out, "fence       {outcome}")?;
         Ok(out.flush()?)
