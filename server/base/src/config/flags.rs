@@ -176,14 +176,7 @@ fn command() -> clap::Command {
             .value_name(setting.form)
             .help(format!("{} [default: {default}]", setting.help))
             .hide(setting.second_name_of.is_some());
-        let argument =
-            if setting.form.ends_with('…') { argument.num_args(1..) } else { argument };
-        // Ignore empty variables: Compose files set them for missing values.
-        let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        match setting.variable.filter(is_set) {
-            Some(variable) => argument.env(variable).hide_env(true),
-            None => argument,
-        }
+        if setting.form.ends_with('…') { argument.num_args(1..) } else { argument }
     };
     let topics = TOPICS.iter().flat_map(|(topic, rows)| {
         let settable = rows.iter().filter(|setting| setting.is_told());
@@ -213,7 +206,23 @@ fn command() -> clap::Command {
 
 fn flag(name: &'static str) -> Arg {
     // Some settings accept -1 or -2.
-    Arg::new(name).long(name).value_parser(OsStringValueParser::new()).allow_negative_numbers(true)
+    let argument = Arg::new(name).long(name).value_parser(OsStringValueParser::new());
+    let argument = argument.allow_negative_numbers(true);
+    match variable_of(name) {
+        Some(variable) => argument.env(&*variable.leak()).hide_env(true),
+        None => argument,
+    }
+}
+
+/// The name of the environment variable that gives this setting a value, if one does.
+fn variable_of(name: &str) -> Option<String> {
+    let variable = format!("QUORING_{}", name.to_uppercase().replace('-', "_"));
+    // Compose files set empty variables for missing values.
+    let value = std::env::var_os(&variable).filter(|value| !value.is_empty())?;
+    // Kubernetes sets QUORING_PORT=tcp://… for a service named quoring, and so does Docker's link.
+    let is_service = value.as_encoded_bytes().starts_with(b"tcp://") && name.ends_with("port");
+    // QUORING_USER is the login of the tools.
+    (!is_service && name != USER).then_some(variable)
 }
 
 /// Whether there is such a flag, and how many words it takes.

@@ -38,7 +38,7 @@ pub struct Setting {
     pub is_cluster_wide: bool,
     /// The default, where that depends on the machine.
     pub(super) default_note: Option<&'static str>,
-    /// Environment variable. It overrides the file; the flag overrides it.
+    /// The environment variable, if the reference recommends it. Every setting has one.
     pub variable: Option<&'static str>,
     /// The setting of which this is an alias.
     pub second_name_of: Option<&'static str>,
