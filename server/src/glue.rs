@@ -104,6 +104,7 @@ impl Drives for DrivenCore {
     fn into_operation(operation: StorageOperation) -> Operation<BlockBuffer> {
         match operation {
             StorageOperation::Log(operation) => log_operation(operation),
+            StorageOperation::HurrySegment => Operation::HurrySegment,
             StorageOperation::Values(work) => values::operation(work),
             StorageOperation::Checkpoint(operation) => Operation::Side(side_operation(operation)),
             StorageOperation::Rebuild(request) => Operation::Job(Box::new(move || {

@@ -93,19 +93,9 @@ impl Host for ModelHost {
         Ok(UNLIMITED_BYTES)
     }
 
-    fn file_number(&self, _path: &Path) -> io::Result<Option<u64>> {
-        Ok(Some(0))
-    }
-
-    fn note_reach(&self, _directory: &Path, _core: u16, _record: u64) -> io::Result<()> {
-        Ok(())
-    }
-
     fn log_device(&self) -> Option<Arc<Device>> {
         Some(self.1.clone())
     }
-
-    fn note_removed(&self, _is_removed: bool) {}
 
     fn fill_secret(&self, _bytes: &mut [u8]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())

@@ -17,7 +17,7 @@ use super::uses::{self, SegmentUse};
 use super::walk::walk_segment;
 use super::window::Window;
 use crate::cipher::Keyring;
-use crate::fault::{Fault, is_injected};
+use crate::fault::{ExtraFault, Fault, is_injected};
 use crate::group::{NodeId, Vote};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 use crate::release::resolve::Content;
@@ -217,13 +217,13 @@ pub fn read_chain_with_blocks<S: SegmentSource>(
 
 /// Checks the headers, ignoring a half-created last segment. Returns first the segments before a
 /// gap, which are not part of the log. Release records later show whether they are leftovers of a
-/// failed removal, or segments were lost.
+/// failed removal, or segments were lost. A file whose recycling was interrupted counts among them.
 fn usable_segments<S: SegmentSource>(
     source: &mut S,
     identity: LogIdentity,
 ) -> Result<(Vec<u64>, Segments), RecoveryError> {
     let mut segments = source.segments().map_err(|e| read_error(0, &e))?;
-    let mut checked = Vec::new();
+    let (mut checked, mut leftovers) = (Vec::new(), Vec::new());
     let last = segments.last().map(|(number, _)| *number);
     for (number, size) in segments.drain(..) {
         let file = file_name(number);
@@ -237,8 +237,18 @@ fn usable_segments<S: SegmentSource>(
         match header {
             Ok(header) => {
                 let found = header.identity;
-                if found != identity || header.number != number {
+                if found != identity {
                     return Err(RecoveryError::Foreign { file, found });
+                }
+                // Up to release 0.6.0, the new header could be durable before the rename.
+                let is_half_recycled =
+                    last.is_some_and(|it| number < it && it + 1 == header.number);
+                if is_half_recycled && !ExtraFault::RecycledNameUnsynced.is_injected() {
+                    leftovers.push(number);
+                    continue;
+                }
+                if header.number != number {
+                    return Err(RecoveryError::DamagedHeader { file });
                 }
                 if size != header.size_bytes {
                     return Err(RecoveryError::WrongSize { file, size, whole: header.size_bytes });
@@ -256,7 +266,7 @@ fn usable_segments<S: SegmentSource>(
     }
     let gap = checked.windows(2).rposition(|pair| pair[0].0 + 1 != pair[1].0);
     let first = gap.map_or(0, |before| before + 1);
-    let leftovers = checked.drain(..first).map(|(number, _)| number).collect();
+    leftovers.extend(checked.drain(..first).map(|(number, _)| number));
     Ok((leftovers, checked))
 }
 

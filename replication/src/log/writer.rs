@@ -7,6 +7,7 @@
 //! - `batches`: records enter buffers.
 //! - `shortage`: a disk without space. `retention`: releasing segments. `reading`: reads of the
 //!   live log. `operation`: I/O requests. `planned`: long entries. `sharing`: the journal.
+//! - `damage`: leaving segments whose files are damaged.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,6 +37,7 @@ use crate::group::{Members, Vote};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
 mod batches;
+mod damage;
 mod operation;
 mod planned;
 mod reading;
@@ -126,6 +128,8 @@ pub struct LogWriter {
     votes: BTreeMap<ShardId, Vote>,
     /// A segment removal is in flight.
     removing: bool,
+    /// The newest segment whose file is damaged, until that file is removed.
+    damaged_through: Option<u64>,
     /// Batches that wait, oldest first; the last one still takes entries.
     waiting: VecDeque<Batch>,
     /// Records queued after `waiting`, not yet in a buffer.
@@ -184,6 +188,7 @@ impl LogWriter {
             released: tail.released,
             votes: tail.votes,
             removing: false,
+            damaged_through: None,
             waiting: VecDeque::new(),
             planned: VecDeque::new(),
             waiting_bytes: 0,
@@ -355,6 +360,9 @@ impl LogWriter {
         if !self.planned.is_empty() {
             self.write_planned();
         }
+        if self.damaged_through.is_some() {
+            self.leave_damage();
+        }
         if let Some(operation) = self.poll_segment().or_else(|| self.poll_removal()) {
             return Some(operation);
         }
@@ -378,7 +386,7 @@ impl LogWriter {
         }
         let may_move = self.next_segment == NextSegment::Ready && self.journaled_bytes() == 0;
         if self.offset + len > self.current_segment_bytes
-            || may_move && takes_rare_path(Point::LogSegmentShort)
+            || may_move && (self.must_move_on() || takes_rare_path(Point::LogSegmentShort))
         {
             if self.next_segment != NextSegment::Ready {
                 return None;
@@ -423,6 +431,7 @@ impl LogWriter {
             || self.offset >= self.current_segment_bytes / 2
             || self.offset + next_len > self.current_segment_bytes
             || takes_rare_path(Point::LogSegmentEarly)
+            || self.must_move_on()
             || self.shortage.awaits_segment();
         let should_request =
             due && self.next_segment == NextSegment::NotRequested || self.needs_reserve();
@@ -432,8 +441,8 @@ impl LogWriter {
         let (number, size_bytes) = (self.segment + 1, self.segment_bytes);
         // Recycle only the oldest segment, so that the numbers have no gap.
         let can_recycle = !self.removing && self.durable >= self.release_lsn;
-        let oldest = self.obsolete.front().filter(|(_, size)| *size == size_bytes);
-        let recycle = oldest.map(|(number, _)| *number).filter(|_| can_recycle);
+        let oldest = self.recyclable_segment();
+        let recycle = oldest.filter(|_| can_recycle);
         if recycle.is_some() {
             self.obsolete.pop_front();
             self.end_reserve();
@@ -452,7 +461,7 @@ impl LogWriter {
         let remaining = self.current_segment_bytes.saturating_sub(self.offset);
         match self.offset {
             0 => 0,
-            _ if self.shortage.is_urgent() => 0,
+            _ if self.shortage.is_urgent() || self.must_move_on() => 0,
             _ => remaining.saturating_sub(WRITE_BUFFER_BYTES as u64) / 4 * 3,
         }
     }

@@ -275,6 +275,16 @@ pub const HOUSEKEEPING_PERIOD_NS: u64 = 100_000_000;
 /// Retry interval for creating a segment after running out of disk space or descriptors.
 pub const SEGMENT_RETRY_NS: u64 = 1_000_000_000;
 
+/// Interval at which a core checks that the files for its restart are there, and unchanged.
+pub const FILE_CHECK_NS: u64 = 3_000_000_000;
+
+/// How long damaged log segments stay for the archive and for followers: six uploads by default.
+/// A stop does not wait for them.
+pub const DAMAGED_LOG_RETENTION_NS: u64 = 30_000_000_000;
+
+/// How long a stop waits for a step of the replacement of damaged files, other than a checkpoint.
+pub const REWRITE_AT_STOP_NS_MAX: u64 = 5_000_000_000;
+
 /// Housekeeping periods that a log write may stall before this node gives up leadership: a few
 /// seconds, longer than a merely busy disk takes.
 pub const DISK_LOOKS_MAX: u32 = 30;

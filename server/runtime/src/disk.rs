@@ -169,6 +169,12 @@ pub fn volume_of(directory: &Path) -> io::Result<Volume> {
     Ok(Volume { available_bytes: stats.f_bavail.saturating_mul(stats.f_frsize) })
 }
 
+/// Whether the directory is on tmpfs or ramfs, which a reboot empties.
+pub fn is_volatile(directory: &Path) -> bool {
+    const MAGICS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+    rustix::fs::statfs(directory).is_ok_and(|stats| MAGICS.contains(&(stats.f_type as u32)))
+}
+
 /// A segment found at start-up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentFile {

@@ -11,14 +11,15 @@
 use std::collections::VecDeque;
 use std::ffi::CString;
 use std::fs::{self, File};
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 
 use base::machine::io::OsError;
 use base::machine::limits::VALUE_READS_MAX;
-use call::{FileCall, LogBuffer, path_for_kernel};
+use call::{FileCall, LogBuffer, name_for_kernel};
 use prepare::{Pace, Prepare, PrepareSegment, Step};
 use replication::log::journal::JOURNAL_SEGMENT;
+use replication::log::segment::file_name;
 use side::{SideFile, SidePending};
 
 use super::config::{LogConfig, LogSync};
@@ -54,6 +55,8 @@ pub struct Write<B> {
 pub enum Operation<B> {
     Write(Write<B>),
     PrepareSegment(PrepareSegment),
+    /// Ends the pacing of the preparations under way. It has no result.
+    HurrySegment,
     /// Makes completed writes durable under `LogSync::OnRequest`.
     Fdatasync {
         id: u64,
@@ -151,7 +154,7 @@ impl<B: LogBuffer> LogFiles<B> {
             direct,
             segments: Vec::new(),
             newest_marker: newest,
-            side: SideFile::new(side_fd, side_direct),
+            side: SideFile::new(config.side_directory.clone(), side_fd, side_direct),
             removals: VecDeque::new(),
             written_bytes: 0,
             throttled_prepares: Vec::new(),
@@ -214,6 +217,14 @@ impl<B: LogBuffer> LogFiles<B> {
                     }
                     Err(error) => Ok(Some(Done::SegmentReady { number, result: Err(error) })),
                 }
+            }
+            Operation::HurrySegment => {
+                for pending in self.operations.iter_mut().flatten() {
+                    if let Pending::Prepare(prepare) = pending {
+                        prepare.end_pacing();
+                    }
+                }
+                self.resume_prepares(ring).map(|()| None)
             }
             Operation::RemoveSegment { number } => self.start_removal(ring, number),
             Operation::Read(read) => {
@@ -298,7 +309,7 @@ impl<B: LogBuffer> LogFiles<B> {
             Some(Pending::Sync { fd, .. }) => FileCall::SyncData { file: *fd },
             Some(Pending::Prepare(prepare)) => prepare.call(self.directory_fd.as_raw_fd()),
             Some(Pending::Remove { path }) => {
-                FileCall::Unlink { directory: libc::AT_FDCWD, path: path.as_ptr() }
+                FileCall::Unlink { directory: self.directory_fd.as_raw_fd(), path: path.as_ptr() }
             }
             Some(Pending::Side(pending)) => self.side.call(pending),
             Some(Pending::Read(read)) => read.call(),
@@ -336,10 +347,7 @@ impl<B: LogBuffer> LogFiles<B> {
                 }
                 let slot = self.allocate_slot(Pending::Write { write, fd, done_bytes: 0 });
                 self.push(ring, slot)?;
-                for slot in std::mem::take(&mut self.throttled_prepares) {
-                    self.push_prepare(ring, slot)?;
-                }
-                Ok(None)
+                self.resume_prepares(ring).map(|()| None)
             }
             Err(error) => Ok(Some(Done::Write(WriteDone {
                 id: write.id,
@@ -347,6 +355,12 @@ impl<B: LogBuffer> LogFiles<B> {
                 result: Err(error),
             }))),
         }
+    }
+
+    #[inline]
+    fn resume_prepares(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
+        let slots = std::mem::take(&mut self.throttled_prepares);
+        slots.into_iter().try_for_each(|slot| self.push_prepare(ring, slot))
     }
 
     fn push_prepare(&mut self, ring: &mut Ring, slot: u32) -> Result<(), RuntimeError> {
@@ -381,10 +395,10 @@ impl<B: LogBuffer> LogFiles<B> {
     }
 
     fn begin_removal(&mut self, ring: &mut Ring, number: u64) -> Result<(), RuntimeError> {
-        let Ok(path) = path_for_kernel(&disk::segment_path(&self.directory, number)) else {
-            unreachable!("the directory has been opened under this path");
+        let Ok(path) = name_for_kernel(&file_name(number)) else {
+            unreachable!("the name of a segment is valid");
         };
-        shrink::free_gradually(rustix::fs::CWD, &path);
+        shrink::free_gradually(self.directory_fd.as_fd(), &path);
         let slot = self.allocate_slot(Pending::Remove { path });
         self.push(ring, slot)
     }

@@ -4,21 +4,22 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use base::limits::CORES_MAX;
 use base::machine::audit::AuditQueue;
 use base::machine::busy::BusyNodes;
+use base::machine::file_watch::{FileStamp, FileWatch};
 use base::machine::host::{ClientCounts, Heap, Host, MemoryPressure, RestartObstacle, ShouldMove};
 use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
 use base::machine::tls::{TlsSettings, TlsStats};
+use replication::ids::Lsn;
 use replication::link::channel::Credential;
 use replication::log::device::Device;
 
-use super::newest::note_reach;
 use super::process;
 use super::restart::Restart;
 use super::tls::{Acceptor, NodeTls};
@@ -27,8 +28,6 @@ use super::{disk, timer};
 /// State that the cores record for process exit.
 #[derive(Default)]
 pub struct ExitState {
-    /// How many cores' logs have been removed.
-    pub removed: AtomicUsize,
     pub is_stop_asked: AtomicBool,
     pub must_rejoin: AtomicBool,
     pub restart: Restart,
@@ -46,6 +45,7 @@ pub struct Machine {
     log_device: Option<Arc<Device>>,
     client_counts: Arc<ClientCounts>,
     busy_nodes: Arc<BusyNodes>,
+    file_watch: Option<Arc<FileWatch>>,
 }
 
 impl Machine {
@@ -61,6 +61,7 @@ impl Machine {
             log_device: None,
             client_counts: Arc::default(),
             busy_nodes: Arc::default(),
+            file_watch: None,
         }
     }
 
@@ -74,6 +75,10 @@ impl Machine {
 
     pub fn with_busy_nodes(self, busy_nodes: Arc<BusyNodes>) -> Machine {
         Machine { busy_nodes, ..self }
+    }
+
+    pub fn with_file_watch(self, file_watch: Option<Arc<FileWatch>>) -> Machine {
+        Machine { file_watch, ..self }
     }
 
     pub fn with_tls(self, tls: Option<Arc<Acceptor>>, node_tls: Option<Arc<NodeTls>>) -> Machine {
@@ -166,16 +171,27 @@ impl Host for Machine {
         Ok(disk::volume_of(directory)?.available_bytes)
     }
 
-    fn file_number(&self, path: &Path) -> io::Result<Option<u64>> {
+    fn file_stamp(&self, path: &Path) -> io::Result<Option<FileStamp>> {
         match fs::metadata(path) {
-            Ok(metadata) => Ok(Some(metadata.ino())),
+            Ok(metadata) => Ok(Some(FileStamp {
+                inode: metadata.ino(),
+                size_bytes: metadata.len(),
+                modified_ns: i128::from(metadata.mtime()) * 1_000_000_000
+                    + i128::from(metadata.mtime_nsec()),
+            })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()> {
-        note_reach(directory, core, record)
+    fn note_reach(&self, core: u16, record: Lsn) {
+        if let Some(watch) = &self.file_watch {
+            watch.cores[usize::from(core)].set_reach(record);
+        }
+    }
+
+    fn file_watch(&self) -> Option<Arc<FileWatch>> {
+        self.file_watch.clone()
     }
 
     fn can_move_clients(&self) -> bool {
@@ -213,14 +229,8 @@ impl Host for Machine {
     }
 
     fn restart_obstacle(&self) -> Option<RestartObstacle> {
-        super::restart::watch::obstacle()
-    }
-
-    fn note_removed(&self, is_removed: bool) {
-        match is_removed {
-            true => self.exit_state.removed.fetch_add(1, Ordering::Relaxed),
-            false => self.exit_state.removed.fetch_sub(1, Ordering::Relaxed),
-        };
+        let has_damage = self.file_watch.as_ref().is_some_and(|watch| watch.has_damage());
+        super::restart::watch::obstacle().or(has_damage.then_some(RestartObstacle::DamagedFiles))
     }
 
     fn change_tls(&self, edit: &dyn Fn(&mut TlsSettings)) -> bool {

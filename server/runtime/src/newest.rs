@@ -142,15 +142,19 @@ fn rewrite_end_and_reach(
     create(format!("{ENDS_PREFIX}{incarnation:016x}"))
 }
 
-/// Records that a running core's log is durable up to `record`. Creating the first marker may fail
-/// on a full disk.
-pub fn note_reach(data: &Path, core: u16, record: u64) -> io::Result<()> {
+/// Records durably that the logs of running cores have reached these records. A marker never goes
+/// back. Creating a core's first marker may fail on a full disk.
+pub fn note_reach(data: &Path, reached: &[Marker]) -> io::Result<()> {
     let Some(markers) = NewestFiles::load(data)? else { return Ok(()) };
-    let path = |record| markers.directory.join(marker_name(REACH_PREFIX, (core, record)));
-    match markers.reached.iter().find(|(other, _)| *other == core) {
-        Some((_, before)) => fs::rename(path(*before), path(record)),
-        None => File::create(path(record)).map(drop),
+    let path = |marker: &Marker| markers.directory.join(marker_name(REACH_PREFIX, *marker));
+    for new in reached {
+        match markers.reached.iter().find(|(core, _)| *core == new.0) {
+            Some(old) if old >= new => {}
+            Some(old) => fs::rename(path(old), path(new))?,
+            None => drop(File::create(path(new))?),
+        }
     }
+    File::open(&markers.directory)?.sync_all()
 }
 
 /// One core's newest-segment marker.
@@ -225,8 +229,8 @@ mod tests {
         let markers = load().unwrap();
         assert_eq!((markers.incarnation, &markers.segments[..]), (1, &[(0, 1), (1, 0x1f)][..]));
         assert_eq!((markers.ends, markers.reached), (None, vec![(0, 9)]));
-        note_reach(data.path(), 0, 0x1a).unwrap();
-        note_reach(data.path(), 1, 7).unwrap();
+        note_reach(data.path(), &[(0, 0x1a), (1, 7)]).unwrap();
+        note_reach(data.path(), &[(0, 0x19)]).unwrap();
         let mut reached = load().unwrap().reached;
         reached.sort_unstable();
         assert_eq!(reached, [(0, 0x1a), (1, 7)]);

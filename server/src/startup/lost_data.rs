@@ -10,6 +10,7 @@ use crate::config::Config;
 use crate::storage::archive::has_data;
 use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
+use crate::storage::marker::Marker;
 
 /// An empty file in the data directory of a founder. It stands for the setting `awaits-restore`.
 const AWAITS_RESTORE_FILE: &str = "awaits-restore";
@@ -80,6 +81,16 @@ impl ArchiveCheck {
              NEW-URL, then install), and run quoring-ctl restore {location} --latest --cluster. A \
              new, empty database needs only the unused archive"
         )
+    }
+}
+
+/// Refuses to invent an empty database while a standalone server's volume is missing. A server that
+/// awaits a restore, or that is filled by its primary, may begin empty.
+pub fn check_volume(config: &Config) -> Result<(), StartError> {
+    let is_filled = config.options().awaits_restore || !config.archive.standby.location.is_empty();
+    match Marker::of(config).filter(|_| config.cluster.is_none() && !is_filled) {
+        Some(marker) => Ok(marker.check_standalone()?),
+        None => Ok(()),
     }
 }
 

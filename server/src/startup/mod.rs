@@ -62,9 +62,10 @@ use crate::endpoint::Endpoint;
 use crate::glue::DrivenCore;
 use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
 use crate::machine::busy::BusyNodes;
+use crate::machine::file_watch::FileWatch;
 use crate::machine::host::{ClientCounts, Host};
 use crate::runtime::config::LogSync;
-use crate::runtime::disk::{DataLock, is_copied, list_segments, remove_file};
+use crate::runtime::disk::{DataLock, is_copied, is_volatile, list_segments, remove_file};
 use crate::runtime::host::ExitState;
 use crate::runtime::signals::Signals;
 use crate::runtime::socket::Listening;
@@ -80,6 +81,7 @@ use crate::storage::newest::{Newest, next_incarnation};
 use crate::storage::recovery::Recovered;
 pub use crate::storage::recovery::may_be_torn;
 use crate::storage::replay::Replayed;
+use crate::storage::scrubber::Scrubber;
 use crate::storage::segments::{core_directories, create_first_segment};
 use crate::storage::split::disk::RealDisk;
 #[doc(hidden)] // Version 0.1 defined these here.
@@ -110,7 +112,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     config.can_spare = Some(crate::process::can_spare);
     // Held until the process ends.
     let (mut lock, mut responder) = (None, None);
-    let prepared = if config.durability == Durability::None {
+    let mut prepared = if config.durability == Durability::None {
         warn_of_unread_data(&config);
         let shards = *config.shards.insert(config.shards.unwrap_or(config.cores));
         InitialState::empty(shards, Hasher64::new(seeds))
@@ -135,7 +137,8 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let exit_state = Arc::new(ExitState::default());
     let (busy_nodes, node_tls) = (Arc::default(), tls.nodes.clone());
     let shared = (&client_counts, &busy_nodes);
-    let starts = prepared.into_starts(&config, seeds, &exit_state, &access, &tls, shared);
+    let files = prepared.watch_files(&config)?;
+    let starts = prepared.into_starts(&config, seeds, &exit_state, (&access, &tls), shared, &files);
     // A failed start must not leave a journal, which earlier releases refuse.
     let remove_journal = || {
         let cores = lock.as_ref().and_then(|_| core_directories(&config.dir).ok());
@@ -158,7 +161,9 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     })
     .inspect_err(|_| remove_journal())?;
     let Some(lock) = lock else { return Ok(()) };
-    close_directory(&config, lock, &exit_state)?;
+    drop(files.scrubber);
+    let has_damage = files.watch.is_some_and(|watch| watch.has_damage());
+    close_directory(&config, lock, &exit_state, has_damage)?;
     split::restart_if_due(&config, &exit_state, &signals)
 }
 
@@ -172,9 +177,14 @@ fn unix_socket_error(path: &std::path::Path, error: std::io::Error) -> String {
 }
 
 /// Leaves the data directory complete after an orderly stop, and unlocks it.
-fn close_directory(config: &Config, _lock: DataLock, exit: &ExitState) -> Result<(), StartError> {
+fn close_directory(
+    config: &Config,
+    _lock: DataLock,
+    exit: &ExitState,
+    has_damage: bool,
+) -> Result<(), StartError> {
     keys::put_back(&config.dir);
-    check_logs_after_shutdown(&config.dir, exit.removed.load(Ordering::Relaxed) > 0)?;
+    check_logs_after_shutdown(&config.dir, has_damage)?;
     journal::close(&config.dir, &core_directories(&config.dir)?)?;
     if exit.must_rejoin.load(Ordering::Relaxed) {
         return Err(unattended::retire_directory(&config.dir).into());
@@ -195,6 +205,7 @@ fn open_directory(
     seeds: [u64; 4],
     tls: &TlsStart,
 ) -> Result<OpenedDirectory, StartError> {
+    lost_data::check_volume(config)?;
     let lock = DataLock::acquire(&config.dir)?;
     values::owner::check(&config.dir)?;
     values::owner::claim(&config.dir)?;
@@ -307,10 +318,10 @@ fn choose_io_backend(config: &mut Config) -> Result<Io, StartError> {
 }
 
 /// Checks after shutdown that the logs are still where the next startup expects them.
-fn check_logs_after_shutdown(directory: &Path, is_removed: bool) -> Result<(), StartError> {
-    if is_removed {
+fn check_logs_after_shutdown(directory: &Path, has_damage: bool) -> Result<(), StartError> {
+    if has_damage {
         return Err(format!(
-            "stopped, but files of the log in {} were removed or moved away meanwhile",
+            "stopped, but files in {} were removed or damaged, and could not be rewritten",
             directory.display()
         )
         .into());
@@ -386,6 +397,13 @@ struct InitialState {
     marker: Option<Marker>,
 }
 
+/// What keeps the files of the data directory while the cores run.
+struct WatchedFiles {
+    known_peers: Arc<PersistedPeers>,
+    watch: Option<Arc<FileWatch>>,
+    scrubber: Option<Scrubber>,
+}
+
 impl InitialState {
     fn empty(shard_count: usize, hasher: Hasher64) -> InitialState {
         let shards = replay::empty_shards(shard_count, hasher);
@@ -404,6 +422,7 @@ impl InitialState {
         identity.check_origin(&config.dir)?;
         let marker = Marker::of(config);
         marker.iter().filter(|it| it.is_needed(&identity)).for_each(Marker::write_outside);
+        marker.iter().filter(|_| !identity.is_member()).for_each(Marker::write_standalone);
         if let Some(configured) = config.cluster.as_ref().filter(|_| identity.is_member()) {
             identity.note_addresses(&config.dir, configured)?;
         }
@@ -458,26 +477,38 @@ impl InitialState {
         Ok(InitialState { recovered, identity: Some(identity), marker })
     }
 
+    fn watch_files(&mut self, config: &Config) -> Result<WatchedFiles, StartError> {
+        let mut peers =
+            PersistedPeers::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
+        peers.marker = self.marker.take();
+        peers.memory_bytes = crate::process::resident_bytes;
+        let known_peers = Arc::new(peers);
+        if self.identity.is_none() {
+            return Ok(WatchedFiles { known_peers, watch: None, scrubber: None });
+        }
+        let watch = Arc::new(FileWatch::new(config.cores, is_volatile(&config.dir)));
+        let scrubber = Scrubber::start(config.dir.clone(), &watch, Arc::clone(&known_peers))
+            .map_err(|error| format!("cannot start a thread: {error}"))?;
+        Ok(WatchedFiles { known_peers, watch: Some(watch), scrubber: Some(scrubber) })
+    }
+
     fn into_starts(
         self,
         config: &Config,
         seeds: [u64; 4],
         exit_state: &Arc<ExitState>,
-        access: &AccessStart,
-        tls: &TlsStart,
+        (access, tls): (&AccessStart, &TlsStart),
         (client_counts, busy_nodes): (&Arc<ClientCounts>, &Arc<BusyNodes>),
+        files: &WatchedFiles,
     ) -> Vec<CoreStart> {
-        let mut peers =
-            PersistedPeers::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
-        peers.marker = self.marker;
-        peers.memory_bytes = crate::process::resident_bytes;
-        let known_peers = Arc::new(peers);
         let log = self.identity.map(|identity| identity.log(0));
         let shared_log = log.filter(|_| config.cores > 1);
         let journal = shared_log.and_then(|log| journal::create(&config.dir, log, seeds[2]));
         let device = Arc::new(Device::new(config.cores, journal));
         let host = || -> Box<dyn Host> {
-            let machine = runtime::host::Machine::new(known_peers.clone(), Arc::clone(exit_state));
+            let machine =
+                runtime::host::Machine::new(files.known_peers.clone(), Arc::clone(exit_state));
+            let machine = machine.with_file_watch(files.watch.clone());
             let machine = machine.with_log_device(Arc::clone(&device));
             let machine = machine.with_client_counts(Arc::clone(client_counts));
             let machine = machine.with_busy_nodes(Arc::clone(busy_nodes));

@@ -30,8 +30,7 @@ use crate::readers::{Reading, read_logs};
 use crate::replay::Replayed;
 use crate::segments::core_directories;
 
-/// The checkpoint subdirectory of a data directory.
-pub const DIRECTORY: &str = "checkpoints";
+pub use base::directory::CHECKPOINTS as DIRECTORY;
 
 pub struct Directory<'p> {
     path: &'p Path,

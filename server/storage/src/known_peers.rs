@@ -5,7 +5,8 @@
 //! directory.
 
 use std::io;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base::machine::founding::{Founding, FoundingError};
@@ -21,6 +22,8 @@ use super::marker::Marker;
 
 pub struct PersistedPeers {
     directory: PathBuf,
+    /// It identifies the directory that this process has opened.
+    log_inode: Option<u64>,
     identity: Mutex<Identity>,
     announced: Announced,
     /// The process's memory use: an upper bound on its data's size on disk.
@@ -33,6 +36,7 @@ impl PersistedPeers {
     /// `identity` must match the directory's `node.toml`.
     pub fn new(directory: PathBuf, identity: Identity) -> PersistedPeers {
         PersistedPeers {
+            log_inode: log_inode(&directory),
             directory,
             identity: Mutex::new(identity),
             announced: Announced::default(),
@@ -47,6 +51,20 @@ impl PersistedPeers {
 }
 
 impl PersistedPeers {
+    /// Writes `node.toml` again if it is missing or invalid. A directory without this process's
+    /// logs is left alone, since it may be another one.
+    pub fn rewrite_if_damaged(&self) {
+        let identity = self.identity();
+        let Err(fault) = Identity::load(&self.directory) else { return };
+        let has_logs = self.log_inode.is_some() && self.log_inode == log_inode(&self.directory);
+        if has_logs && identity.create(&self.directory).is_ok() {
+            tracing::error!(
+                "a file of the data directory is damaged: {fault}. It is rewritten from memory. \
+                 Check the disk"
+            );
+        }
+    }
+
     /// Updates the identity durably, or not at all.
     fn update_identity(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let mut identity = self.identity();
@@ -58,6 +76,10 @@ impl PersistedPeers {
         *identity = changed;
         Ok(())
     }
+}
+
+fn log_inode(directory: &Path) -> Option<u64> {
+    directory.join("core-0").metadata().ok().map(|it| it.ino())
 }
 
 impl KnownPeers for PersistedPeers {

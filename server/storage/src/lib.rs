@@ -5,7 +5,7 @@
 //! - [`identity`], [`origin`], [`known_peers`]: the owner of the directory. [`keys`]: its keys.
 //! - [`recovery`]: loads [`checkpoints`] from [`checkpoint_files`], then log [`segments`] through
 //!   [`readers`], [`replay`] and [`appliers`]. [`newest`]: detects missing files.
-//! - [`values`]: the value files of tiering.
+//! - [`values`]: the value files of tiering. [`scrubber`]: watches the files of a running server.
 //! - [`journal`]: completes the logs from the file in which cores share a write.
 //! - [`rebuild`], [`rebuild_files`]: reload one shard while the server runs.
 //! - [`repair`], [`offline`]: offline changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
@@ -37,6 +37,7 @@ pub mod rebuild_files;
 pub mod recovery;
 pub mod repair;
 pub mod replay;
+pub mod scrubber;
 pub mod segments;
 pub mod split;
 pub mod values;

@@ -93,9 +93,9 @@ impl Newest {
         let Some((core, record)) = self.shortened(tails).first().copied() else { return Ok(()) };
         let tail = &tails[usize::from(core)];
         Err(format!(
-            "core-{core}/{} is stale: the log of core {core} had reached record {}, and ends \
-             with record {}. Acknowledged writes are missing. Was an older file copied over a \
-             newer one, or a backup restored partially? Nothing was changed. Restore the newer \
+            "core-{core}/{} is stale or damaged: the log of core {core} had reached record {}, and \
+             ends with record {}. Acknowledged writes are missing. Has the disk failed, or was an \
+             older file copied over a newer one? Nothing was changed. Restore the right \
              file, or copy the whole backup into an empty directory. A standalone server starts \
              without the lost writes after `quoring-ctl repair`; in a cluster, remove the node \
              (remove-node), and join an empty one",

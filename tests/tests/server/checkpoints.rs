@@ -184,11 +184,14 @@ fn a_checkpoint_that_cannot_be_written_harms_nothing() {
     let server = Server::start(directory.path(), &TWO_CORES[..2]).unwrap();
     let mut client = server.client().unwrap();
     write(&mut client, 0..4_000);
-    std::fs::remove_dir(directory.path().join("checkpoints")).unwrap();
+    // The server would make a missing folder again, so a file takes its place.
+    let folder = directory.path().join("checkpoints");
+    std::fs::remove_dir(&folder).and_then(|()| std::fs::write(&folder, "")).unwrap();
     check(&mut client, "SAVE", error("ERR a checkpoint failed; see the log"));
     check(&mut client, "SET key:0 still", Value::ok());
     // Shutdown does not wait for the checkpoint either.
     server.stop().unwrap();
+    std::fs::remove_file(&folder).unwrap();
     let server = Server::start(directory.path(), &TWO_CORES).unwrap();
     let mut client = server.client().unwrap();
     check(&mut client, "GET key:0", Value::Bulk(b"still".to_vec()));

@@ -13,6 +13,7 @@ mod conformance;
 mod cores;
 mod crash;
 mod crowds;
+mod damage;
 mod descriptors;
 mod encryption;
 mod faults;

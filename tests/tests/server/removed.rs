@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use tests::harness::server::repair;
 use tests::harness::{Client, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -45,15 +44,9 @@ fn removed_files_of_the_log_are_noticed_and_nothing_is_lost() {
         let (mut client, mut keys) = (server.client().unwrap(), 0);
         await_reply(&mut client, &mut keys, |reply| *reply == Value::ok());
         logs(directory.path()).iter().for_each(|path| std::fs::remove_file(path).unwrap());
-        await_reply(&mut client, &mut keys, is_refused);
-        let Value::Bulk(info) = client.run("INFO persistence").unwrap() else { panic!() };
-        assert!(String::from_utf8_lossy(&info).contains("writes_refused:log_removed"));
-        assert_eq!(client.run("SAVE").unwrap(), Value::ok());
-        let said = server.stop().unwrap_err().to_string();
-        assert!(!said.is_empty());
-        let said = Server::refuses(directory.path(), &["--cores", cores]).unwrap();
-        assert!(said.contains("quoring-ctl repair"), "{said}");
-        repair(directory.path(), true).unwrap();
+        server.await_line("are sound again", WAIT_MAX).unwrap();
+        await_reply(&mut client, &mut keys, |reply| *reply == Value::ok());
+        server.stop().unwrap();
         let server = Server::start(directory.path(), &["--cores", cores]).unwrap();
         let count = server.client().unwrap().run("DBSIZE").unwrap();
         assert_eq!(count, Value::Integer(keys as i64));
@@ -91,6 +84,8 @@ fn a_directory_that_is_moved_away_and_back_takes_writes_again() {
         await_reply(&mut client, &mut keys, |reply| *reply == Value::ok());
         std::fs::rename(&here, &there).unwrap();
         await_reply(&mut client, &mut keys, is_refused);
+        client.await_reply("INFO persistence", "writes_refused:log_removed").unwrap();
+        client.await_reply("INFO server", "quoring_restart_obstacle:damaged_files").unwrap();
         std::fs::rename(&there, &here).unwrap();
         await_reply(&mut client, &mut keys, |reply| *reply == Value::ok());
         server.stop().unwrap();

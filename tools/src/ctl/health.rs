@@ -23,6 +23,7 @@ pub enum Problem {
     FarOverMemoryLimit,
     NearlyOutOfMemory,
     NearlyOutOfDisk,
+    VolatileDisk,
     NearlyOutOfConnections,
     CoresWithoutShards,
     UnfitToLead,
@@ -63,6 +64,7 @@ impl Problem {
             | FarOverMemoryLimit | ValuesUnreadable => Severity::Failure,
             NearlyOutOfMemory
             | NearlyOutOfDisk
+            | VolatileDisk
             | NearlyOutOfConnections
             | UnfitToLead
             | TieringUneven
@@ -113,6 +115,8 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
     let needed = info.hot_and_cold_bytes().iter().sum::<u64>();
     let garbage = number("tiered_garbage_bytes").min(number("tiered_entries_bytes") / 2);
     add(free < needed - garbage, Problem::NearlyOutOfDisk, &detail);
+    let detail = "the data directory is on tmpfs, so a reboot loses all data: move it to a disk";
+    add(number("disk_is_volatile") == 1, Problem::VolatileDisk, detail);
     let is_full = is_near("connected_clients", "maxclients");
     let used = percent("connected_clients", "maxclients");
     let detail = format!("{used} % of maxclients are used: raise it");
@@ -337,6 +341,7 @@ mod tests {
             ("quoring_restart_obstacle:none", &[]),
             ("quoring_restart_obstacle:encryption_key", &[RestartWouldFail]),
             ("disk_available_bytes:5 used_memory_dataset:6", &[NearlyOutOfDisk]),
+            ("disk_is_volatile:1", &[VolatileDisk]),
             ("quoring_started_with_old_token:1", &[StartedWithOldToken]),
             (&tiered(97, "errorstat_OOM:count=1"), &[]),
             (&tiered(101, ""), &[NearlyOutOfMemory]),

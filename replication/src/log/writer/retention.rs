@@ -55,10 +55,16 @@ impl LogWriter {
         })
     }
 
+    /// The oldest released segment, if its file can become the next one.
+    pub(super) fn recyclable_segment(&self) -> Option<u64> {
+        let (number, size_bytes) = *self.obsolete.front()?;
+        let is_sound = Some(number) > self.damaged_through;
+        (is_sound && size_bytes == self.segment_bytes).then_some(number)
+    }
+
     /// All unneeded segments but one, which waits to be recycled, are removed, one after the other.
     pub(super) fn poll_removal(&mut self) -> Option<LogOperation> {
-        let recyclable = self.obsolete.front().is_some_and(|(_, size)| *size == self.segment_bytes);
-        let spare = usize::from(recyclable);
+        let spare = usize::from(self.recyclable_segment().is_some());
         // Wait while an older segment may be being recycled, so that the numbers get no gap.
         let recycling = self.next_segment == NextSegment::Requested;
         let is_release_durable = self.durable >= self.release_lsn;
@@ -106,13 +112,18 @@ impl LogWriter {
             for (shard, vote) in votes {
                 self.append_vote(shard, vote);
             }
-            // Recovery must be able to distinguish released segments from lost ones.
-            let meta = RecordMeta::without_shard(RecordKind::Release);
-            let payload = uses::encode_release(first, &self.released);
-            self.release_lsn = self.append_record(meta, [&[], &payload]);
+            self.append_release();
             self.retry();
         }
         released_any
+    }
+
+    /// Recovery must be able to distinguish released segments from lost ones.
+    pub(super) fn append_release(&mut self) {
+        let first = self.segments.front().map_or(self.segment, |oldest| oldest.number);
+        let meta = RecordMeta::without_shard(RecordKind::Release);
+        let payload = uses::encode_release(first, &self.released);
+        self.release_lsn = self.append_record(meta, [&[], &payload]);
     }
 
     /// Total size of the used and released segments.

@@ -14,6 +14,8 @@ pub struct Files {
     checkpoints: Vec<(Index, u64)>,
     /// Checkpoints that may be damaged.
     distrusted: Vec<Index>,
+    /// Those of them that are known to be damaged or missing.
+    damaged: Vec<Index>,
     /// The checkpoint last verified by a full read.
     verified: Option<Index>,
 }
@@ -28,6 +30,7 @@ impl Files {
     pub fn add(&mut self, index: Index, bytes: u64) {
         self.checkpoints.retain(|(other, _)| *other != index);
         self.distrusted.retain(|other| *other != index);
+        self.damaged.retain(|other| *other != index);
         self.verified.take_if(|verified| *verified == index);
         self.checkpoints.push((index, bytes));
         self.checkpoints.sort_unstable();
@@ -38,6 +41,26 @@ impl Files {
         if self.has(index) && !self.distrusted.contains(&index) {
             self.distrusted.push(index);
         }
+    }
+
+    /// A checkpoint is of no use: it stays only until there is a newer one.
+    pub fn note_damaged(&mut self, index: Index) {
+        self.distrust(index);
+        self.damaged.push(index);
+    }
+
+    /// Whether a damaged checkpoint has not been replaced yet.
+    pub fn has_damage(&self) -> bool {
+        self.damaged.iter().any(|index| *index >= self.newest_trusted())
+    }
+
+    /// The checkpoints that are believed to be sound, ascending.
+    pub fn trusted(&self) -> impl DoubleEndedIterator<Item = Index> {
+        self.checkpoints.iter().map(|(index, _)| *index).filter(|index| self.is_trusted(*index))
+    }
+
+    pub fn newest_trusted(&self) -> Index {
+        self.trusted().next_back().unwrap_or(Index(0))
     }
 
     /// Marks a checkpoint as verified.
@@ -67,8 +90,7 @@ impl Files {
         if let Some(newest) = self.verified_newest().filter(|_| is_disk_low) {
             return newest;
         }
-        let trusted = self.checkpoints.iter().rev().filter(|(index, _)| self.is_trusted(*index));
-        trusted.map(|(index, _)| *index).nth(KEPT - 1).unwrap_or(Index(0))
+        self.trusted().nth_back(KEPT - 1).unwrap_or(Index(0))
     }
 
     fn is_trusted(&self, index: Index) -> bool {
@@ -108,6 +130,13 @@ impl Files {
         spared: Option<Index>,
         is_disk_low: bool,
     ) -> Option<String> {
+        let newest = self.newest_trusted();
+        if let Some(at) = self.damaged.iter().position(|index| *index < newest) {
+            let index = self.damaged.swap_remove(at);
+            self.checkpoints.retain(|(other, _)| *other != index);
+            self.distrusted.retain(|other| *other != index);
+            return Some(file_name(shard, index));
+        }
         let at = usize::from(Some(self.checkpoints.first()?.0) == spared);
         let newer = self.checkpoints.get(at + 1..)?;
         let kept = if is_disk_low && self.verified_newest().is_some() { 1 } else { KEPT };

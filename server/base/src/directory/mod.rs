@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
+/// The checkpoint subdirectory of a data directory.
+pub const CHECKPOINTS: &str = "checkpoints";
 pub const SEGMENT_SUFFIX: &str = ".log";
 
 /// A segment's path: sixteen hexadecimal digits, so that names sort as numbers.

@@ -36,6 +36,8 @@ use crate::machine::large::LargeWork;
 #[derive(Debug)]
 pub enum StorageOperation {
     Log(LogOperation),
+    /// Finish the log's next segment without waiting for further writes. It has no result.
+    HurrySegment,
     /// In the node's directory of checkpoints; one at a time.
     Checkpoint(FileOperation),
     /// Reload a shard from disk; one at a time per shard.

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub use engine::defrag::ShouldMove;
+use replication::ids::Lsn;
 use replication::link::channel::Credential;
 use replication::log::device::Device;
 
 use super::audit::AuditQueue;
 use super::busy::BusyNodes;
+use super::file_watch::{FileStamp, FileWatch};
 use super::keyring::Keyring;
 use super::known_peers::KnownPeers;
 use super::tls::{TlsSettings, TlsStats};
@@ -34,16 +36,18 @@ pub trait Heap: Sync {
 pub enum RestartObstacle {
     EncryptionKey,
     Configuration,
+    DamagedFiles,
 }
 
 impl RestartObstacle {
-    pub const ALL: [Self; 2] = [Self::EncryptionKey, Self::Configuration];
+    pub const ALL: [Self; 3] = [Self::EncryptionKey, Self::Configuration, Self::DamagedFiles];
 
     /// The name in INFO.
     pub fn name(self) -> &'static str {
         match self {
             Self::EncryptionKey => "encryption_key",
             Self::Configuration => "configuration",
+            Self::DamagedFiles => "damaged_files",
         }
     }
 
@@ -56,6 +60,10 @@ impl RestartObstacle {
             Self::Configuration => {
                 "do not restart: the configuration, or a file that it names, is invalid. The \
                  server's log has the cause"
+            }
+            Self::DamagedFiles => {
+                "do not restart: files of the data directory are missing or damaged, and have not \
+                 been rewritten from memory yet. The server's log names them"
             }
         }
     }
@@ -149,12 +157,18 @@ pub trait Host: Send {
     /// Free space on a directory's volume. A system call without disk I/O: too slow for every turn.
     fn available_bytes(&self, directory: &Path) -> io::Result<u64>;
 
-    /// The file's inode number, or `None` if it is missing. A system call: too slow for every turn.
-    fn file_number(&self, path: &Path) -> io::Result<Option<u64>>;
+    /// `None` if the file is missing. A system call: too slow for every turn.
+    fn file_stamp(&self, _path: &Path) -> io::Result<Option<FileStamp>> {
+        Ok(Some(FileStamp::default()))
+    }
 
-    /// Records that a core's log is durable up to `record`, so that recovery detects its loss.
-    /// Renames a file: too slow for every write.
-    fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()>;
+    /// Reports that a core's log is durable up to `record`, so that recovery detects its loss.
+    fn note_reach(&self, _core: u16, _record: Lsn) {}
+
+    /// `None` if nothing but the cores can touch the data directory, or if there is none.
+    fn file_watch(&self) -> Option<Arc<FileWatch>> {
+        None
+    }
 
     /// The device that all cores' logs share. With `None`, each core writes at will.
     fn log_device(&self) -> Option<Arc<Device>> {
@@ -175,9 +189,6 @@ pub trait Host: Send {
     fn can_move_clients(&self) -> bool {
         false
     }
-
-    /// Reports that a core's log files have disappeared, or are back.
-    fn note_removed(&self, is_removed: bool);
 
     /// Records SIGTERM or SHUTDOWN. The server restarts itself to split its shards; this cancels
     /// that restart.

@@ -290,7 +290,10 @@ fn info_device(context: &Context) -> String {
 fn info_disk(context: &Context, store: &Store) -> String {
     let available =
         store.log.as_ref().and_then(|_| context.host.available_bytes(&context.config.dir).ok());
-    available.map_or(String::new(), |bytes| format!("disk_available_bytes:{bytes}\r\n"))
+    let is_volatile = u8::from(context.host.file_watch().is_some_and(|watch| watch.is_volatile));
+    available.map_or(String::new(), |bytes| {
+        format!("disk_available_bytes:{bytes}\r\ndisk_is_volatile:{is_volatile}\r\n")
+    })
 }
 
 fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> String {

@@ -270,6 +270,7 @@ impl Checkpoints {
                 stats.last_unix_s = context.now.unix_us / 1_000_000;
                 self.note_new_size(context, shard, file_bytes);
                 self.files_mut(shard).add(index, file_bytes);
+                self.damage.note_written(context, ShardId(shard), index);
                 if let Some(data) = store.shards.get_mut(slot) {
                     data.stats.changes_saved = self.covered_changes;
                 }

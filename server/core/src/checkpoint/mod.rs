@@ -5,12 +5,14 @@
 //!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
 //!   `stagger`: turns among the cores. `split`: new shards. `shrinkage`: after a flush.
 //!   `summary`: the file that lets a start skip the covered log. `timing`: figures for INFO.
+//!   `damage`: files that must be rewritten from memory.
 //!
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
 pub mod active;
 pub mod archiving;
 pub mod cutting;
+mod damage;
 pub mod drive;
 pub mod pinned;
 pub mod presence;
@@ -50,6 +52,7 @@ pub struct Checkpoints {
     log_growth: LogGrowth,
     pub(crate) space: DiskSpace,
     log_check: LogFileCheck,
+    pub(crate) damage: damage::Damage,
     /// Shards with a requested checkpoint.
     requested: VecDeque<u16>,
     /// The index at which an online split began the shards.
@@ -111,6 +114,7 @@ impl Checkpoints {
             log_growth: LogGrowth::new(files.len(), log_bytes),
             space: DiskSpace::default(),
             log_check: LogFileCheck::default(),
+            damage: Default::default(),
             logged_bytes,
             needs_cleanup: ShardBits::full(files.len()),
             files,
@@ -197,7 +201,8 @@ impl Checkpoints {
     }
 
     /// The index up to which recovery does not need the shard's log, even if the newest checkpoint
-    /// is corrupt. When space is short, a verified newest checkpoint is trusted.
+    /// is corrupt. When space is short, a verified newest checkpoint is trusted. A damaged log is no
+    /// fallback, so the newest checkpoint is trusted then too.
     pub(crate) fn covered_index(&self, shard: ShardId) -> Index {
         if is_injected(Fault::SegmentsReleasedEarly) {
             return Index(u64::MAX);
@@ -205,10 +210,11 @@ impl Checkpoints {
         if let Some(index) = self.log_growth.covered_elsewhere.get(&shard) {
             return *index;
         }
-        let is_space_low = self.space.is_low;
-        self.files
-            .get(usize::from(shard.0))
-            .map_or(Index(0), |files| files.covered(is_space_low).max(self.first_index))
+        let Some(files) = self.files.get(usize::from(shard.0)) else { return Index(0) };
+        match self.damage.is_in_log() {
+            true => files.newest_trusted().max(self.first_index),
+            false => files.covered(self.space.is_low).max(self.first_index),
+        }
     }
 }
 
@@ -256,6 +262,7 @@ impl Checkpoints {
     /// Records a checkpoint received from another node.
     pub fn add_received(&mut self, shard: u16, index: Index, bytes: u64) {
         self.stats.received += 1;
+        self.damage.forget_stamp(ShardId(shard), index);
         self.files_mut(shard).add(index, bytes);
     }
 
@@ -301,8 +308,6 @@ pub struct LogFileCheck {
     segment_inode: Option<(u64, u64)>,
     written_bytes: u64,
     next_check_ns: u64,
-    /// The log's end has been recorded in the data directory since startup.
-    is_log_end_recorded: bool,
 }
 
 #[cfg(test)]

@@ -1,10 +1,8 @@
 //! Detects log files that are deleted or moved while open. Writes to them would still succeed, but
 //! recovery would not find them. Each core checks its own log.
 
-use base::config::Durability;
 use base::directory::segment_path;
 use base::limits::SEGMENT_RETRY_NS;
-use replication::ids::Lsn;
 use replication::log::journal::JOURNAL_SEGMENT;
 
 use super::Checkpoints;
@@ -26,28 +24,12 @@ impl Checkpoints {
         }
     }
 
-    /// Called after each log write; records the log's end the first time.
-    #[inline]
-    pub(crate) fn record_first_log_end(&mut self, context: &Context, durable: Lsn) {
-        if !self.log_check.is_log_end_recorded {
-            self.record_log_end(context, durable);
-        }
-    }
-
-    /// Records the log's end outside the log, at the first write and at shutdown. After a crash,
-    /// lost later records are detected only if another record or the next segment refers to them.
-    pub(crate) fn record_log_end(&mut self, context: &Context, durable: Lsn) {
-        self.log_check.is_log_end_recorded = true;
-        // Without sync, a power failure may lose written records.
-        if context.config.durability != Durability::Sync {
-            return;
-        }
-        if let Err(error) = context.host.note_reach(&context.config.dir, context.id, durable.0) {
-            tracing::debug!(core = context.id, "cannot record the log's end: {error}");
-        }
-    }
-
-    fn check_log_exists_now(&mut self, context: &mut Context, store: &mut Store, has_writes: bool) {
+    pub(super) fn check_log_exists_now(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        has_writes: bool,
+    ) {
         let check = &mut self.log_check;
         let Some(log) = &mut store.log else {
             // There is no log to check.
@@ -61,9 +43,8 @@ impl Checkpoints {
         check.written_bytes = log.written_bytes();
         check_journal_exists(context);
         let directory = context.config.dir.join(format!("core-{}", context.id));
-        let Ok(inode) = context.host.file_number(&segment_path(&directory, segment)) else {
-            return;
-        };
+        let Ok(stamp) = context.host.file_stamp(&segment_path(&directory, segment)) else { return };
+        let inode = stamp.map(|stamp| stamp.inode);
         let expected = check.segment_inode.filter(|(number, _)| *number == segment);
         let exists = inode.is_some() && expected.is_none_or(|(_, file)| Some(file) == inode);
         if expected.is_none() {
@@ -73,10 +54,10 @@ impl Checkpoints {
             return;
         }
         log.note_gone(!exists);
-        context.host.note_removed(!exists);
+        self.damage.check_soon();
         let (core, directory) = (context.id, directory.display());
         if exists {
-            tracing::info!(core, %directory, "log files restored; accepting writes again");
+            tracing::info!(core, %directory, "the log has its files; accepting writes again");
             return;
         }
         let remedy = match context.config.cluster.is_some() {
@@ -93,7 +74,8 @@ impl Checkpoints {
             core,
             %directory,
             "log files were removed or moved from the data directory: writes are refused. \
-             Restore them. If they are lost, {remedy}"
+             The server writes new ones unless the directory itself is gone. If that is lost, \
+             {remedy}"
         );
         self.request_all_checkpoints(context, store, None);
     }
@@ -105,7 +87,7 @@ fn check_journal_exists(context: &Context) {
         return;
     };
     let path = segment_path(&context.config.dir.join("core-0"), JOURNAL_SEGMENT);
-    if matches!(context.host.file_number(&path), Ok(None)) && device.lock().on_journal_failed() {
+    if matches!(context.host.file_stamp(&path), Ok(None)) && device.lock().on_journal_failed() {
         tracing::error!(
             path = %path.display(),
             "the journal was removed; each core now writes only its own log. Restart the server \

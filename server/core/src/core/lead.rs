@@ -376,8 +376,13 @@ impl Core {
         if !self.replication.handover.is_all_quiet(&self.context)
             || self.has_pending_replies()
             || self.tunnels.awaits_upstream(&self.context, &self.clients)
-            || !self.checkpoints.checkpoint_for_shutdown(&self.context, &self.store)
         {
+            return;
+        }
+        let Core { context, store, checkpoints, replication, .. } = self;
+        let rewrites =
+            checkpoints.rewrites_for_shutdown(context, store, replication.blocks_checkpoints());
+        if !checkpoints.checkpoint_for_shutdown(context, store) || rewrites {
             return;
         }
         if let Some(log) = &mut self.store.log
@@ -388,7 +393,7 @@ impl Core {
         }
         if let Some(durable) = self.store.log.as_ref().map(LogWriter::durable) {
             // Exclude the final seal record, whose loss is harmless.
-            self.checkpoints.record_log_end(&self.context, Lsn(durable.0.saturating_sub(1)));
+            self.context.host.note_reach(self.context.id, Lsn(durable.0.saturating_sub(1)));
         }
         self.context.lifecycle.stop();
         self.context.flush_outbox();

@@ -274,10 +274,13 @@ impl Core {
 
     /// Handles the completion of a log write or segment creation.
     fn on_log_outcome(&mut self, outcome: Result<Lsn, impl std::fmt::Display>) {
-        let Core { context, store, checkpoints, replication, .. } = self;
+        let Core { context, store, replication, .. } = self;
         match outcome {
             Ok(durable) => {
-                checkpoints.record_first_log_end(context, durable);
+                // A stop reports the end itself, without the seal.
+                if !context.lifecycle.is_draining() {
+                    context.host.note_reach(context.id, durable);
+                }
                 replication.report_durable_writes(context, store, durable);
                 replication.release_durable(context, store, durable);
             }
@@ -294,6 +297,7 @@ impl Core {
     fn check_log_health(&mut self) {
         let Core { context, store, checkpoints, replication, .. } = self;
         checkpoints.check_log_exists(context, store, false);
+        checkpoints.check_files(context, store, replication.blocks_checkpoints());
         replication.check_disk_progress(context, store);
         checkpoints.track_disk_full(context, store);
         replication.report_disk(context, store);

@@ -108,6 +108,7 @@ impl Core {
         if raft_tick.is_none_or(|at_ns| at_ns > due_ns) && !self.can_skip_housekeeping() {
             visit(Some(due_ns));
         }
+        visit(Some(checkpoints.damage.next_check_ns().max(due_ns)));
     }
 
     #[inline]

@@ -10,6 +10,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
 use base::machine::io::OsError;
+use replication::fault::ExtraFault;
 
 use super::call::{FileCall, into_owned_fd, path_for_kernel};
 use crate::config::LogSync;
@@ -21,6 +22,8 @@ use crate::newest::NewestFile;
 pub enum Step {
     /// A recycled segment loses its old name first: its header is about to change.
     TakeOld,
+    /// Otherwise a power cut could leave the new header under the old name.
+    SyncTaken,
     OpenTemporary,
     Allocate,
     /// Zeroes, slice by slice; the first slice carries the header, and is the only one of a
@@ -36,6 +39,25 @@ pub enum Step {
     /// Reopens the file with the flags for log writes.
     OpenFinal,
     Done,
+}
+
+impl Step {
+    /// The step that follows a finished one. The simulated disk takes the same steps.
+    pub fn next(self, is_recycled: bool) -> Step {
+        match self {
+            Step::TakeOld if ExtraFault::RecycledNameUnsynced.is_injected() => Step::OpenTemporary,
+            Step::TakeOld => Step::SyncTaken,
+            Step::SyncTaken => Step::OpenTemporary,
+            Step::OpenTemporary if !is_recycled => Step::Allocate,
+            Step::OpenTemporary | Step::Allocate => Step::Fill { offset: 0 },
+            Step::Fill { .. } => Step::Sync,
+            Step::Sync => Step::Rename,
+            Step::Rename => Step::SyncDirectory,
+            Step::SyncDirectory => Step::Tell,
+            Step::Tell => Step::OpenFinal,
+            Step::OpenFinal | Step::Done => Step::Done,
+        }
+    }
 }
 
 /// Paces zero-filling against the log's writes, which share the disk.
@@ -129,6 +151,10 @@ impl Prepare {
         }
     }
 
+    pub fn end_pacing(&mut self) {
+        self.pace.within_bytes = 0;
+    }
+
     /// The current step's system call.
     pub fn call(&self, directory: RawFd) -> FileCall {
         let cwd = libc::AT_FDCWD;
@@ -153,7 +179,7 @@ impl Prepare {
             }
             Step::Sync => FileCall::Sync { file },
             Step::Rename => FileCall::rename(Some(&self.temporary_path), Some(&self.final_path)),
-            Step::SyncDirectory => FileCall::Sync { file: directory },
+            Step::SyncTaken | Step::SyncDirectory => FileCall::Sync { file: directory },
             Step::Tell => {
                 let (from, to) = self.marker_paths.as_ref().map(|(from, to)| (from, to)).unzip();
                 FileCall::rename(from, to)
@@ -170,6 +196,11 @@ impl Prepare {
     pub fn advance(&mut self, result: Result<u32, OsError>) -> Step {
         let value = match (self.step, result) {
             (_, Err(OsError(libc::EINTR | libc::EAGAIN))) => return self.step,
+            // Somebody has removed the old segment, so a new file takes its place.
+            (Step::TakeOld, Err(OsError(libc::ENOENT))) => {
+                self.request.recycle = None;
+                0
+            }
             // Zero-filling allocates too, with more fragmentation.
             (Step::Allocate, Err(OsError(libc::EOPNOTSUPP))) => 0,
             // A failure only weakens the next recovery's checks.
@@ -184,30 +215,23 @@ impl Prepare {
                 return self.step;
             }
         };
+        let next = self.step.next(self.request.recycle.is_some());
         self.step = match self.step {
-            Step::TakeOld => Step::OpenTemporary,
             Step::OpenTemporary => {
                 // SAFETY: the ring just opened it for this step.
                 self.temporary = Some(unsafe { into_owned_fd(value) });
-                match self.request.recycle {
-                    None => Step::Allocate,
-                    Some(_) => Step::Fill { offset: 0 },
-                }
+                next
             }
-            Step::Allocate => Step::Fill { offset: 0 },
-            Step::Fill { offset } => self.advance_fill(offset, value as usize),
-            Step::Sync => Step::Rename,
-            Step::Rename => Step::SyncDirectory,
-            Step::SyncDirectory if self.marker_paths.is_some() => Step::Tell,
-            Step::SyncDirectory | Step::Tell => Step::OpenFinal,
+            Step::Fill { offset } => self.advance_fill(offset, value as usize).unwrap_or(next),
+            Step::SyncDirectory if self.marker_paths.is_none() => Step::OpenFinal,
             Step::OpenFinal => {
                 // SAFETY: the ring just opened it for this step.
                 let file = unsafe { into_owned_fd(value) };
                 disk::lock_for_writing(&file);
                 self.outcome = Ok(file);
-                Step::Done
+                next
             }
-            Step::Done => unreachable!("nothing was due any more"),
+            _ => next,
         };
         self.step
     }
@@ -227,21 +251,19 @@ impl Prepare {
         (self.request.number, self.request.recycle, self.outcome)
     }
 
-    fn advance_fill(&mut self, offset: u64, written_bytes: usize) -> Step {
+    /// `None` once the segment is filled.
+    fn advance_fill(&mut self, offset: u64, written_bytes: usize) -> Option<Step> {
         if written_bytes != self.fill_bytes(offset) {
             self.outcome = Err(OsError(libc::EIO));
-            return Step::Done;
+            return Some(Step::Done);
         }
         if offset == 0 {
             let header_len = self.request.header.len();
             self.slice.as_mut()[..header_len].fill(0);
         }
         let next = offset + written_bytes as u64;
-        if next < self.request.size_bytes && self.request.recycle.is_none() {
-            Step::Fill { offset: next }
-        } else {
-            Step::Sync
-        }
+        let has_more = next < self.request.size_bytes && self.request.recycle.is_none();
+        has_more.then_some(Step::Fill { offset: next })
     }
 
     /// How much is written at `offset`.

@@ -1,7 +1,8 @@
 //! Frees the blocks of a large deleted file gradually, on a background thread.
 //!
 //! Freeing gigabytes at once stalls every write on a volume that is mounted with `discard`, long
-//! enough for leader leases to expire. The file is unlinked at once, so a crash changes nothing.
+//! enough for leader leases to expire. The file shrinks only once its removal is durable, so a
+//! power cut cannot leave a shorter file under its name.
 //!
 //! JUSTIFICATION: `std` and `rustix` take no lease on a file.
 #![allow(unsafe_code)]
@@ -28,11 +29,11 @@ const REMOVAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Call before unlinking: the thread keeps the file open, so the unlink frees nothing.
 pub fn free_gradually(directory: BorrowedFd<'_>, name: &CStr) {
-    static THREAD: LazyLock<SyncSender<File>> = LazyLock::new(|| {
+    static THREAD: LazyLock<SyncSender<(File, File)>> = LazyLock::new(|| {
         let (sender, files) = sync_channel(WAITING_MAX);
         let run = move || {
             crate::placement::move_to_background();
-            files.iter().for_each(|file| _ = shrink(&file));
+            files.iter().for_each(|(directory, file)| _ = shrink(&directory, &file));
         };
         // If the spawn fails, `try_send` fails too.
         let _ = std::thread::Builder::new().name("shrink".into()).spawn(run);
@@ -40,8 +41,10 @@ pub fn free_gradually(directory: BorrowedFd<'_>, name: &CStr) {
     });
     let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let opened = openat(directory, name, flags, Mode::empty()).map(File::from);
-    if let Some(file) = opened.ok().filter(|file| should_shrink(file).unwrap_or(false)) {
-        let _ = THREAD.try_send(file);
+    if let Some(file) = opened.ok().filter(|file| should_shrink(file).unwrap_or(false))
+        && let Ok(directory) = directory.try_clone_to_owned()
+    {
+        let _ = THREAD.try_send((directory.into(), file));
     }
 }
 
@@ -51,7 +54,7 @@ fn should_shrink(file: &File) -> io::Result<bool> {
 }
 
 /// Leaves a file intact if it has another link or is open elsewhere.
-fn shrink(file: &File) -> io::Result<()> {
+fn shrink(directory: &File, file: &File) -> io::Result<()> {
     let began = Instant::now();
     while file.metadata()?.nlink() > 0 {
         if began.elapsed() > REMOVAL_WAIT {
@@ -59,6 +62,7 @@ fn shrink(file: &File) -> io::Result<()> {
         }
         std::thread::sleep(Duration::from_millis(2));
     }
+    directory.sync_all()?;
     // A write lease is granted only if the file is not open elsewhere.
     set_lease(file, libc::F_WRLCK)?;
     set_lease(file, libc::F_UNLCK)?;
@@ -93,7 +97,7 @@ mod tests {
             file.set_len(bytes).unwrap();
             let _open = other();
             std::fs::remove_file(&path).unwrap();
-            let _ = shrink(&file);
+            let _ = shrink(&File::open(folder.path()).unwrap(), &file);
             file.metadata().unwrap().len()
         };
         assert_eq!(left_with(&|| None), 0);

@@ -6,7 +6,9 @@
 #![allow(unsafe_code)]
 
 use std::ffi::CString;
+use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::path::PathBuf;
 
 use base::machine::io::OsError;
 
@@ -43,6 +45,7 @@ pub enum SidePending<B> {
 }
 
 pub struct SideFile {
+    path: PathBuf,
     directory: OwnedFd,
     direct: bool,
     file: Option<OwnedFd>,
@@ -52,8 +55,19 @@ pub struct SideFile {
 }
 
 impl SideFile {
-    pub fn new(directory: OwnedFd, direct: bool) -> Self {
-        Self { directory, direct, file: None, in_flight: false }
+    pub fn new(path: PathBuf, directory: OwnedFd, direct: bool) -> Self {
+        Self { path, directory, direct, file: None, in_flight: false }
+    }
+
+    /// Makes the directory again if somebody has removed it. Otherwise no file could be created.
+    fn replace_removed_directory(&mut self) -> std::io::Result<()> {
+        if rustix::fs::fstat(&self.directory)?.st_nlink == 0 {
+            // Another core may have made it already.
+            let _ = std::fs::create_dir(&self.path);
+            File::open(self.path.join(".."))?.sync_all()?;
+            self.directory = File::open(&self.path)?.into();
+        }
+        Ok(())
     }
 
     /// Starts an operation, or fails at once.
@@ -66,6 +80,8 @@ impl SideFile {
         let pending = match operation {
             SideOperation::Create { name } => {
                 self.file = None;
+                // If this fails, so does the creation.
+                let _ = self.replace_removed_directory();
                 SidePending::Create { name: name_for_kernel(&name)? }
             }
             SideOperation::Write { offset, buffer, len } => {

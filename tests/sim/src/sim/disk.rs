@@ -1,6 +1,7 @@
 //! A simulated disk: the log segments as they would survive a power failure, the operations in
 //! flight, and injected faults.
 
+mod recycling;
 mod space;
 
 use std::collections::BTreeMap;
@@ -223,6 +224,7 @@ impl Disk {
             StorageOperation::ReadPiece(request) => InFlight::ReadPiece(request),
             StorageOperation::VerifyCheckpoint(request) => InFlight::Verify(request),
             StorageOperation::ReadLog(request) => InFlight::ReadLog(request),
+            StorageOperation::HurrySegment => unreachable!("the host has no file watch"),
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::Archive(step) => InFlight::Archive(step),
             StorageOperation::Standby(step) => InFlight::Standby(step.into()),
@@ -455,10 +457,12 @@ impl Disk {
                 InFlight::Prepare { number, header, size_bytes, recycle, .. } => match damage {
                     Damage::Kept => self.prepare(core, number, &header, size_bytes, recycle),
                     Damage::Lost => {}
-                    // The recycled file has lost its old name, and lacks the new one.
-                    _ => recycle.into_iter().for_each(|old| {
-                        self.log(core).remove(&old);
-                    }),
+                    Damage::Prefix | Damage::SomeSectors => {
+                        if let Some(old) = recycle {
+                            let rng = &mut Rng::new(self.last_operation);
+                            recycling::interrupt(self.log(core), old, number, &header, rng);
+                        }
+                    }
                 },
                 InFlight::Remove { number } => {
                     if damage == Damage::Kept {

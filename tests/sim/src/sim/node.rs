@@ -83,13 +83,8 @@ impl Host for SimHost {
         Ok(self.available.load(Ordering::Relaxed))
     }
 
-    fn file_number(&self, _path: &Path) -> io::Result<Option<u64>> {
-        Ok(Some(0))
-    }
-
-    fn note_reach(&self, _directory: &Path, core: u16, record: u64) -> io::Result<()> {
-        self.reach.note(core, record);
-        Ok(())
+    fn note_reach(&self, core: u16, record: replication::ids::Lsn) {
+        self.reach.note(core, record.0);
     }
 
     fn can_move_clients(&self) -> bool {
@@ -107,8 +102,6 @@ impl Host for SimHost {
     fn log_device(&self) -> Option<Arc<Device>> {
         self.device.clone()
     }
-
-    fn note_removed(&self, _: bool) {}
 
     fn keyring(&self) -> Option<&Keyring> {
         Some(harness::issuer::keyring())

@@ -60,7 +60,7 @@ fn start_with_a_stale_log() -> Result<Vec<Reply>, String> {
 #[test]
 fn a_log_that_had_gone_further_is_refused() {
     let refused = start_with_a_stale_log().expect_err("an acknowledged write is missing");
-    assert!(refused.contains("is stale: the log"), "{refused}");
+    assert!(refused.contains("is stale or damaged: the log"), "{refused}");
     plant(Some(Fault::ReachForgotten));
     let found = start_with_a_stale_log();
     plant(None);

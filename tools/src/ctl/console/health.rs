@@ -234,6 +234,7 @@ impl Health {
                 Problem::EventsLost => ("has lost keyspace events", "status"),
                 Problem::NearlyOutOfMemory => ("is nearly out of memory", "status"),
                 Problem::NearlyOutOfDisk => ("is nearly out of disk space", "status"),
+                Problem::VolatileDisk => ("keeps its files in memory", "status"),
                 Problem::NearlyOutOfConnections => ("is nearly out of connections", "status"),
                 Problem::UnfitToLead if has_leaders => ("is unfit to lead", "status"),
                 Problem::CertificateExpires => ("needs a new certificate", "status"),

@@ -44,6 +44,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("log_payload_bytes", "log_payload_bytes_total", "Payload bytes written to the log"),
     ("log_segment_bytes_on_disk", "log_disk_bytes", "Size of all log segments"),
     ("disk_available_bytes", "disk_available_bytes", "Free space on the data volume"),
+    ("disk_is_volatile", "disk_is_volatile", "1 if a reboot empties the data volume"),
     ("rdb_bgsave_in_progress", "checkpoint_in_progress", "1 while a checkpoint is made"),
     ("rdb_last_save_time", "checkpoint_timestamp_seconds", "The last checkpoint, or the start"),
     ("rdb_saves", "checkpoints_total", "Checkpoints, each of one shard"),
@@ -189,7 +190,11 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
 /// Field, metric, possible states. Each state has a sample, which is 1 for the current state.
 pub const STATES: &[(&str, &str, &str)] = &[
     ("writes_refused", "writes_refused", "no disk_full too_many_files log_removed disk_hangs"),
-    ("quoring_restart_obstacle", "restart_obstacle", "none encryption_key configuration"),
+    (
+        "quoring_restart_obstacle",
+        "restart_obstacle",
+        "none encryption_key configuration damaged_files",
+    ),
     ("rdb_last_bgsave_status", "checkpoint_status", "ok err"),
     ("archive_status", "archive_status", "ok failing awaits_base"),
     ("standby_role", "standby_role", "primary standby sealed"),

@@ -47,8 +47,10 @@ impl Replication {
         let replicas = &self.replicas;
         let Some(log) = &mut store.log else { return };
         let is_pinned = replicas.iter().any(|(_, replica)| replica.pins_log());
+        let retains_nothing =
+            log.lack() == Some(Shortage::Space) || checkpoints.damage.ends_retention(context);
         let bytes_max = match context.config.catch_up_log_bytes {
-            _ if log.lack() == Some(Shortage::Space) => 0,
+            _ if retains_nothing => 0,
             0 => 0,
             _ if is_pinned => u64::MAX,
             bytes => checkpoints.space.cap_retained(bytes),
@@ -65,7 +67,7 @@ impl Replication {
         let checkpointed = |shard| checkpoints.covered_index(shard);
         let archived = |shard| checkpointed(shard).min(checkpoints.archiving.archived(shard));
         let awaits_archive = archive.is_on()
-            && log.lack() != Some(Shortage::Space)
+            && !retains_nothing
             && log.covered_bytes(&checkpointed) - log.covered_bytes(&archived)
                 <= checkpoints.space.cap_unarchived(archive.log_bytes);
         let covered = |shard| {

@@ -1,0 +1,86 @@
+//! What the cores share with the threads that watch the data directory (ADR 118).
+//!
+//! The cores say how far their logs reach, and which files a restart needs. The threads record the
+//! former on disk, and read the latter again. Only a core decides whether a finding still matters.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use replication::ids::Lsn;
+use replication::log::LogIdentity;
+
+use crate::directory::orders::VerifyOrder;
+
+/// A file whose contents can be checked.
+#[derive(Clone, Debug)]
+pub enum NeededFile {
+    Checkpoint(VerifyOrder),
+    Segment(NeededSegment),
+}
+
+#[derive(Clone, Debug)]
+pub struct NeededSegment {
+    pub path: PathBuf,
+    pub identity: LogIdentity,
+    pub number: u64,
+    /// The writes before this offset have completed.
+    pub end: u64,
+}
+
+/// What a file's metadata says about it. Any write or replacement changes the stamp.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileStamp {
+    pub inode: u64,
+    pub size_bytes: u64,
+    pub modified_ns: i128,
+}
+
+#[derive(Default)]
+pub struct Files {
+    pub needed: Vec<NeededFile>,
+    /// Findings that the core has not taken yet, each with its description.
+    pub damaged: Vec<(NeededFile, String)>,
+}
+
+/// One core's share. It has a cache line of its own, since each log write changes it.
+#[derive(Default)]
+#[repr(align(128))]
+pub struct CoreWatch {
+    reach: AtomicU64,
+    /// A restart would miss a file of this core, or find one damaged.
+    pub has_damage: AtomicBool,
+    files: Mutex<Files>,
+}
+
+impl CoreWatch {
+    #[inline]
+    pub fn set_reach(&self, record: Lsn) {
+        self.reach.store(record.0, Ordering::Release);
+    }
+
+    /// The last record that the core has reported durable, or 0.
+    pub fn reach(&self) -> u64 {
+        self.reach.load(Ordering::Acquire)
+    }
+
+    pub fn files(&self) -> MutexGuard<'_, Files> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub struct FileWatch {
+    pub cores: Vec<CoreWatch>,
+    /// The directory is on a file system that a reboot empties.
+    pub is_volatile: bool,
+}
+
+impl FileWatch {
+    pub fn new(core_count: usize, is_volatile: bool) -> FileWatch {
+        FileWatch { cores: (0..core_count).map(|_| CoreWatch::default()).collect(), is_volatile }
+    }
+
+    pub fn has_damage(&self) -> bool {
+        self.cores.iter().any(|core| core.has_damage.load(Ordering::Relaxed))
+    }
+}

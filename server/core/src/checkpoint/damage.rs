@@ -1,0 +1,252 @@
+//! Checks the files that this core's restart needs, and rewrites damaged ones from memory (ADR 118).
+//!
+//! The core compares their metadata every few seconds and at a stop. A thread reads their contents,
+//! and reports through the [`FileWatch`]. A new checkpoint replaces a damaged one. A damaged segment
+//! is released once the log has moved on and checkpoints cover it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+
+use base::directory::orders::StorageOperation;
+use base::directory::{CHECKPOINTS, segment_path};
+use base::limits::{DAMAGED_LOG_RETENTION_NS, FILE_CHECK_NS, REWRITE_AT_STOP_NS_MAX};
+use base::machine::file_watch::{FileStamp, FileWatch, NeededFile, NeededSegment};
+use base::machine::io::Output;
+use replication::checkpoint::catalogue::file_name;
+use replication::ids::{Index, ShardId};
+use replication::log::{LogIdentity, LogWriter};
+
+use super::Checkpoints;
+use crate::context::Context;
+use crate::store::Store;
+
+#[derive(Default)]
+pub(crate) struct Damage {
+    next_check_ns: u64,
+    /// The checkpoints as they were first seen.
+    stamps: BTreeMap<(ShardId, Index), FileStamp>,
+    /// The inode of this core's folder. Another one means that the directory was replaced.
+    folder_inode: Option<u64>,
+    /// Since when the log has damaged segments.
+    in_log_since_ns: Option<u64>,
+    /// Files are being rewritten, which a stop waits for.
+    is_rewriting: bool,
+    /// When a stopping core last had a checkpoint to write.
+    stop_progress_ns: Option<u64>,
+}
+
+impl Damage {
+    pub(crate) fn next_check_ns(&self) -> u64 {
+        self.next_check_ns
+    }
+
+    pub(super) fn check_soon(&mut self) {
+        self.next_check_ns = 0;
+    }
+
+    pub(super) fn is_in_log(&self) -> bool {
+        self.in_log_since_ns.is_some()
+    }
+
+    /// Whether damaged segments must go although the archive or a follower still wants them.
+    pub(crate) fn ends_retention(&self, context: &Context) -> bool {
+        self.in_log_since_ns.is_some_and(|since_ns| {
+            context.lifecycle.is_draining()
+                || context.now.mono_ns >= since_ns + DAMAGED_LOG_RETENTION_NS
+        })
+    }
+
+    pub(super) fn forget_stamp(&mut self, shard: ShardId, index: Index) {
+        self.stamps.remove(&(shard, index));
+    }
+
+    /// Remembers a checkpoint that has just got its name.
+    pub(super) fn note_written(&mut self, context: &Context, shard: ShardId, index: Index) {
+        self.forget_stamp(shard, index);
+        if let Ok(Some(stamp)) = context.host.file_stamp(&checkpoint_path(context, shard, index)) {
+            self.stamps.insert((shard, index), stamp);
+        }
+    }
+}
+
+impl Checkpoints {
+    /// Checks the files if that is due. `is_receiving`: a peer's checkpoint may replace a file.
+    pub(crate) fn check_files(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        is_receiving: bool,
+    ) {
+        if context.now.mono_ns < self.damage.next_check_ns {
+            return;
+        }
+        let Some(watch) = context.host.file_watch() else {
+            self.damage.next_check_ns = u64::MAX;
+            return;
+        };
+        self.check_log_exists_now(context, store, true);
+        let Some(log) = &mut store.log else { return };
+        let is_in_place = self.is_directory_in_place(context);
+        let mut has_damage = !is_in_place;
+        if is_in_place {
+            self.take_findings(context, log, &watch);
+            let mut needed = check_segments(context, log);
+            if !is_receiving && !context.splits.needs_parents {
+                needed.extend(self.check_checkpoints(context));
+            }
+            watch.cores[usize::from(context.id)].files().needed = needed;
+            has_damage = self.rewrite_damaged(context, store);
+        }
+        let shared = &watch.cores[usize::from(context.id)].has_damage;
+        if shared.swap(has_damage, Ordering::Relaxed) && !has_damage {
+            tracing::info!(core = context.id, "the files that a restart needs are sound again");
+        }
+        self.damage.is_rewriting = has_damage && is_in_place;
+        // A replacement takes its next step with the next housekeeping.
+        let pause_ns = if self.damage.is_rewriting { 0 } else { FILE_CHECK_NS };
+        self.damage.next_check_ns = context.now.mono_ns + pause_ns;
+    }
+
+    /// Checks the files for a stop. Returns whether the stop must wait for their replacement.
+    pub(crate) fn rewrites_for_shutdown(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        is_receiving: bool,
+    ) -> bool {
+        let now_ns = context.now.mono_ns;
+        if self.damage.stop_progress_ns.is_none() {
+            self.damage.check_soon();
+            self.check_files(context, store, is_receiving);
+        }
+        let progress_ns = self.damage.stop_progress_ns.get_or_insert(now_ns);
+        if self.active.is_some() && !self.stats.last_failed {
+            *progress_ns = now_ns;
+        }
+        self.damage.is_rewriting && now_ns < *progress_ns + REWRITE_AT_STOP_NS_MAX
+    }
+
+    /// Files that have left with their directory may come back, and none can be written meanwhile.
+    fn is_directory_in_place(&mut self, context: &Context) -> bool {
+        match context.host.file_stamp(&log_folder(context)) {
+            Ok(Some(stamp)) => *self.damage.folder_inode.get_or_insert(stamp.inode) == stamp.inode,
+            Ok(None) | Err(_) => false,
+        }
+    }
+
+    fn take_findings(&mut self, context: &Context, log: &mut LogWriter, watch: &FileWatch) {
+        let findings = std::mem::take(&mut watch.cores[usize::from(context.id)].files().damaged);
+        for (file, fault) in findings {
+            match file {
+                NeededFile::Segment(it) => give_up_segment(context, log, it.number, &fault),
+                NeededFile::Checkpoint(it) => {
+                    self.give_up_checkpoint(context, it.shard, it.index, &fault)
+                }
+            }
+        }
+    }
+
+    /// Returns the checkpoints that look sound.
+    fn check_checkpoints(&mut self, context: &Context) -> Vec<NeededFile> {
+        let (mut needed, mut stamps) = (Vec::new(), BTreeMap::new());
+        for shard in context.local_shards().map(ShardId) {
+            let indexes = self.files_of(shard.0).trusted().filter(|it| *it >= self.first_index);
+            for index in Vec::from_iter(indexes) {
+                let known = self.damage.stamps.get(&(shard, index)).copied();
+                // A new file takes the name of one with the same index before the core learns of it.
+                let is_replaced = self
+                    .active
+                    .as_ref()
+                    .is_some_and(|it| (it.shard(), it.index()) == (shard.0, index));
+                match context.host.file_stamp(&checkpoint_path(context, shard, index)) {
+                    Ok(None) => self.give_up_checkpoint(context, shard, index, "it is missing"),
+                    Ok(Some(stamp)) if known.is_some_and(|it| it != stamp) && !is_replaced => {
+                        self.give_up_checkpoint(context, shard, index, "it was changed");
+                    }
+                    found => {
+                        stamps
+                            .extend(known.or(found.ok().flatten()).map(|it| ((shard, index), it)));
+                        needed.push(NeededFile::Checkpoint(context.verify_order(shard, index)));
+                    }
+                }
+            }
+        }
+        self.damage.stamps = stamps;
+        needed
+    }
+
+    fn give_up_checkpoint(&mut self, context: &Context, shard: ShardId, index: Index, fault: &str) {
+        let files = self.files.get(usize::from(shard.0)).filter(|_| index >= self.first_index);
+        if files.is_some_and(|files| files.trusted().any(|it| it == index)) {
+            report(context, checkpoint_path(context, shard, index), fault);
+            self.files_mut(shard.0).note_damaged(index);
+        }
+    }
+
+    /// Takes the next steps of the replacement. Returns whether damage remains.
+    fn rewrite_damaged(&mut self, context: &mut Context, store: &Store) -> bool {
+        let Some(log) = &store.log else { return false };
+        let since_ns = self.damage.in_log_since_ns.unwrap_or(context.now.mono_ns);
+        self.damage.in_log_since_ns = log.has_damage().then_some(since_ns);
+        let in_log = log.shards_in_damage(&|shard| self.covered_index(shard));
+        let mut has_damage = log.has_damage();
+        for shard in context.local_shards() {
+            if self.files_of(shard).has_damage() || in_log.contains(&ShardId(shard)) {
+                self.request_checkpoint(shard);
+                has_damage = true;
+            }
+        }
+        if log.has_damage() {
+            context.outputs.push(Output::Log(StorageOperation::HurrySegment));
+            self.ask_new_owners(context, store);
+            self.may_release = true;
+        }
+        has_damage
+    }
+}
+
+/// Returns the segments that look sound.
+fn check_segments(context: &Context, log: &mut LogWriter) -> Vec<NeededFile> {
+    let identity = LogIdentity { core: context.id, ..context.node };
+    let mut needed = Vec::new();
+    for held in Vec::from_iter(log.held_segments()) {
+        let (number, path) = (held.number, segment_path(&log_folder(context), held.number));
+        let is_detached = log.is_gone() && log.current_segment() == Some(number);
+        match context.host.file_stamp(&path) {
+            Ok(None) => give_up_segment(context, log, number, "it is missing"),
+            Ok(Some(stamp)) if stamp.size_bytes != held.size_bytes => {
+                give_up_segment(context, log, number, "its size has changed");
+            }
+            Ok(Some(_)) if is_detached => give_up_segment(context, log, number, "it was replaced"),
+            Ok(Some(_)) | Err(_) => {
+                let segment = NeededSegment { path, identity, number, end: held.end };
+                needed.push(NeededFile::Segment(segment));
+            }
+        }
+    }
+    needed
+}
+
+fn give_up_segment(context: &Context, log: &mut LogWriter, number: u64, fault: &str) {
+    if log.note_damaged(number) {
+        report(context, segment_path(&log_folder(context), number), fault);
+    }
+}
+
+fn report(context: &Context, path: PathBuf, fault: &str) {
+    tracing::error!(
+        core = context.id,
+        path = %path.display(),
+        "a file of the data directory is damaged: {fault}. It is rewritten from memory. Check the \
+         disk"
+    );
+}
+
+fn log_folder(context: &Context) -> PathBuf {
+    context.config.dir.join(format!("core-{}", context.id))
+}
+
+fn checkpoint_path(context: &Context, shard: ShardId, index: Index) -> PathBuf {
+    context.config.dir.join(CHECKPOINTS).join(file_name(shard, index))
+}

@@ -1,0 +1,155 @@
+//! The threads that watch a running server's data directory (ADR 118). One records how far the logs
+//! reach, and keeps `node.toml`. The other slowly reads the files that a restart needs.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::{Builder, JoinHandle, sleep};
+use std::time::{Duration, Instant};
+
+use base::machine::file_watch::{FileWatch, NeededFile};
+use replication::checkpoint::CheckpointSource;
+use replication::log::SegmentSource;
+use replication::log::walk::find_damage;
+use runtime::disk::FileReader;
+use runtime::newest::note_reach;
+
+use crate::checkpoint_files::DIRECTORY;
+use crate::known_peers::PersistedPeers;
+
+/// With the time for a sync, the markers are less than a second behind the logs.
+const REACH_INTERVAL: Duration = Duration::from_millis(500);
+/// `node.toml` is checked once in so many of these intervals.
+const INTERVALS_PER_IDENTITY_CHECK: u64 = 6;
+
+/// A few per cent of a cloud volume's bandwidth: 100 GB take seven hours.
+const SCRUB_BYTES_PER_SECOND: f64 = 4e6;
+/// The scrubber rests a hundred times as long as its last pass took, within these bounds.
+const REST_FACTOR: u32 = 100;
+const REST_MIN: Duration = Duration::from_secs(10);
+const REST_MAX: Duration = Duration::from_secs(86_400);
+
+/// Dropping it records the ends of the logs a last time.
+pub struct Scrubber {
+    stop: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+impl Scrubber {
+    pub fn start(
+        directory: PathBuf,
+        watch: &Arc<FileWatch>,
+        identity: Arc<PersistedPeers>,
+    ) -> std::io::Result<Scrubber> {
+        let (stop, stopped) = channel();
+        let logs = Arc::clone(watch);
+        let keep_markers = move || {
+            runtime::placement::move_to_background();
+            let mut recorded = Vec::new();
+            for round in 1.. {
+                let is_last =
+                    stopped.recv_timeout(REACH_INTERVAL) != Err(RecvTimeoutError::Timeout);
+                let reached = (0..).zip(logs.cores.iter().map(|core| core.reach()));
+                let reached = Vec::from_iter(reached.filter(|(_, record)| *record > 0));
+                if reached != recorded {
+                    match note_reach(&directory, &reached) {
+                        Ok(()) => recorded = reached,
+                        Err(error) => {
+                            tracing::debug!("cannot record the ends of the logs: {error}")
+                        }
+                    }
+                }
+                if is_last || round % INTERVALS_PER_IDENTITY_CHECK == 0 {
+                    identity.rewrite_if_damaged();
+                }
+                if is_last {
+                    return;
+                }
+            }
+        };
+        let thread = Builder::new().name("log-ends".into()).spawn(keep_markers)?;
+        let watch = Arc::clone(watch);
+        Builder::new().name("scrubber".into()).spawn(move || scrub(&watch))?;
+        Ok(Scrubber { stop: Some((stop, thread)) })
+    }
+}
+
+impl Drop for Scrubber {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.stop.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+fn scrub(watch: &FileWatch) {
+    runtime::placement::move_to_background();
+    let mut pass_time = Duration::ZERO;
+    loop {
+        sleep((pass_time * REST_FACTOR).clamp(REST_MIN, REST_MAX));
+        let began = Instant::now();
+        for core in &watch.cores {
+            let needed = core.files().needed.clone();
+            for file in needed {
+                if let Some(fault) = find_fault(&file) {
+                    core.files().damaged.push((file, fault));
+                }
+            }
+        }
+        pass_time = began.elapsed();
+    }
+}
+
+/// A file that cannot be opened is no finding: the cores notice missing ones.
+fn find_fault(file: &NeededFile) -> Option<String> {
+    match file {
+        NeededFile::Checkpoint(order) => {
+            let path = order.directory.join(DIRECTORY).join(order.file_name());
+            order.verify(SlowFile::open(&path)?).err().map(|error| error.to_string())
+        }
+        NeededFile::Segment(it) => {
+            match find_damage(&mut SlowFile::open(&it.path)?, &it.identity, it.number, it.end) {
+                Ok(offset) => offset.map(|offset| format!("it is corrupt at offset {offset}")),
+                Err(error) => Some(error.to_string()),
+            }
+        }
+    }
+}
+
+/// Reads from the device, not from the page cache, and at a limited rate.
+struct SlowFile(FileReader);
+
+impl SlowFile {
+    fn open(path: &std::path::Path) -> Option<SlowFile> {
+        let reader = FileReader::open(path).ok()?;
+        reader.disable_read_ahead();
+        Some(SlowFile(reader))
+    }
+}
+
+impl CheckpointSource for SlowFile {
+    fn size_bytes(&mut self) -> Result<u64, String> {
+        Ok(self.0.size_bytes())
+    }
+
+    fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<(), String> {
+        let len = into.len() as u64;
+        self.0.uncache(offset, len);
+        self.0.read_at(offset, into).map_err(|error| error.to_string())?;
+        self.0.uncache(offset, len);
+        sleep(Duration::from_secs_f64(len as f64 / SCRUB_BYTES_PER_SECOND));
+        Ok(())
+    }
+}
+
+impl SegmentSource for SlowFile {
+    type Error = String;
+
+    fn segments(&mut self) -> Result<Vec<(u64, u64)>, String> {
+        Err("a single file has no list of segments".into())
+    }
+
+    fn read(&mut self, _segment: u64, offset: u64, out: &mut [u8]) -> Result<(), String> {
+        CheckpointSource::read(self, offset, out)
+    }
+}

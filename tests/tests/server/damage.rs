@@ -1,0 +1,220 @@
+//! Tests that damage to a data directory never passes for soundness.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use replication::log::segment::{SegmentHeader, file_name, number_of};
+use server::runtime::newest::NewestFiles;
+use tests::harness::cases::check;
+use tests::harness::server::binary;
+use tests::harness::site::Site;
+use tests::harness::{Server, Value};
+
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const FLAGS: &str = "--cores 1 --log-segment-bytes 262144";
+const KEYS: i64 = 300;
+
+fn await_true(what: &str, holds: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < WAIT_MAX, "gave up waiting for {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn files(folder: &Path, suffix: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let mut paths = Vec::from_iter(paths.filter(|path| path.to_str().unwrap().ends_with(suffix)));
+    paths.sort();
+    paths
+}
+
+fn flip_bit(path: &Path, offset: u64) {
+    let (file, mut byte) = (fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
+}
+
+/// A server whose first segments are released, so that it needs its checkpoints and its log.
+fn filled(site: &Site) -> Server {
+    let server = site.start("data", FLAGS).unwrap();
+    let mut client = server.client().unwrap();
+    for key in 0..KEYS {
+        check(&mut client, &format!("SET key:{key} value"), Value::ok());
+        if key % 100 == 80 {
+            check(&mut client, "SAVE", Value::ok());
+        }
+    }
+    server
+}
+
+fn check_whole(site: &Site) {
+    site.ctl("verify @data", true);
+    let server = site.start("data", FLAGS).unwrap();
+    check(&mut server.client().unwrap(), "DBSIZE", Value::Integer(KEYS));
+}
+
+/// Releases up to 0.6.0 could leave this state after a power cut.
+#[test]
+fn released_segment_with_the_header_of_the_next_one_is_removed_by_a_start() {
+    let site = Site::new().unwrap();
+    filled(&site).stop().unwrap();
+    let logs = files(&site.path("data/core-0"), ".log");
+    let number = |path: &PathBuf| number_of(path.file_name().unwrap().to_str().unwrap()).unwrap();
+    let mut bytes = fs::read(&logs[0]).unwrap();
+    let header = SegmentHeader::decode(&bytes).unwrap();
+    let next = SegmentHeader { number: number(logs.last().unwrap()) + 1, ..header }.encode();
+    bytes[..next.len()].copy_from_slice(next.bytes());
+    let half_recycled = site.path("data/core-0").join(file_name(header.number - 1));
+    fs::write(&half_recycled, bytes).unwrap();
+    check_whole(&site);
+    assert!(!half_recycled.exists());
+}
+
+#[test]
+fn start_after_a_crash_refuses_a_log_that_has_lost_acknowledged_writes() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--cores 1").unwrap();
+    for key in 0..20 {
+        check(&mut server.client().unwrap(), &format!("SET key:{key} value"), Value::ok());
+    }
+    let markers = || NewestFiles::load(&site.path("data")).unwrap().unwrap();
+    await_true("the marker", || markers().reached.iter().any(|(_, record)| *record >= 20));
+    server.kill().unwrap();
+    // Each write has a block of its own, behind that of the header.
+    for (name, first_block) in [("last", 20), ("half", 10)] {
+        site.copy("data", name);
+        let log =
+            fs::File::options().write(true).open(site.path(name).join("core-0").join(file_name(1)));
+        log.unwrap().write_all_at(&[0; 30 * 4096], first_block * 4096).unwrap();
+        let said = site.refuses(name, "--cores 1").unwrap();
+        assert!(said.contains("Acknowledged writes are missing"), "{said}");
+        assert!(site.ctl(&format!("verify @{name}"), false).ends_with("DAMAGED\n"));
+    }
+}
+
+const DAMAGES: [fn(&Path); 5] = [
+    |data| files(&data.join("checkpoints"), ".ckpt").iter().for_each(|it| flip_bit(it, 4100)),
+    |data| fs::remove_dir_all(data.join("checkpoints")).unwrap(),
+    |data| files(&data.join("core-0"), ".log").iter().for_each(|it| _ = fs::remove_file(it)),
+    |data| files(&data.join("core-0"), ".log").iter().for_each(|it| fs::write(it, "").unwrap()),
+    |data| fs::remove_file(data.join("node.toml")).unwrap(),
+];
+
+#[test]
+fn stop_rewrites_what_was_just_removed_or_changed() {
+    for damage in DAMAGES {
+        let site = Site::new().unwrap();
+        let server = filled(&site);
+        damage(&site.path("data"));
+        server.stop().unwrap();
+        check_whole(&site);
+    }
+}
+
+#[test]
+fn idle_server_rewrites_removed_files_and_survives_a_crash() {
+    let site = Site::new().unwrap();
+    let server = filled(&site);
+    DAMAGES[1](&site.path("data"));
+    DAMAGES[2](&site.path("data"));
+    server.await_line("are sound again", WAIT_MAX).unwrap();
+    site.run(&server, "status", true);
+    server.kill().unwrap();
+    check_whole(&site);
+}
+
+/// The files keep their sizes and times, as they do when a disk decays.
+#[test]
+fn scrubber_finds_flipped_bits_in_checkpoints_and_in_the_log() {
+    let site = Site::new().unwrap();
+    let server = filled(&site);
+    let logs = files(&site.path("data/core-0"), ".log");
+    let checkpoints = files(&site.path("data/checkpoints"), ".ckpt");
+    for path in [&logs[logs.len() - 2], checkpoints.last().unwrap()] {
+        let modified = path.metadata().unwrap().modified().unwrap();
+        flip_bit(path, 4100);
+        fs::File::open(path).unwrap().set_modified(modified).unwrap();
+    }
+    for _ in 0..2 {
+        server.await_line("It is rewritten from memory", WAIT_MAX).unwrap();
+    }
+    server.stop().unwrap();
+    check_whole(&site);
+}
+
+#[test]
+fn start_refuses_a_missing_volume_until_its_marker_is_deleted() {
+    let site = Site::new().unwrap();
+    fs::write(site.path("quoring.toml"), "").unwrap();
+    let flags = "--config @quoring.toml";
+    site.start("volume/data", flags).unwrap().stop().unwrap();
+    fs::rename(site.path("volume"), site.path("unmounted")).unwrap();
+    let said = site.refuses("volume/data", flags).unwrap();
+    assert!(said.contains("held a database") && !site.path("volume").exists(), "{said}");
+    files(&site.path(""), ".database").iter().for_each(|path| fs::remove_file(path).unwrap());
+    site.start("volume/data", flags).unwrap();
+}
+
+#[test]
+fn variables_give_settings_except_those_of_kubernetes_services() {
+    let site = Site::new().unwrap();
+    let command = |maxclients: &str| {
+        let mut command = Command::new(binary().unwrap());
+        command.env("QUORING_MAXCLIENTS", maxclients).env("QUORING_USER", "operator");
+        command.env("QUORING_METRICS_PORT", "tcp://127.0.0.1:9121");
+        command
+    };
+    let server = Server::start_by(command("77"), &site.path("data"), &[]).unwrap();
+    let reply = server.client().unwrap().run("CONFIG GET maxclients").unwrap();
+    assert!(reply.flat().contains("77"), "{reply:?}");
+    let said = Server::refuses_by(command("many"), &site.path("other"), &[]).unwrap();
+    assert!(said.contains("maxclients"), "{said}");
+}
+
+#[test]
+fn status_of_a_directory_on_tmpfs_is_not_healthy() {
+    let (site, folder) = (Site::new().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+    let server = Server::start(folder.path(), &FLAGS.split(' ').collect::<Vec<_>>()).unwrap();
+    let said = site.run(&server, "status", true);
+    assert!(said.contains("tmpfs") && !said.contains("Healthy"), "{said}");
+}
+
+#[test]
+fn truncated_log_object_is_noticed_and_a_new_base_heals_the_backup() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--archive @archive").unwrap();
+    for round in 0..3 {
+        check(&mut server.client().unwrap(), &format!("SET key {round}"), Value::ok());
+        site.run(&server, &format!("archive mark @archive round-{round}"), true);
+    }
+    let object = &files(&site.path("archive/log"), "")[1];
+    let file = fs::File::options().write(true).open(object).unwrap();
+    file.set_len(file.metadata().unwrap().len() / 2).unwrap();
+    server.await_line("missing or corrupt", WAIT_MAX).unwrap();
+    site.run(&server, "archive mark @archive healed", true);
+    site.ctl("restore @archive --latest --dir @restored", true);
+    check(&mut site.start("restored", "").unwrap().client().unwrap(), "GET key", Value::bulk("2"));
+}
+
+#[test]
+fn restore_asks_an_idle_server_for_a_recent_second() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--archive @archive").unwrap();
+    check(&mut server.client().unwrap(), "SET key value", Value::ok());
+    site.run(&server, "archive mark @archive written", true);
+    let now_s = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    // Two further cuts follow a mark.
+    let idle_s = now_s() + 4;
+    await_true("an idle second", || now_s() >= idle_s);
+    let to = format!("--to=@{idle_s}");
+    let at = format!("--at={}", server.address());
+    let archive = site.path("archive");
+    let arguments =
+        ["restore".as_ref(), archive.as_os_str(), to.as_ref(), "--keys=key".as_ref(), at.as_ref()];
+    let (is_done, said) = tests::harness::server::ctl(&arguments).unwrap();
+    assert!(is_done, "{said}");
+}
