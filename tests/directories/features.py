@@ -11,10 +11,14 @@ The result holds:
     node-1 to node-3    a cluster after kill -9, with a cluster setting; 0.3.0 does not split it
     plan                since 0.5.0: the kit, bundle and profile of one node. `key` is the kit's
                         key. A test must replace the ports and the archive of PLAN_FLAGS
+    loading             since 0.6.0: a standalone server that an import has closed, after kill -9
     NAME.commands       commands for a later program: reads-N reads the data of N rounds, writes-4
                         is a fourth round, and NAME-journal reads the last writes before the kill,
                         which since 0.4.0 only the journal has
     NAME.replies        the expected replies
+
+Since 0.6.0, `plain` and the cluster also have summaries of their logs, and large removals, which
+reads-removals reads. A follower forwards the cluster's third round, so the logs have its outcomes.
 """
 
 import argparse
@@ -32,7 +36,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from make import PATIENCE_S, Server, encode, pack, start_cluster, wait_for
-from workload import OK, Release, Step, reads, serialize, words, writes
+from workload import OK, Release, Step, fill_log, read_0_6, reads, serialize, words, write_0_6, writes
 
 FLAGS = ["--cores", "4", "--log-segment-bytes", "262144"]
 PLAN_FLAGS = (
@@ -150,11 +154,16 @@ class Maker:
             server.stop()
             server = self.start(name, "--shards", "4", *flags, *archive)
             mark(1)
+        has_removals = self.release >= (0, 6) and name == "plain"
+        if has_removals:
+            run(server, fill_log())
         self.round([server], 1)
         mark(2)
         if name == "plain":
             self.standby()
         self.round([server], 2)
+        if has_removals:
+            run(server, [*write_0_6(), *read_0_6()])
         mark(3)
         if self.release >= (0, 4):
             value = write_to_journal(server)
@@ -170,6 +179,12 @@ class Maker:
         wait_for("the standby", lambda: server.ask(*commands) == expected)
         server.stop()
 
+    def loading(self) -> None:
+        server = self.start("loading", "--cores", "1")
+        commands = ("CLIENT SETNAME quoring-loader", "LOADING BEGIN import", "SET first value")
+        run(server, ((command, OK) for command in commands))
+        server.kill()
+
     def cluster(self) -> None:
         is_split = self.release >= (0, 4)
         flags = ["--shards", "2", "--tiering", "always"] if is_split else ["--shards", "4"]
@@ -180,8 +195,14 @@ class Maker:
         self.round(nodes, 0)
         if is_split:
             self.ctl(nodes[0], "split", "--shards", "4")
-        self.round(nodes, 1)
-        self.round(nodes, 2)
+        if self.release >= (0, 6):
+            run(nodes[0], fill_log())
+            self.round(nodes, 1)
+            self.round([*nodes[1:], nodes[0]], 2)
+            run(nodes[0], [*write_0_6(), *read_0_6(), ("WAIT 2 0", 2)])
+        else:
+            self.round(nodes, 1)
+            self.round(nodes, 2)
         for node in nodes:
             node.kill()
 
@@ -207,6 +228,9 @@ def main() -> None:
         maker.standalone("plain")
         maker.standalone("encrypted", "--encryption-key", "file:key")
         maker.cluster()
+        if release >= (0, 6):
+            record("reads-removals", read_0_6())
+            maker.loading()
         pack(Path(), archive)
 
 

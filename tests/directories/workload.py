@@ -203,6 +203,33 @@ def read_0_5(rounds: int) -> Iterator[Step]:
     yield "TS.GET {close}:variance LATEST", sample(0, 3**2 * ((4 * rounds) ** 2 - 1) / 12)
 
 
+def fill_log() -> Iterator[Step]:
+    """A summary of a log needs over 1 MiB of records before it. Zeros take no room when packed."""
+    for _ in range(3):
+        yield "SET filler " + "\0" * 1_000_000, OK
+    yield "DEL filler", 1
+
+
+def write_0_6() -> Iterator[Step]:
+    """These are not part of a round, since 17 MiB of encrypted zeros could not be packed."""
+    # A removal is logged as one effect if a list of its elements would take over 16 MiB.
+    yield "ZADD {a}ranks 0 first 99 last", 2
+    fill = "for\tn=1,17\tdo\tredis.call('ZADD',KEYS[1],n,string.rep('\\0',2^20)..n)end"
+    yield f"EVAL {fill}\treturn(redis.call('ZREMRANGEBYRANK',KEYS[1],1,17)) 1 {{a}}ranks", 17
+    # Each element of a list counts 32 bytes.
+    yield "RPUSH {a}matches first last", 2
+    yield "RPUSH {a}matches" + " x" * 530_000, 530_002
+    yield "LREM {a}matches 0 x", 530_000
+    # The `loading` record stays, with an empty value.
+    yield from (("CLIENT SETNAME quoring-loader", OK), ("LOADING BEGIN import", OK))
+    yield "LOADING END", OK
+
+
+def read_0_6() -> Iterator[Step]:
+    yield "ZRANGE {a}ranks 0 -1", ["first", "last"]
+    yield "LRANGE {a}matches 0 -1", ["first", "last"]
+
+
 def writes(release: Release, turn: int) -> Iterator[Step]:
     """The writes of one round, counted from 0. Each round changes what earlier ones wrote."""
     if turn == 0:

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
 /// The released commits that have an archive of `make.py`.
-pub const COMMITS: &[&str] = &["553194d", "312513c", "ea21a0a", "bdab2cfc", "65366cce"];
+pub const COMMITS: &[&str] = &["553194d", "312513c", "ea21a0a", "bdab2cfc", "65366cce", "d9bc6168"];
 
 /// Reply timeout, reached only if something hangs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);

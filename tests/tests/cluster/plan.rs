@@ -133,8 +133,12 @@ fn planned_cluster_grows_and_is_restored_from_its_kit() {
 /// The files are those of `tests/directories/features.py`.
 #[test]
 fn plan_of_an_earlier_release_reads_its_archive_and_forms_a_cluster() {
+    ["65366cce-features", "d9bc6168-features"].into_iter().for_each(form_from_earlier_plan);
+}
+
+fn form_from_earlier_plan(name: &str) {
     let _own_key = encryption::exempt("the plan has its own key");
-    let (site, files) = (Site::new().unwrap(), Archive::unpack("65366cce-features").unwrap());
+    let (site, files) = (Site::new().unwrap(), Archive::unpack(name).unwrap());
     for name in ["plan", "encrypted-archive"] {
         fs::rename(files.path(name), site.path(name)).unwrap();
     }

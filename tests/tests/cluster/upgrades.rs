@@ -83,7 +83,7 @@ fn an_earlier_cluster_opens_whole_and_takes_writes() {
 /// The files are those of `tests/directories/features.py`.
 #[test]
 fn earlier_cluster_with_features_keeps_its_data_and_settings() {
-    for_each_release(&["ea21a0a", "bdab2cfc", "65366cce"], |commit| {
+    for_each_release(&["ea21a0a", "bdab2cfc", "65366cce", "d9bc6168"], |commit| {
         let archive = Archive::unpack(&format!("{commit}-features")).unwrap();
         let mut cluster = copy_cluster(commit, &archive);
         if commit != "ea21a0a" {
@@ -94,6 +94,10 @@ fn earlier_cluster_with_features_keeps_its_data_and_settings() {
             }
         }
         open_and_write(&mut cluster, &archive, ["reads-3", "writes-4", "reads-4"]);
+        if commit == "d9bc6168" {
+            let leader = cluster.addresses()[cluster.leader().unwrap()];
+            archive.replay("reads-removals", leader).unwrap();
+        }
         for place in 0..NODES {
             cluster.await_reply(place, "CONFIG GET slowlog-max-len", "77").unwrap();
         }

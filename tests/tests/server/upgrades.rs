@@ -54,7 +54,9 @@ const RELEASE_0_3: &str = "ea21a0a";
 const RELEASE_0_4: &str = "bdab2cfc";
 /// The first release with the series edits of cluster version 10.
 const RELEASE_0_5: &str = "65366cce";
-const RELEASES: [&str; 3] = [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5];
+/// The first release with large removals, summaries of the logs, and the `loading` record.
+const RELEASE_0_6: &str = "d9bc6168";
+const RELEASES: [&str; 4] = [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6];
 
 /// The files of `tests/directories/features.py`, with one standalone server as `@data` and its
 /// archive as `@archive`.
@@ -190,6 +192,21 @@ fn earlier_archive_is_continued_and_restores_every_mark() {
         old.replay("reads-4", &restored);
         old.replay(&old.last_writes(), &restored);
     }
+}
+
+#[test]
+fn large_removals_summaries_and_the_loading_record_of_0_6_are_read() {
+    let old = Features::unpack(RELEASE_0_6, "plain");
+    let summary = fs::read(old.site.path("data/checkpoints/core-3.summary")).unwrap();
+    assert!(replication::log::summary::LogSummary::decode(&summary).is_some());
+    old.replay("reads-removals", &old.start("data", ""));
+    old.replay("reads-removals", &old.restore(3));
+
+    let closed = Server::start(&old.files.path("loading"), &["--cores", "1"]).unwrap();
+    let mut client = closed.client().unwrap();
+    assert!(client.run("GET first").unwrap().flat().starts_with("LOADING"));
+    check(&mut client, "LOADING END", Value::ok());
+    check(&mut client, "GET first", Value::bulk("value"));
 }
 
 #[test]
