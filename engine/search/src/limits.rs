@@ -17,8 +17,12 @@ pub(crate) const SHAPE_POINTS_MAX: usize = 10_000;
 /// As MemoryDB.
 pub const DIMENSIONS_MAX: usize = 32_768;
 
-/// A document is copied and validated in one step.
-pub const DOCUMENT_BYTES_MAX: usize = 2 << 20;
+/// As a string. Four times as much must fit the `u32` of a document's size. A document is copied
+/// and validated in one step, which costs about as much as the write that has stored it.
+pub const DOCUMENT_BYTES_MAX: usize = 512 << 20;
+
+/// An expression is evaluated in one step.
+pub(crate) const OPERAND_BYTES_MAX: usize = 2 << 20;
 
 /// A document is indexed in pieces of this size. One takes under 1 ms.
 pub const PIECE_BYTES: usize = if cfg!(test) { 4 } else { 2 << 10 };

@@ -41,6 +41,8 @@ pub struct Schema {
     pub cluster_version: u16,
     /// From TEMPORARY: the index and its documents are deleted after this time without use.
     pub idle_ms: Option<i64>,
+    /// From SKIPINITIALSCAN: some indexed keys may be older than the index, and must outlive it.
+    pub spares_documents: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,6 +134,7 @@ impl Schema {
             text_fields: Vec::new(),
             cluster_version: if bytes > VERSION_8_BYTES_MAX { 9 } else { 8 },
             idle_ms: None,
+            spares_documents: false,
         };
         let mut args = Words(arguments);
         while !args.accept("SCHEMA") {
@@ -267,7 +270,10 @@ impl Schema {
             "INDEXALL" => args.choice(&option, &[("ENABLE", ()), ("DISABLE", ())])?,
             "ASYNC" => {}
             // Existing keys are indexed anyway, as Redis does at its next start (ADR 87).
-            "SKIPINITIALSCAN" => self.cluster_version = 9,
+            "SKIPINITIALSCAN" => {
+                self.spares_documents = true;
+                self.cluster_version = 9;
+            }
             "TEMPORARY" => {
                 // As in Redis, -1 means no limit.
                 let seconds = args.number_in(&option, -1, i64::from(u32::MAX))?;

@@ -103,6 +103,14 @@ pub fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
         .filter(|_| call.space.db() == 0)
         .ok_or(CommandError::new(UNKNOWN_TO_DROP))?;
     let query: &[u8] = match call.args.get(2) {
+        None | Some(b"") if schema.spares_documents => {
+            return Err(CommandError::new(
+                "The documents of an index with SKIPINITIALSCAN cannot be deleted with it, since \
+                 they may be older than the index: drop the index alone, and delete the keys \
+                 separately",
+            ));
+        }
+        _ if call.args.is(2, "iftemporary") && schema.spares_documents => b"",
         None | Some(b"") => b"*",
         // The name may have passed to another index since FT.DROPINDEX was admitted.
         _ if call.args.is(2, "iftemporary") && schema.idle_ms.is_some() => b"*",

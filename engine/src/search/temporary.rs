@@ -95,6 +95,9 @@ impl Timer {
 
 /// Returns their number, and whether none is left.
 fn delete_documents(space: &mut Space<'_>, schema: &Schema) -> (usize, bool) {
+    if schema.spares_documents {
+        return (0, true);
+    }
     let (mut keys, mut bytes, mut is_complete) = (Vec::new(), 0, true);
     let (mut budget, now_ms) = (Budget(STEP_INDEXING_NS), space.now_ms());
     for shard in space.shards.held_mut() {

@@ -224,6 +224,22 @@ fn synonyms_apply_at_once_and_go_with_their_index() {
 }
 
 #[test]
+fn index_with_skipinitialscan_never_deletes_documents() {
+    let mut fixture = prose();
+    fixture.run("FT.CREATE late SKIPINITIALSCAN SCHEMA t TEXT");
+    fixture.run("FT.ALTER late SCHEMA ADD n NUMERIC");
+    assert!(fixture.run("FT.DROP late").contains("SKIPINITIALSCAN"));
+    fixture.check_flat(&[("FT.DROP late KEEPDOCS", "+OK"), ("EXISTS a b c", ":3")]);
+}
+
+#[test]
+fn document_of_several_megabytes_is_indexed() {
+    let mut fixture = prose();
+    fixture.run(&format!("HSET large t {},needle", "x".repeat(3 << 20)));
+    fixture.check_flat(&[("FT.SEARCH i needle NOCONTENT", ":1 large")]);
+}
+
+#[test]
 fn spelling_counts_the_documents_of_all_shards_and_uses_dictionaries() {
     prose().check_flat(&[
         ("FT.DICTADD d Rod rid rid red", ":3"),

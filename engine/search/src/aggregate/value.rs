@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use crate::limits::DOCUMENT_BYTES_MAX;
+use crate::limits::OPERAND_BYTES_MAX;
 use crate::rows::{Cell, format_number};
 use crate::words::parse_number;
 
@@ -124,10 +124,10 @@ impl Value {
     /// Bounds the operands that an expression holds at once. `total` is their size so far.
     pub(crate) fn counted(self, total: &mut usize) -> crate::Result<Value> {
         *total += self.bytes();
-        if *total <= DOCUMENT_BYTES_MAX {
+        if *total <= OPERAND_BYTES_MAX {
             Ok(self)
         } else {
-            Err(format!("The operands of an expression exceed {DOCUMENT_BYTES_MAX} bytes"))
+            Err(format!("The operands of an expression exceed {OPERAND_BYTES_MAX} bytes"))
         }
     }
 }
