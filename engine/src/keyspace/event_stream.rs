@@ -18,7 +18,7 @@ use crate::value::stream::{Edit, Id, Stream, Word, Words, pack};
 /// Keys that begin with this cause no entries.
 pub const PREFIX: &str = "__events__:";
 /// Nor do the markers of tools, which a restore writes before the streams.
-const TOOL_PREFIX: &str = "quoring-ctl:";
+pub const TOOL_PREFIX: &str = "quoring-ctl:";
 /// A stream that is far above a lowered limit shrinks by this much with each event.
 const TRIMMED_MAX: usize = 1000;
 /// A key's events take up to this many times the log bytes that its name is counted with.
@@ -71,6 +71,9 @@ pub struct EventStreams {
     pub classes: Classes,
     /// The entries that each stream keeps.
     pub len_max: usize,
+    /// While the streams of all shards are smaller than this, each keeps the entries that a group
+    /// has not consumed, however many they are.
+    pub unconsumed_bytes_max: usize,
 }
 
 /// One shard's stream.
@@ -84,7 +87,7 @@ pub(crate) struct EventStream {
 
 impl Default for EventStreams {
     fn default() -> EventStreams {
-        EventStreams { classes: Classes::default(), len_max: 1_000_000 }
+        EventStreams { classes: Classes::default(), len_max: 1_000_000, unconsumed_bytes_max: 0 }
     }
 }
 
@@ -98,6 +101,19 @@ impl EventStreams {
         let excess =
             len.saturating_sub(self.len_max - usize::from(EventFault::TrimsEarly.is_planted()));
         if excess > (self.len_max / 100).min(100) { excess } else { 0 }
+    }
+}
+
+impl EventStream {
+    /// How many entries to remove from a stream that is about to get `added` more.
+    fn trim_count(&self, stream: &Stream, added: usize, max: usize) -> usize {
+        let count = self.settings.excess(stream.len() + added).min(max);
+        match count > 0
+            && stream.memory_bytes() < self.settings.unconsumed_bytes_max / self.shard_count
+        {
+            true => stream.consumed_of_oldest(count),
+            false => count,
+        }
     }
 }
 
@@ -227,8 +243,7 @@ impl Shard {
     /// Shrinks a stream whose limit was lowered, by at most `max` entries. Returns their number.
     pub(super) fn trim_events(&mut self, db: u16, max: usize) -> usize {
         let Some(target) = &self.event_stream else { return 0 };
-        let len = self.events_at(db, &target.key).map_or(0, Stream::len);
-        let count = target.settings.excess(len).min(max);
+        let count = self.events_at(db, &target.key).map_or(0, |it| target.trim_count(it, 0, max));
         if count > 0 {
             let key = target.key.clone();
             self.edit_events(db, &key, |_| Some([Edit::Trim { count: count as u64 }]));
@@ -254,7 +269,7 @@ impl Shard {
         self.edit_events(db, key, |stream| {
             let id = stream.last_id().next()?.max(Id { ms: now_ms.max(0) as u64, seq: 0 });
             let add = Edit::Add { id, fields: Words::new(&fields), values: Words::new(&values) };
-            let count = target.settings.excess(stream.len() + 1).min(TRIMMED_MAX) as u64;
+            let count = target.trim_count(stream, 1, TRIMMED_MAX) as u64;
             Some([add].into_iter().chain((count > 0).then_some(Edit::Trim { count })))
         })
     }
@@ -291,5 +306,34 @@ impl Shard {
         self.key_changed(db, hash, key);
         self.waiters.signal(db, key);
         Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unconsumed_events_outlast_the_length_limit_while_memory_lasts() {
+        let mut shard = Shard::new(0, crate::hash::Hasher64::new([1, 2, 3, 4]));
+        let settings =
+            EventStreams { classes: Classes::GENERIC, len_max: 5, unconsumed_bytes_max: 1 << 18 };
+        shard.configure_event_stream(settings, 1);
+        let key = key_of(0, 1).into_bytes();
+        let add = |shard: &mut Shard, count| {
+            (0..count)
+                .for_each(|_| shard.record_event((Classes::GENERIC, "del"), 0, &[b'k'; 100], 1));
+            shard.events_at(0, &key).unwrap().len()
+        };
+        assert_eq!(add(&mut shard, 10), 5, "without a group, the length decides");
+        let read_through = |shard: &mut Shard, last_id| {
+            let edit = Edit::SetGroup { group: b"g", last_id, entries_read: -1 };
+            shard.edit_events(0, &key, |_| Some([edit]));
+        };
+        read_through(&mut shard, Id::ZERO);
+        assert_eq!((add(&mut shard, 100), shard.take_event_counts().lost), (105, 0));
+        read_through(&mut shard, Id { ms: 1, seq: 109 });
+        assert_eq!(add(&mut shard, 1), 5);
+        assert!(add(&mut shard, 10_000) < 10_000 && shard.take_event_counts().lost > 0);
     }
 }

@@ -39,6 +39,18 @@ impl Config {
         &self.multicore.event_streams
     }
 
+    /// Unconsumed events may take a quarter of the memory, unless the operator has lowered the
+    /// streams' length.
+    pub fn event_streams_within_memory(&self) -> EventStreams {
+        let streams = *self.event_streams();
+        let memory_bytes = match self.maxmemory_bytes {
+            _ if streams.len_max < EventStreams::default().len_max => 0,
+            0 => self.told.overrides.maxmemory_cap_bytes.unwrap_or(0),
+            bytes => bytes,
+        };
+        EventStreams { unconsumed_bytes_max: memory_bytes as usize / 4, ..streams }
+    }
+
     #[inline]
     pub fn series_links(&self) -> &Arc<LinkTable> {
         &self.multicore.series_links
