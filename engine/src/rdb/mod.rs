@@ -21,6 +21,7 @@ pub mod input;
 pub mod libraries;
 pub mod module;
 mod packed;
+pub mod pieces;
 mod stream;
 pub mod template;
 pub mod walk;

@@ -3,11 +3,12 @@
 //! The entries after the last cut (restore point) before the flush are replayed without the flush
 //! itself. A key that is written afterwards starts from nothing, as it did on the server.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engine::effect::apply::apply_effects;
 use engine::effect::decode::{Change, Decoder, Effect};
-use engine::keyspace::event_stream::PREFIX;
+use engine::keyspace::digest::digest_of_value;
+use engine::keyspace::event_stream::{PREFIX, TOOL_PREFIX};
 use engine::keyspace::{Entry, Shard, Shards};
 use engine::limits::DATABASE_COUNT;
 use engine::settings::Settings;
@@ -35,6 +36,8 @@ struct DatabaseState {
     written: BTreeSet<Box<[u8]>>,
     /// The written keys that the flush had removed.
     superseded: BTreeSet<Box<[u8]>>,
+    /// Those of them that began anew with another value, and the expiry times of their old ones.
+    displaced: BTreeMap<Box<[u8]>, Option<i64>>,
 }
 
 impl Undo {
@@ -85,6 +88,14 @@ impl Undo {
         databases.flat_map(|(db, it)| it.superseded.iter().map(move |key| (db, &**key)))
     }
 
+    /// The superseded keys whose old values are lost, and would not have expired by now.
+    pub fn displaced(&self, now_ms: i64) -> impl Iterator<Item = (u16, &[u8])> {
+        (0..).zip(&self.databases).flat_map(move |(db, it)| {
+            let alive = it.displaced.iter().filter(move |(_, at)| at.is_none_or(|at| at > now_ms));
+            alive.map(move |(key, _)| (db, &**key))
+        })
+    }
+
     /// Whether a search index or alias of this name was created since, and perhaps dropped again.
     pub fn is_redefined(&self, name: &[u8]) -> bool {
         self.redefined.contains(name)
@@ -116,13 +127,14 @@ impl Undo {
                 self.databases.swap(db, other as usize);
                 applies = true;
             }
-            Change::Rename { to } => self.on_write(effect.db, to, settings)?,
-            _ => self.on_write(effect.db, effect.key, settings)?,
+            Change::Rename { to } => self.on_write(to, effect, settings)?,
+            _ => self.on_write(effect.key, effect, settings)?,
         }
         if applies { self.apply(effect, settings) } else { Ok(()) }
     }
 
-    fn on_write(&mut self, db: u16, key: &[u8], settings: &Settings) -> Result<()> {
+    fn on_write(&mut self, key: &[u8], effect: Effect<'_>, settings: &Settings) -> Result<()> {
+        let db = effect.db;
         let database = &mut self.databases[usize::from(db)];
         if !database.is_flushed || database.written.contains(key) {
             return Ok(());
@@ -131,11 +143,28 @@ impl Undo {
         if self.index <= self.through {
             database.written.insert(key.into());
         }
-        if self.shards.entry(db, key).is_none() {
-            return Ok(());
-        }
+        let Some(old) = self.shards.entry(db, key) else { return Ok(()) };
         database.superseded.insert(key.into());
-        self.apply(Effect { db, key, change: Change::Delete }, settings)
+        let (old_digest, expires_at_ms) = (old.with_value(digest_of_value)?, old.expires_at_ms());
+        let deletion = Effect { db, key, change: Change::Delete };
+        self.apply(deletion, settings)?;
+        // An earlier run has brought the value back: at once, or under a name of its own.
+        let is_restored = match effect.change {
+            Change::Rename { .. } => effect.key.starts_with(TOOL_PREFIX.as_bytes()),
+            _ => {
+                // An effect that cannot create the key restores nothing.
+                let _ = self.apply(effect, settings);
+                let new = self.shards.entry(db, key).map(|it| it.with_value(digest_of_value));
+                if new.is_some() {
+                    self.apply(deletion, settings)?;
+                }
+                new.transpose()? == Some(old_digest)
+            }
+        };
+        if !is_restored {
+            self.databases[usize::from(db)].displaced.insert(key.into(), expires_at_ms);
+        }
+        Ok(())
     }
 
     fn apply(&mut self, effect: Effect<'_>, settings: &Settings) -> Result<()> {

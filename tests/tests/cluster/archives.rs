@@ -32,7 +32,8 @@ fn flush_is_undone_at_a_follower_and_a_failed_rewrap_changes_nothing() {
         cluster.ask(command).unwrap();
     }
     let second = cluster.hand_over(first, "FAILOVER").unwrap();
-    site.run(node(&cluster, first), &format!("undo-flush @archive {KEY}"), true);
+    let said = site.run(node(&cluster, first), &format!("undo-flush @archive {KEY}"), false);
+    assert!(said.contains("displaced   db0 \"a\""), "{said}");
     assert_eq!(["GET a", "EXISTS a b c d"].map(|it| cluster.ask(it).unwrap().flat()), ["250", "4"]);
 
     // Without the old key, the second leader cannot open the data key of the first.

@@ -218,3 +218,26 @@ fn restore_asks_an_idle_server_for_a_recent_second() {
     let (is_done, said) = tests::harness::server::ctl(&arguments).unwrap();
     assert!(is_done, "{said}");
 }
+
+#[test]
+fn rehearsal_fails_for_a_value_that_a_restore_could_not_send() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--archive @archive --proto-max-bulk-len 1mb").unwrap();
+    check(&mut server.client().unwrap(), "CMS.INITBYDIM large 100000 4", Value::ok());
+    site.run(&server, "archive mark @archive written", true);
+    let said = site.run(&server, "archive rehearse", false);
+    assert!(said.contains("could restore the key \"large\""), "{said}");
+    let target = site.start("target", "--proto-max-bulk-len 1mb").unwrap();
+    let said = site.run(&target, "restore @archive --to-mark written --all", false);
+    assert!(said.contains("unsupported: the key \"large\""), "{said}");
+}
+
+#[test]
+fn export_of_a_stream_that_would_abort_some_servers_needs_a_format() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "").unwrap();
+    server.client().unwrap().run(&format!("XADD stream * field {}", "x".repeat(16_378))).unwrap();
+    assert!(site.run(&server, "export @file.rdb", false).contains("--format"));
+    assert!(!site.path("file.rdb").exists());
+    site.run(&server, "export @file.rdb --format redis-8.8", true);
+}

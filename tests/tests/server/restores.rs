@@ -231,12 +231,22 @@ fn undo_flush_restores_exactly_the_keys_not_written_since() {
     site.run(&server, "archive mark @archive flushed", true);
     run("MSET k 250 gone 2 other 2; RENAME other renamed; DEL gone renamed; SWAPDB 3 4");
     assert!(site.ctl("archive describe @archive", true).contains("db0 db3"));
-    assert!(site.run(&server, "undo-flush @archive", true).contains("imported 8 keys of 8"));
+    let said = site.run(&server, "undo-flush @archive", false);
+    assert!(
+        said.contains("imported 8 keys of 8") && said.contains("displaced   db0 \"k\""),
+        "{said}"
+    );
+    let restore = said.lines().last().unwrap().strip_prefix("quoring-ctl ").unwrap();
+    site.ctl(&restore.replace("NEW", "@before"), true);
+    assert_eq!(ask(&site.start("before", "").unwrap(), "EXISTS k"), "1");
     assert_eq!(ask(&server, values), digests);
     let state = ["GET k", "LLEN x", "EXISTS last between", "EXISTS gone renamed earlier"];
     assert_eq!(state.map(|command| ask(&server, command)), ["250", "1", "2", "0"]);
     run("DEL last; SELECT 4");
-    assert!(site.run(&server, "undo-flush @archive", true).contains("imported 0 keys"));
+    // The keys that the first run has restored are not displaced.
+    let again = site.run(&server, "undo-flush @archive", false);
+    assert!(again.contains("imported 0 keys"), "{again}");
+    assert_eq!(again.matches("displaced").count(), said.matches("displaced").count(), "{again}");
     assert_eq!([client.run("GET far").unwrap().flat(), ask(&server, "DBSIZE")], ["1", "8"]);
     server.stop().unwrap();
     let audit = std::fs::read_to_string(site.path("audit")).unwrap();

@@ -76,6 +76,8 @@ struct Output<'a> {
     file: &'a mut File,
     writer: FileWriter,
     has_new_listpacks: bool,
+    /// The operator has named the server that is to load the file.
+    has_format: bool,
     bar: ProgressBar,
     megabytes_per_second: Option<NonZeroU32>,
     /// By shard: all its keys are in the file, or none is wanted.
@@ -207,6 +209,7 @@ fn write_once(
         writer: FileWriter::new(format, snapshot.at_ms, sizes)
             .with_new_listpacks(has_new_listpacks),
         has_new_listpacks,
+        has_format: options.format.is_some(),
         bar: ProgressBar::new(0).with_style(style),
         megabytes_per_second: options.rate,
         is_done: (0..count).map(|shard| !only.is_empty() && !only.contains(&shard)).collect(),
@@ -227,7 +230,7 @@ fn write_once(
 impl Output<'_> {
     /// Writes the shards of this snapshot that the file lacks.
     fn write_shards(&mut self, session: &mut Session, snapshot: &Snapshot) -> Result<()> {
-        let Output { file, writer, has_new_listpacks, bar, is_done, .. } = self;
+        let Output { file, writer, has_new_listpacks, has_format, bar, is_done, .. } = self;
         let led = (0..is_done.len()).filter(|shard| snapshot.shards[*shard].is_some());
         let (done, shards): (Vec<usize>, Vec<usize>) = led.partition(|shard| is_done[*shard]);
         if let ([shard, ..], []) = (&done[..], &shards[..]) {
@@ -241,8 +244,10 @@ impl Output<'_> {
         let expected = writer.counts.written + writer.counts.expired + key_count;
         bar.inc_length(key_count);
         fetch(session, &snapshot.id, &shards, self.megabytes_per_second, |values, block| {
+            let mut is_disputed = false;
             let read = values.read(block, |head, value| {
                 if !*has_new_listpacks && has_disputed_length(value) {
+                    is_disputed = true;
                     eprintln!(
                         "quoring-ctl: warning: Redis 8.8 and Valkey 9.1 crash when they read the \
                          stream \"{}\" in db{} of this file. For them, use --format redis-8.8 \
@@ -254,6 +259,10 @@ impl Output<'_> {
                 writer.add(head, value)
             });
             read.context("the server's data is unreadable; use the quoring-ctl of its version")?;
+            ensure!(
+                !is_disputed || *has_format,
+                "no file suits all servers: name the one that is to load it with --format"
+            );
             if values.system.revision() > 0 {
                 if !values.system.table(engine::system::Section::Indexes).is_empty() {
                     eprintln!(

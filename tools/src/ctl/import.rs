@@ -109,6 +109,8 @@ pub(super) enum Existing {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     Complete,
+    /// The server already had some of the keys, and has kept them as it was told to.
+    SomeKept,
     /// All keys have arrived. A repetition would not bring the events either.
     EventsLeftOut,
     KeysMissing,
@@ -139,6 +141,8 @@ struct Transfer {
     unmerged_count: u64,
     existing: Option<Existing>,
     existing_count: u64,
+    /// Some of them are no event streams.
+    has_found_keys: bool,
     /// Keys before this offset may exist only because an earlier attempt has sent them.
     unsent_offset: u64,
     /// Such keys were sent again, so `existing_count` may be too low.
@@ -247,6 +251,7 @@ fn load(
         unmerged_count: 0,
         existing: options.existing,
         existing_count: 0,
+        has_found_keys: false,
         unsent_offset: 0,
         has_repeated: false,
     };
@@ -275,7 +280,12 @@ fn load(
         }
     }
     let has_events = transfer.unmerged_count == 0 || options.skip_unsupported;
-    Ok(if has_events { Outcome::Complete } else { Outcome::EventsLeftOut })
+    let has_kept = transfer.existing == Some(Existing::Keep) && transfer.has_found_keys;
+    Ok(match (has_events, has_kept) {
+        (false, _) => Outcome::EventsLeftOut,
+        (true, true) => Outcome::SomeKept,
+        (true, false) => Outcome::Complete,
+    })
 }
 
 fn report(
@@ -429,7 +439,10 @@ impl Options {
         if let Some(first) = &summary.first_unsupported {
             summary.unsupported.iter().try_for_each(|it| writeln!(out, "unsupported: {it}"))?;
             writeln!(out, "{name}: {} unsupported, first {first}", summary.unsupported_count)?;
-            if !self.skip_unsupported {
+            if self.is_restore {
+                writeln!(out, "No key was restored. A restore with --dir takes all of them.")?;
+                return Ok(None);
+            } else if !self.skip_unsupported {
                 writeln!(out, "Nothing was imported. --skip-unsupported imports the rest.")?;
                 return Ok(None);
             }
@@ -478,6 +491,7 @@ impl Transfer {
             };
             let sent = self.send(source, &mut routes);
             self.existing_count += routes.existing_count();
+            self.has_found_keys |= routes.existing_count() > 0;
             if sent.is_ok() || routes.done_offset() > offset {
                 target.on_progress();
             }

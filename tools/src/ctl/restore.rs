@@ -33,7 +33,7 @@ use super::archive::{distinct_ranges, hold, list, orders, time};
 use super::client::{Server, escape_controls};
 use super::destination::{self, Destination};
 use super::failover::Failover;
-use super::import::Existing;
+use super::import::{Existing, Outcome};
 use super::loading::{self, Closes, Loading};
 use super::memory::MemoryFlags;
 use super::operator::require_consent;
@@ -217,7 +217,8 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
             memory: &options.memory,
             ignores_capacity: options.yes,
         };
-        delivery.send(wanted, options.all.then_some(records), out)
+        let outcome = delivery.send(wanted, options.all.then_some(records), out)?;
+        Ok(matches!(outcome, Outcome::Complete | Outcome::SomeKept))
     };
     let is_sent = send();
     if !matches!(is_sent, Ok(true)) {

@@ -2,6 +2,8 @@
 //!
 //! Invariant: it only creates keys. A key that the archive shows as written since the flush is left
 //! out, and the server refuses any other that exists. Event streams are merged instead.
+//!
+//! Invariant: it fails if a flushed value stays lost because its key was written since.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -20,7 +22,7 @@ use super::archive::location::Location;
 use super::archive::{hold, orders, print_flush, time};
 use super::client::Server;
 use super::failover::Failover;
-use super::import::Existing;
+use super::import::{Existing, Outcome};
 use super::memory::{MemoryFlags, Space};
 use super::restore::delivery::{Delivery, inspect, list_keys};
 use super::{indexes, parallel};
@@ -51,7 +53,7 @@ pub struct Options {
     memory: MemoryFlags,
 }
 
-/// Returns false if the archive has no such flush.
+/// Returns false if the archive has no such flush, or if some flushed values do not come back.
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let (memory, space) = (&options.memory, &options.memory.space(None)?);
     let mut target = (!options.dry_run).then(|| Failover::open(server)).transpose()?;
@@ -93,23 +95,35 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         ensure!(previous.shards.len() == catalogue.shards.len(), "the shards were split meanwhile");
         replay(&fetcher, space, previous.object + 1, &catalogue, &mut undos)?;
     }
-    if catalogue.ranges.iter().any(|it| it.end == End::Gap && it.last.number >= flush.after) {
+    let has_gap =
+        catalogue.ranges.iter().any(|it| it.end == End::Gap && it.last.number >= flush.after);
+    if has_gap {
         writeln!(out, "warning: the archive has a gap since. Keys deleted in it may come back")?;
     }
-    report_superseded(options, &undos, out)?;
+    let displaced_count = report_displaced(options, &undos, out)?;
     let lost = || undos.iter().flat_map(Undo::lost_entries).filter(|(db, _)| options.covers(*db));
     let Some(target) = &mut target else { return list_keys(lost(), out) };
     let (cut, is_encrypted) = (flush.before, keys.is_some());
     let (existing, ignores_capacity) = (Existing::Keep, options.yes);
     let mut delivery =
         Delivery { target, command, cut, existing, is_encrypted, memory, ignores_capacity };
-    let is_sent = delivery.send(lost, None, out)?;
+    let outcome = delivery.send(lost, None, out)?;
     if flush.has_database(0) && options.covers(0) {
         target.retry_printing(out, |server, out| {
             indexes::restore_except(&records, |name| undos[0].is_redefined(name), server, out)
         })?;
     }
-    Ok(is_sent)
+    let has_displaced = displaced_count > 0 || outcome == Outcome::SomeKept;
+    if has_displaced {
+        writeln!(
+            out,
+            "INCOMPLETE: the keys that were written after the flush lack their old values, such as \
+             earlier jobs or counts. To get those values into a new directory, run\n\
+             quoring-ctl restore {} --to-cut {cut} --dir NEW",
+            options.location.archive
+        )?;
+    }
+    Ok(outcome == Outcome::Complete && !has_displaced && !has_gap)
 }
 
 impl Options {
@@ -204,20 +218,20 @@ fn replay(
     })
 }
 
-fn report_superseded(options: &Options, undos: &[Undo], out: &mut impl Write) -> Result<()> {
-    let keys = || undos.iter().flat_map(Undo::superseded).filter(|(db, _)| options.covers(*db));
-    writeln!(
-        out,
-        "{} flushed keys were written or restored since, and stay as they are",
-        keys().count()
-    )?;
+/// Returns the number of keys whose old values stay lost.
+fn report_displaced(options: &Options, undos: &[Undo], out: &mut impl Write) -> Result<usize> {
+    let is_covered = |(db, _): &(u16, &[u8])| options.covers(*db);
+    let count = undos.iter().flat_map(Undo::superseded).filter(is_covered).count();
+    writeln!(out, "{count} flushed keys were written or restored since, and stay as they are")?;
+    let now_ms = time::now_ms();
+    let keys = || undos.iter().flat_map(|undo| undo.displaced(now_ms)).filter(is_covered);
     for (db, key) in keys().take(if options.dry_run { usize::MAX } else { SHOWN_KEYS_MAX }) {
-        writeln!(out, "stays       db{db} \"{}\"", key.escape_ascii())?;
+        writeln!(out, "displaced   db{db} \"{}\"", key.escape_ascii())?;
     }
     if let more @ 1.. = keys().skip(SHOWN_KEYS_MAX).count()
         && !options.dry_run
     {
-        writeln!(out, "stays       {more} more; --dry-run lists all")?;
+        writeln!(out, "displaced   {more} more; --dry-run lists all")?;
     }
-    Ok(())
+    Ok(keys().count())
 }

@@ -147,6 +147,21 @@ fn a_damaged_or_unsupported_file_loads_nothing() {
 }
 
 #[test]
+fn element_beyond_the_limit_of_the_target_is_named_first_and_skipped_on_request() {
+    let mut target = Target::start();
+    target.run("CONFIG SET proto-max-bulk-len 1mb");
+    let long = "x".repeat(2 << 20);
+    for command in ["HSET k f", "RPUSH k", "SADD k", "ZADD k 1", "XADD k * f"] {
+        let record = record_of(b'k', &payload_of(&format!("{command} {long}")));
+        let file = file_of(&[b"\0\x01a\x01b", &record[..]].concat());
+        target.import(&file, &[], 1, "unsupported: the key \"k\" of database 0 (209715");
+        assert_eq!(target.run("DBSIZE"), Value::Integer(0));
+        target.import(&file, &["--skip-unsupported"], 0, "imported 1 keys");
+        target.run("FLUSHALL");
+    }
+}
+
+#[test]
 fn large_values_arrive_in_parts_as_restore_makes_them() {
     const AT_MS: i64 = 4_000_000_000_000;
     let (mut target, mut records) = (Target::start(), Vec::new());

@@ -16,10 +16,13 @@ use archive::replay::Replay;
 use archive::values::ResolvingReader;
 use base::config::Config;
 use base::config::archive::{Archive, S3Settings};
+use base::directory::identity::Identity;
+use base::limits::MEMBER_ENTRY;
 use engine::checkpoint::values::Values;
 use engine::keyspace::Shard;
 use engine::keyspace::digest::{Digest, digest_of_key, try_digest_of_database};
 use engine::limits::DATABASE_COUNT;
+use engine::rdb::pieces::PieceLimit;
 use engine::settings::Settings;
 use engine::system::Records;
 use engine::tier::Mode;
@@ -162,9 +165,20 @@ fn read_local(file: OpenCheckpoint, config: &Config) -> Result<Option<Local>> {
     let has_references = reader.summary().has_references();
     let mut reader = ResolvingReader::new(reader, Some(&values::open(&config.dir, &keyring)?))?;
     let (mut decoder, mut digest, mut bytes) = (Values::new(random_hasher()), Digest::default(), 0);
+    // A restore into a running database of this kind sends each value in pieces.
+    let entry = if Identity::load(&config.dir)?.is_member() { MEMBER_ENTRY } else { config.entry };
+    let pieces = PieceLimit::of(&entry, Some(config.proto_max_bulk_len));
     while let Some(block) = reader.next_block()? {
-        let read = decoder.read(block, |head, value| digest ^= digest_of_key(head, value));
+        let mut refusal = None;
+        let read = decoder.read(block, |head, value| {
+            if let Some(cause) = pieces.refusal_of_value(value) {
+                let key = head.key.escape_ascii();
+                refusal = Some(format!("only --dir could restore the key \"{key}\": {cause}"));
+            }
+            digest ^= digest_of_key(head, value);
+        });
         read.ok_or("a block is malformed")?;
+        refusal.map_or(Ok(()), Err)?;
         bytes += block.len() as u64;
     }
     Ok(Some(Local { summary: (digest, decoder.system), has_references, bytes }))

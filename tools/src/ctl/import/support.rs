@@ -6,12 +6,14 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use anyhow::Result;
+use base::limits::MEMBER_ENTRY;
 use engine::args::OwnedArgs;
 use engine::keyspace::Shard;
 use engine::limits::DATABASE_COUNT;
+use engine::rdb::pieces::PieceLimit;
 use engine::rdb::{self, file::Record, input::Input};
 use engine::search::{Catalog, definition_edits};
-use engine::settings::Settings;
+use engine::settings::{EntryLimits, Settings};
 use engine::system::Section;
 use engine::types::ValueType;
 use storage::archive::random_hasher;
@@ -20,6 +22,7 @@ use super::replay::sequence::Command;
 use super::source::{Entry, Source, skip_checked_value};
 use crate::ctl::client::{self, Server};
 use crate::ctl::indexes;
+use crate::ctl::plan::folder::setting;
 use crate::ctl::status::Info;
 
 pub const NO_DATABASE: &str = "there is no such database";
@@ -30,19 +33,30 @@ const MODULE_VALUE: &str = "a vector set, or another unknown module type or vers
 pub(crate) struct Support {
     /// Has the target's cluster version, and the dictionaries that fit.
     pub shard: Shard,
+    pub pieces: PieceLimit,
     left_out: BTreeSet<Vec<u8>>,
 }
 
 impl Support {
-    /// Without a server, the target has the newest version.
+    /// Without a server, the target has the newest version, and takes values of any size.
     pub fn of(server: Option<&Server>) -> Result<Support> {
         let mut shard = Shard::new(0, random_hasher());
+        let mut pieces = PieceLimit::NONE;
         if let Some(server) = server {
             let info = Info::parse(&client::command(server, &["INFO"])?);
             let version = info.number("quoring_cluster_version");
             shard.cluster_version = version.map_or(u16::MAX, |it| it as u16);
+            let entry = if info.text("quoring_node").is_ok() {
+                MEMBER_ENTRY
+            } else {
+                EntryLimits::default()
+            };
+            // The user may lack the right to ask.
+            let string_bytes_max =
+                setting(server, "proto-max-bulk-len").and_then(|it| it.parse().ok());
+            pieces = PieceLimit::of(&entry, string_bytes_max);
         }
-        Ok(Support { shard, left_out: BTreeSet::new() })
+        Ok(Support { shard, pieces, left_out: BTreeSet::new() })
     }
 
     /// Keeps a record's dictionaries for [`Support::commands`]. Describes those that do not fit.
@@ -105,7 +119,13 @@ impl Support {
                 (name, NO_DATABASE.into())
             }
             Record::Key { name, encoding, .. } => {
-                (name, self.version_refusal(encoding.extension_type(entry.value)?)?)
+                let kind = encoding.extension_type(entry.value);
+                let bytes = entry.value.len() as u64 + entry.expanded_bytes;
+                let of_size = || {
+                    let is_large = bytes > self.pieces.bytes_max as u64;
+                    is_large.then(|| self.pieces.refusal(*encoding, entry.value))?
+                };
+                (name, kind.and_then(|kind| self.version_refusal(kind)).or_else(of_size)?)
             }
             _ => return None,
         };
@@ -117,6 +137,9 @@ impl Support {
         let Some((encoding, value)) = rdb::unseal(payload) else {
             return Some("its payload has a wrong version or checksum".into());
         };
+        if let Some(cause) = self.pieces.refusal(encoding, value) {
+            return Some(cause);
+        }
         if let Some(kind) = encoding.extension_type(value) {
             return self.version_refusal(kind);
         }
@@ -145,7 +168,11 @@ impl Support {
             let cause = self.payload_refusal(command.args.at(3))?;
             return Some(describe_key(command.database as u64, command.args.at(1), &cause));
         }
+        let longest = command.args.iter_from(0).map(<[u8]>::len).max().unwrap_or(0);
         let cause = match self.lacks_dictionary(command) {
+            _ if longest > self.pieces.bytes_max => {
+                format!("it has {longest} bytes, and the server takes {}", self.pieces.bytes_max)
+            }
             true => "the target cannot have its dictionary".into(),
             false => self.version_refusal(ValueType::of_command(spec)?)?,
         };

@@ -139,8 +139,9 @@ impl Survey<'_> {
 
     fn check_keys(&mut self, database: usize, keys: Vec<Vec<u8>>) -> Result<()> {
         let mut doubtful = Vec::new();
+        let are_large = self.find_large(&keys)?;
         self.send_each(b"TYPE", &keys)?;
-        for key in keys {
+        for (key, is_large) in keys.into_iter().zip(are_large) {
             let name = self.link.read()?.text()?;
             let cause = match TYPES.iter().find(|kind| kind.name == name) {
                 _ if database >= DATABASE_COUNT => Some(NO_DATABASE.into()),
@@ -152,7 +153,10 @@ impl Survey<'_> {
                 None if PLAIN_TYPES.contains(&&*name) => None,
                 None => Some(format!("of type {}", name.escape_debug())),
             };
-            self.report(database, &key, cause);
+            match cause {
+                None if is_large && name != "string" => doubtful.push(key),
+                cause => self.report(database, &key, cause),
+            }
         }
         self.send_each(b"DUMP", &doubtful)?;
         for key in doubtful {
@@ -161,6 +165,18 @@ impl Survey<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether each key may have a piece that the target refuses. The source need not tell.
+    fn find_large(&mut self, keys: &[Vec<u8>]) -> Result<Vec<bool>> {
+        let mut requests = Vec::new();
+        for key in keys {
+            encode(&mut requests, &[&b"MEMORY"[..], b"USAGE", key, b"SAMPLES", b"0"]);
+        }
+        self.link.write(&requests)?;
+        let bytes_min = (self.support.pieces.bytes_max / 4) as i64;
+        let is_large = |reply: Value| reply.number().is_ok_and(|bytes| bytes > bytes_min);
+        keys.iter().map(|_| self.link.read().map(is_large)).collect()
     }
 
     fn send_each(&mut self, command: &[u8], keys: &[Vec<u8>]) -> Result<()> {

@@ -42,7 +42,7 @@ impl Delivery<'_> {
         keys: impl Fn() -> Keys,
         libraries: Option<&Records>,
         out: &mut impl Write,
-    ) -> Result<bool> {
+    ) -> Result<Outcome> {
         let now_ms = time::now_ms();
         let alive = || keys().filter(|it| it.1.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms));
         let mut demand = Demand::default();
@@ -77,7 +77,7 @@ impl Delivery<'_> {
             if outcome != Outcome::KeysMissing {
                 RestoreMarker::new(server, &self.command).finish()?;
             }
-            rules::report_missing(alive(), server, out).map(|()| outcome == Outcome::Complete)
+            rules::report_missing(alive(), server, out).map(|()| outcome)
         })
     }
 }
