@@ -32,6 +32,39 @@ fn save_outlasts_a_change_of_members_and_counts_as_no_failure() {
     assert!(info.contains("rdb_last_bgsave_status:ok"), "{info}");
 }
 
+#[test]
+fn leader_and_followers_rewrite_their_removed_logs_and_checkpoints() {
+    let mut cluster = Cluster::start_steady(3).unwrap();
+    let fill = (0..100).map(|key| format!(" key:{key} {key}")).collect::<String>();
+    assert_eq!(cluster.ask(&format!("MSET{fill}")).unwrap(), Value::ok());
+    cluster.await_equal().unwrap();
+    let count = cluster.ask("DBSIZE").unwrap();
+    for place in 0..3 {
+        assert_eq!(cluster.reader(place).unwrap().run("SAVE").unwrap(), Value::ok());
+        let list = |path: &std::path::Path| std::fs::read_dir(path).into_iter().flatten().flatten();
+        for file in list(cluster.directory(place)).flat_map(|folder| list(&folder.path())) {
+            let name = file.file_name().into_string().unwrap();
+            let is_journal = name == "0000000000000000.log";
+            if name.ends_with(".ckpt") || name.ends_with(".log") && !is_journal {
+                std::fs::remove_file(file.path()).unwrap();
+            }
+        }
+    }
+    for place in 0..3 {
+        let server = cluster.servers[place].as_ref().unwrap();
+        server.await_line("are sound again", WAIT_MAX).unwrap();
+    }
+    // A stop also waits for the cores that have not finished yet.
+    (0..3).for_each(|place| cluster.stop(place).unwrap());
+    for place in 0..3 {
+        let command = std::process::Command::new(tests::harness::server::binary().unwrap());
+        cluster.launch_node(place, command).unwrap();
+    }
+    cluster.await_ready().unwrap();
+    assert_eq!(cluster.ask("DBSIZE").unwrap(), count);
+    cluster.await_equal().unwrap();
+}
+
 /// At the leader, the idle shard has a core of its own, whose log does not grow.
 #[test]
 fn idle_shard_does_not_pin_the_log_of_a_follower_with_fewer_cores() {

@@ -5,7 +5,7 @@ mod recycling;
 mod space;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use engine::rng::Rng;
 use replication::checkpoint::FileOperation;
@@ -33,13 +33,40 @@ use crate::features::Feature;
 /// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
 
-/// By core: the record that the node reports its log to have reached.
+/// The markers of the logs' ends. As on a real disk, they lag behind what the cores report.
 #[derive(Clone, Debug, Default)]
-pub struct Reach(Arc<Mutex<BTreeMap<u16, u64>>>);
+pub struct Reach(Arc<Mutex<ReachState>>);
+
+#[derive(Debug, Default)]
+struct ReachState {
+    /// Records by core.
+    reported: BTreeMap<u16, u64>,
+    recorded: BTreeMap<u16, u64>,
+    recorded_ns: Option<u64>,
+}
 
 impl Reach {
+    const INTERVAL_NS: u64 = 500_000_000;
+
     pub fn note(&self, core: u16, record: u64) {
-        self.0.lock().expect("no thread but this one").insert(core, record);
+        self.state().reported.insert(core, record);
+    }
+
+    pub(crate) fn record_if_due(&self, now_ns: u64) {
+        let recorded_ns = *self.state().recorded_ns.get_or_insert(now_ns);
+        if now_ns.abs_diff(recorded_ns) >= Reach::INTERVAL_NS {
+            self.record();
+            self.state().recorded_ns = Some(now_ns);
+        }
+    }
+
+    pub(crate) fn record(&self) {
+        let state = &mut *self.state();
+        state.recorded.append(&mut state.reported);
+    }
+
+    fn state(&self) -> MutexGuard<'_, ReachState> {
+        self.0.lock().expect("no thread but this one")
     }
 }
 
@@ -165,7 +192,7 @@ impl Disk {
     /// The segments and records that recovery must find, including reports since the last start.
     pub fn newest(&self) -> Newest {
         let mut newest = self.newest.clone();
-        for (core, record) in self.reach.0.lock().expect("no thread but this one").iter() {
+        for (core, record) in &self.reach.state().recorded {
             newest.reached.retain(|(other, _)| other != core);
             newest.reached.push((*core, Lsn(*record)));
         }

@@ -401,6 +401,7 @@ impl Node {
     /// Runs a turn with all queued input, inter-core messages first, as the runtime does. A stopped
     /// core still serves the cores that are running.
     pub fn turn(&mut self, core: u16, now_ns: u64) -> Vec<Effect> {
+        self.disk.reach.record_if_due(now_ns);
         let cores = self.cores.len();
         let sim_core = &mut self.cores[usize::from(core)];
         let since_ms = (now_ns / 1_000_000) as i64 + self.wall_ahead_ms;
@@ -514,6 +515,7 @@ impl Node {
             Output::Fail(message) => Some(Effect::Fail(message)),
             Output::Stop => {
                 self.cores[usize::from(core)].stopped = true;
+                self.disk.reach.record();
                 None
             }
         }

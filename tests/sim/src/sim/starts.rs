@@ -52,6 +52,7 @@ fn start_with_a_stale_log() -> Result<Vec<Reply>, String> {
     let older = disk.log(0).clone();
     let mut node = InstantNode::start(&config, disk)?;
     node.run(&[&format!("SET {key_0} new")])?;
+    node.disk().reach.record();
     let mut disk = node.kill()?;
     *disk.log(0) = older;
     InstantNode::start(&config, disk)?.run(&[&format!("GET {key_0}")])
