@@ -41,7 +41,7 @@ pub struct Catalogue {
     /// Bases that cannot be restored because an object is missing or corrupt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<String>,
-    /// Pairs of such a base and a corrupt object. A listing would not show that it is still corrupt.
+    /// Pairs of such a base and a corrupt object, which a listing would show as present.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub corrupt: Vec<(String, String)>,
     #[serde(default, skip_serializing_if = "Flushes::is_empty")]

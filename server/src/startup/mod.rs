@@ -483,11 +483,11 @@ impl InitialState {
         peers.marker = self.marker.take();
         peers.memory_bytes = crate::process::resident_bytes;
         let known_peers = Arc::new(peers);
-        if self.identity.is_none() {
+        let Some(identity) = &self.identity else {
             return Ok(WatchedFiles { known_peers, watch: None, scrubber: None });
-        }
+        };
         let watch = Arc::new(FileWatch::new(config.cores, is_volatile(&config.dir)));
-        let scrubber = Scrubber::start(config.dir.clone(), &watch, Arc::clone(&known_peers))
+        let scrubber = Scrubber::start(config, identity.cluster, &watch, Arc::clone(&known_peers))
             .map_err(|error| format!("cannot start a thread: {error}"))?;
         Ok(WatchedFiles { known_peers, watch: Some(watch), scrubber: Some(scrubber) })
     }

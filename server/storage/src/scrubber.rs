@@ -7,8 +7,10 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
+use base::config::Config;
 use base::machine::file_watch::{FileWatch, NeededFile};
 use replication::checkpoint::CheckpointSource;
+use replication::cipher::Keyring;
 use replication::log::SegmentSource;
 use replication::log::walk::find_damage;
 use runtime::disk::FileReader;
@@ -16,6 +18,7 @@ use runtime::newest::note_reach;
 
 use crate::checkpoint_files::DIRECTORY;
 use crate::known_peers::PersistedPeers;
+use crate::orders::VerifyOrder;
 
 /// With the time for a sync, the markers are less than a second behind the logs.
 const REACH_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,12 +39,13 @@ pub struct Scrubber {
 
 impl Scrubber {
     pub fn start(
-        directory: PathBuf,
+        config: &Config,
+        cluster: u128,
         watch: &Arc<FileWatch>,
         identity: Arc<PersistedPeers>,
     ) -> std::io::Result<Scrubber> {
         let (stop, stopped) = channel();
-        let logs = Arc::clone(watch);
+        let (directory, logs) = (config.dir.clone(), Arc::clone(watch));
         let keep_markers = move || {
             runtime::placement::move_to_background();
             let mut recorded = Vec::new();
@@ -68,7 +72,9 @@ impl Scrubber {
         };
         let thread = Builder::new().name("log-ends".into()).spawn(keep_markers)?;
         let watch = Arc::clone(watch);
-        Builder::new().name("scrubber".into()).spawn(move || scrub(&watch))?;
+        let (directory, keyring) = (config.dir.clone(), config.encryption.keyring.clone());
+        let reader = Reader { directory, cluster, keyring };
+        Builder::new().name("scrubber".into()).spawn(move || scrub(&watch, &reader))?;
         Ok(Scrubber { stop: Some((stop, thread)) })
     }
 }
@@ -82,7 +88,7 @@ impl Drop for Scrubber {
     }
 }
 
-fn scrub(watch: &FileWatch) {
+fn scrub(watch: &FileWatch, reader: &Reader) {
     runtime::placement::move_to_background();
     let mut pass_time = Duration::ZERO;
     loop {
@@ -91,7 +97,7 @@ fn scrub(watch: &FileWatch) {
         for core in &watch.cores {
             let needed = core.files().needed.clone();
             for file in needed {
-                if let Some(fault) = find_fault(&file) {
+                if let Some(fault) = reader.find_fault(&file) {
                     core.files().damaged.push((file, fault));
                 }
             }
@@ -100,17 +106,33 @@ fn scrub(watch: &FileWatch) {
     }
 }
 
-/// A file that cannot be opened is no finding: the cores notice missing ones.
-fn find_fault(file: &NeededFile) -> Option<String> {
-    match file {
-        NeededFile::Checkpoint(order) => {
-            let path = order.directory.join(DIRECTORY).join(order.file_name());
-            order.verify(SlowFile::open(&path)?).err().map(|error| error.to_string())
-        }
-        NeededFile::Segment(it) => {
-            match find_damage(&mut SlowFile::open(&it.path)?, &it.identity, it.number, it.end) {
-                Ok(offset) => offset.map(|offset| format!("it is corrupt at offset {offset}")),
-                Err(error) => Some(error.to_string()),
+struct Reader {
+    directory: PathBuf,
+    cluster: u128,
+    keyring: Keyring,
+}
+
+impl Reader {
+    /// A file that cannot be opened is no finding: the cores notice missing ones.
+    fn find_fault(&self, file: &NeededFile) -> Option<String> {
+        match file {
+            &NeededFile::Checkpoint(shard, index) => {
+                let order = VerifyOrder {
+                    shard,
+                    index,
+                    is_received: false,
+                    cluster: self.cluster,
+                    keyring: self.keyring.clone(),
+                    directory: self.directory.clone(),
+                };
+                let path = order.directory.join(DIRECTORY).join(order.file_name());
+                order.verify(SlowFile::open(&path)?).err().map(|error| error.to_string())
+            }
+            NeededFile::Segment(it) => {
+                match find_damage(&mut SlowFile::open(&it.path)?, &it.identity, it.number, it.end) {
+                    Ok(offset) => offset.map(|offset| format!("it is corrupt at offset {offset}")),
+                    Err(error) => Some(error.to_string()),
+                }
             }
         }
     }

@@ -41,7 +41,8 @@ use super::plan::folder::Folder;
 use super::server_flags::is_named;
 
 #[derive(clap::Args)]
-#[command(group(clap::ArgGroup::new("moment").required(true).args(["to", "to_mark", "to_cut", "latest"])))]
+#[command(group(clap::ArgGroup::new("moment").required(true)
+    .args(["to", "to_mark", "to_cut", "latest"])))]
 #[command(group(clap::ArgGroup::new("goal").required(true).multiple(true)
     .args(["dir", "keys", "all", "cluster", "dry_run"])))]
 pub struct Options {
@@ -113,12 +114,8 @@ enum Ttl {
 
 /// Returns false if the moment is not restorable.
 pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let (store, mut catalogue, keys) = options.location.open_with_keys()?;
-    // An idle server makes only one cut a minute.
-    let has_server = options.destination.dir.is_none() && !options.dry_run || is_named(server);
-    if has_server && options.is_ahead_of(&catalogue) && options.to <= Some(time::now_ms()) {
-        catalogue = orders::update(&options.location, catalogue, server)?;
-    }
+    let (store, catalogue, keys) = options.location.open_with_keys()?;
+    let catalogue = options.await_time(catalogue, server)?;
     let opened_at = Instant::now();
     if options.all {
         loading::act_as_loader();
@@ -312,6 +309,16 @@ fn prepare_system(first: &mut Shard, out: &mut impl Write) -> Result<()> {
 }
 
 impl Options {
+    /// Asks the server for a cut if the time is past, and has not reached the archive yet. An idle
+    /// server makes only one cut a minute.
+    fn await_time(&self, catalogue: Catalogue, server: &Server) -> Result<Catalogue> {
+        let has_server = self.destination.dir.is_none() && !self.dry_run || is_named(server);
+        match has_server && self.is_ahead_of(&catalogue) && self.to <= Some(time::now_ms()) {
+            true => orders::update(&self.location, catalogue, server),
+            false => Ok(catalogue),
+        }
+    }
+
     /// Whether the time has not reached the archive yet.
     fn is_ahead_of(&self, catalogue: &Catalogue) -> bool {
         let newest = distinct_ranges(catalogue).pop().filter(|range| range.end == End::Open);

@@ -7,15 +7,13 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use replication::ids::Lsn;
+use replication::ids::{Index, Lsn, ShardId};
 use replication::log::LogIdentity;
-
-use crate::directory::orders::VerifyOrder;
 
 /// A file whose contents can be checked.
 #[derive(Clone, Debug)]
 pub enum NeededFile {
-    Checkpoint(VerifyOrder),
+    Checkpoint(ShardId, Index),
     Segment(NeededSegment),
 }
 

@@ -1,74 +1,25 @@
-//! Checks the files that this core's restart needs, and rewrites damaged ones from memory (ADR 118).
+//! Checks the files that this core's restart needs, and rewrites damaged ones from memory.
 //!
 //! The core compares their metadata every few seconds and at a stop. A thread reads their contents,
-//! and reports through the [`FileWatch`]. A new checkpoint replaces a damaged one. A damaged segment
-//! is released once the log has moved on and checkpoints cover it.
+//! and reports through the [`FileWatch`] (ADR 118). A new checkpoint replaces a damaged one. A
+//! damaged segment is released once the log has moved on and checkpoints cover it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use base::directory::orders::StorageOperation;
-use base::directory::{CHECKPOINTS, segment_path};
-use base::limits::{DAMAGED_LOG_RETENTION_NS, FILE_CHECK_NS, REWRITE_AT_STOP_NS_MAX};
-use base::machine::file_watch::{FileStamp, FileWatch, NeededFile, NeededSegment};
+use base::directory::segment_path;
+use base::limits::{FILE_CHECK_NS, REWRITE_AT_STOP_NS_MAX};
+use base::machine::file_watch::{FileWatch, NeededFile, NeededSegment};
 use base::machine::io::Output;
-use replication::checkpoint::catalogue::file_name;
 use replication::ids::{Index, ShardId};
 use replication::log::{LogIdentity, LogWriter};
 
 use super::Checkpoints;
+use super::soundness::checkpoint_path;
 use crate::context::Context;
 use crate::store::Store;
-
-#[derive(Default)]
-pub(crate) struct Damage {
-    next_check_ns: u64,
-    /// The checkpoints as they were first seen.
-    stamps: BTreeMap<(ShardId, Index), FileStamp>,
-    /// The inode of this core's folder. Another one means that the directory was replaced.
-    folder_inode: Option<u64>,
-    /// Since when the log has damaged segments.
-    in_log_since_ns: Option<u64>,
-    /// Files are being rewritten, which a stop waits for.
-    is_rewriting: bool,
-    /// When a stopping core last had a checkpoint to write.
-    stop_progress_ns: Option<u64>,
-}
-
-impl Damage {
-    pub(crate) fn next_check_ns(&self) -> u64 {
-        self.next_check_ns
-    }
-
-    pub(super) fn check_soon(&mut self) {
-        self.next_check_ns = 0;
-    }
-
-    pub(super) fn is_in_log(&self) -> bool {
-        self.in_log_since_ns.is_some()
-    }
-
-    /// Whether damaged segments must go although the archive or a follower still wants them.
-    pub(crate) fn ends_retention(&self, context: &Context) -> bool {
-        self.in_log_since_ns.is_some_and(|since_ns| {
-            context.lifecycle.is_draining()
-                || context.now.mono_ns >= since_ns + DAMAGED_LOG_RETENTION_NS
-        })
-    }
-
-    pub(super) fn forget_stamp(&mut self, shard: ShardId, index: Index) {
-        self.stamps.remove(&(shard, index));
-    }
-
-    /// Remembers a checkpoint that has just got its name.
-    pub(super) fn note_written(&mut self, context: &Context, shard: ShardId, index: Index) {
-        self.forget_stamp(shard, index);
-        if let Ok(Some(stamp)) = context.host.file_stamp(&checkpoint_path(context, shard, index)) {
-            self.stamps.insert((shard, index), stamp);
-        }
-    }
-}
 
 impl Checkpoints {
     /// Checks the files if that is due. `is_receiving`: a peer's checkpoint may replace a file.
@@ -140,8 +91,8 @@ impl Checkpoints {
         for (file, fault) in findings {
             match file {
                 NeededFile::Segment(it) => give_up_segment(context, log, it.number, &fault),
-                NeededFile::Checkpoint(it) => {
-                    self.give_up_checkpoint(context, it.shard, it.index, &fault)
+                NeededFile::Checkpoint(shard, index) => {
+                    self.give_up_checkpoint(context, shard, index, &fault)
                 }
             }
         }
@@ -154,7 +105,7 @@ impl Checkpoints {
             let indexes = self.files_of(shard.0).trusted().filter(|it| *it >= self.first_index);
             for index in Vec::from_iter(indexes) {
                 let known = self.damage.stamps.get(&(shard, index)).copied();
-                // A new file takes the name of one with the same index before the core learns of it.
+                // A new file with the same index takes the name before the core learns of it.
                 let is_replaced = self
                     .active
                     .as_ref()
@@ -167,7 +118,7 @@ impl Checkpoints {
                     found => {
                         stamps
                             .extend(known.or(found.ok().flatten()).map(|it| ((shard, index), it)));
-                        needed.push(NeededFile::Checkpoint(context.verify_order(shard, index)));
+                        needed.push(NeededFile::Checkpoint(shard, index));
                     }
                 }
             }
@@ -247,6 +198,3 @@ fn log_folder(context: &Context) -> PathBuf {
     context.config.dir.join(format!("core-{}", context.id))
 }
 
-fn checkpoint_path(context: &Context, shard: ShardId, index: Index) -> PathBuf {
-    context.config.dir.join(CHECKPOINTS).join(file_name(shard, index))
-}

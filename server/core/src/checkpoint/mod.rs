@@ -5,7 +5,7 @@
 //!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
 //!   `stagger`: turns among the cores. `split`: new shards. `shrinkage`: after a flush.
 //!   `summary`: the file that lets a start skip the covered log. `timing`: figures for INFO.
-//!   `damage`: files that must be rewritten from memory.
+//!   `damage`, `soundness`: files that must be rewritten from memory.
 //!
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
@@ -18,6 +18,7 @@ pub mod pinned;
 pub mod presence;
 mod shrinkage;
 pub mod shutdowns;
+mod soundness;
 pub mod space;
 mod split;
 mod stagger;
@@ -52,7 +53,7 @@ pub struct Checkpoints {
     log_growth: LogGrowth,
     pub(crate) space: DiskSpace,
     log_check: LogFileCheck,
-    pub(crate) damage: damage::Damage,
+    pub(crate) damage: soundness::Damage,
     /// Shards with a requested checkpoint.
     requested: VecDeque<u16>,
     /// The index at which an online split began the shards.
@@ -201,8 +202,8 @@ impl Checkpoints {
     }
 
     /// The index up to which recovery does not need the shard's log, even if the newest checkpoint
-    /// is corrupt. When space is short, a verified newest checkpoint is trusted. A damaged log is no
-    /// fallback, so the newest checkpoint is trusted then too.
+    /// is corrupt. When space is short, a verified newest checkpoint is trusted. A damaged log is
+    /// no fallback, so the newest checkpoint is trusted then too.
     pub(crate) fn covered_index(&self, shard: ShardId) -> Index {
         if is_injected(Fault::SegmentsReleasedEarly) {
             return Index(u64::MAX);

@@ -332,15 +332,11 @@ impl Context {
     }
 
     pub(crate) fn verify_checkpoint(&mut self, shard: ShardId, index: Index, is_received: bool) {
-        let request = VerifyOrder { is_received, ..self.verify_order(shard, index) };
-        let operation = StorageOperation::VerifyCheckpoint(Box::new(request));
-        self.outputs.push(Output::Log(operation));
-    }
-
-    pub(crate) fn verify_order(&self, shard: ShardId, index: Index) -> VerifyOrder {
         let (cluster, directory) = (self.node.cluster, self.config.dir.clone());
         let keyring = self.config.encryption.keyring.clone();
-        VerifyOrder { shard, index, is_received: false, cluster, keyring, directory }
+        let request = VerifyOrder { shard, index, is_received, cluster, keyring, directory };
+        let operation = StorageOperation::VerifyCheckpoint(Box::new(request));
+        self.outputs.push(Output::Log(operation));
     }
 
     pub(crate) fn fail_replica(&mut self, shard: ShardId, reason: &str) {

@@ -167,7 +167,7 @@ fn read_local(file: OpenCheckpoint, config: &Config) -> Result<Option<Local>> {
     let (mut decoder, mut digest, mut bytes) = (Values::new(random_hasher()), Digest::default(), 0);
     // A restore into a running database of this kind sends each value in pieces.
     let entry = if Identity::load(&config.dir)?.is_member() { MEMBER_ENTRY } else { config.entry };
-    let pieces = PieceLimit::of(&entry, Some(config.proto_max_bulk_len));
+    let pieces = PieceLimit::of(entry.words_bytes_max, Some(config.proto_max_bulk_len));
     while let Some(block) = reader.next_block()? {
         let mut refusal = None;
         let read = decoder.read(block, |head, value| {

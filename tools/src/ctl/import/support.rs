@@ -54,7 +54,7 @@ impl Support {
             // The user may lack the right to ask.
             let string_bytes_max =
                 setting(server, "proto-max-bulk-len").and_then(|it| it.parse().ok());
-            pieces = PieceLimit::of(&entry, string_bytes_max);
+            pieces = PieceLimit::of(entry.words_bytes_max, string_bytes_max);
         }
         Ok(Support { shard, pieces, left_out: BTreeSet::new() })
     }

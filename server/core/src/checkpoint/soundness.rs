@@ -1,0 +1,65 @@
+//! What a core knows about the soundness of its files. The module `damage` checks and mends them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use base::directory::CHECKPOINTS;
+use base::limits::DAMAGED_LOG_RETENTION_NS;
+use base::machine::file_watch::FileStamp;
+use replication::checkpoint::catalogue::file_name;
+use replication::ids::{Index, ShardId};
+
+use crate::context::Context;
+
+#[derive(Default)]
+pub(crate) struct Damage {
+    pub(super) next_check_ns: u64,
+    /// The checkpoints as they were first seen.
+    pub(super) stamps: BTreeMap<(ShardId, Index), FileStamp>,
+    /// The inode of this core's folder. Another one means that the directory was replaced.
+    pub(super) folder_inode: Option<u64>,
+    /// Since when the log has damaged segments.
+    pub(super) in_log_since_ns: Option<u64>,
+    /// Files are being rewritten, which a stop waits for.
+    pub(super) is_rewriting: bool,
+    /// When a stopping core last had a checkpoint to write.
+    pub(super) stop_progress_ns: Option<u64>,
+}
+
+impl Damage {
+    pub(crate) fn next_check_ns(&self) -> u64 {
+        self.next_check_ns
+    }
+
+    pub(super) fn check_soon(&mut self) {
+        self.next_check_ns = 0;
+    }
+
+    pub(super) fn is_in_log(&self) -> bool {
+        self.in_log_since_ns.is_some()
+    }
+
+    /// Whether damaged segments must go although the archive or a follower still wants them.
+    pub(crate) fn ends_retention(&self, context: &Context) -> bool {
+        self.in_log_since_ns.is_some_and(|since_ns| {
+            context.lifecycle.is_draining()
+                || context.now.mono_ns >= since_ns + DAMAGED_LOG_RETENTION_NS
+        })
+    }
+
+    pub(super) fn forget_stamp(&mut self, shard: ShardId, index: Index) {
+        self.stamps.remove(&(shard, index));
+    }
+
+    /// Remembers a checkpoint that has just got its name.
+    pub(super) fn note_written(&mut self, context: &Context, shard: ShardId, index: Index) {
+        self.forget_stamp(shard, index);
+        if let Ok(Some(stamp)) = context.host.file_stamp(&checkpoint_path(context, shard, index)) {
+            self.stamps.insert((shard, index), stamp);
+        }
+    }
+}
+
+pub(super) fn checkpoint_path(context: &Context, shard: ShardId, index: Index) -> PathBuf {
+    context.config.dir.join(CHECKPOINTS).join(file_name(shard, index))
+}
