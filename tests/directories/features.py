@@ -36,7 +36,18 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from make import PATIENCE_S, Server, encode, pack, start_cluster, wait_for
-from workload import OK, Release, Step, fill_log, read_0_6, reads, serialize, words, write_0_6, writes
+from workload import (
+    OK,
+    Release,
+    Step,
+    fill_log,
+    read_0_6,
+    reads,
+    serialize,
+    words,
+    write_0_6,
+    writes,
+)
 
 FLAGS = ["--cores", "4", "--log-segment-bytes", "262144"]
 PLAN_FLAGS = (

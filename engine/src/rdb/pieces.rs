@@ -4,7 +4,7 @@ use super::input::Input;
 use super::walk::{Item, walk};
 use super::{Encoding, dump, unseal};
 use crate::keyspace::ValueRef;
-use crate::limits::STRING_BYTES_MAX;
+use crate::limits::{ENTRY_WORDS_BYTES_MAX, STRING_BYTES_MAX};
 use crate::value::stream::Edit;
 
 /// More than the other words of a command take, with a key of ordinary length.
@@ -19,11 +19,10 @@ pub struct PieceLimit {
 impl PieceLimit {
     pub const NONE: PieceLimit = PieceLimit { bytes_max: usize::MAX };
 
-    /// `words_bytes_max` bounds a command's log bytes. `string_bytes_max` is the server's
-    /// `proto-max-bulk-len`, if that is known.
-    pub fn of(words_bytes_max: usize, string_bytes_max: Option<usize>) -> PieceLimit {
+    /// `string_bytes_max` is the server's `proto-max-bulk-len`, if that is known.
+    pub fn of(string_bytes_max: Option<usize>) -> PieceLimit {
         // A command counts twice towards the size of its entry.
-        let logged_bytes_max = (words_bytes_max / 2).saturating_sub(COMMAND_BYTES);
+        let logged_bytes_max = ENTRY_WORDS_BYTES_MAX / 2 - COMMAND_BYTES;
         PieceLimit { bytes_max: logged_bytes_max.min(string_bytes_max.unwrap_or(STRING_BYTES_MAX)) }
     }
 

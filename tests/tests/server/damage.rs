@@ -241,3 +241,16 @@ fn export_of_a_stream_that_would_abort_some_servers_needs_a_format() {
     assert!(!site.path("file.rdb").exists());
     site.run(&server, "export @file.rdb --format redis-8.8", true);
 }
+
+#[test]
+fn stop_fails_if_it_cannot_rewrite_the_checkpoints() {
+    let site = Site::new().unwrap();
+    let server = filled(&site);
+    let folder = site.path("data/checkpoints");
+    fs::remove_dir_all(&folder).unwrap();
+    std::os::unix::fs::symlink(site.path("absent"), &folder).unwrap();
+    server.await_line("a checkpoint failed", WAIT_MAX).unwrap();
+    assert!(site.run(&server, "status", false).contains("do not restart"));
+    server.signal(libc::SIGTERM);
+    assert_eq!(server.await_status().unwrap().code(), Some(1));
+}

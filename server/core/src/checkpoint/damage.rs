@@ -72,10 +72,16 @@ impl Checkpoints {
             self.check_files(context, store, is_receiving);
         }
         let progress_ns = self.damage.stop_progress_ns.get_or_insert(now_ns);
-        if self.active.is_some() && !self.stats.last_failed {
+        if !self.damage.is_rewriting || self.active.is_some() && !self.stats.last_failed {
             *progress_ns = now_ns;
         }
-        self.damage.is_rewriting && now_ns < *progress_ns + REWRITE_AT_STOP_NS_MAX
+        if self.damage.is_rewriting && now_ns >= *progress_ns + REWRITE_AT_STOP_NS_MAX {
+            // The stop goes on, and reports the damage.
+            self.damage.is_rewriting = false;
+            self.damage.next_check_ns = u64::MAX;
+            self.requested.clear();
+        }
+        self.damage.is_rewriting
     }
 
     /// Files that have left with their directory may come back, and none can be written meanwhile.
@@ -197,4 +203,3 @@ fn report(context: &Context, path: PathBuf, fault: &str) {
 fn log_folder(context: &Context) -> PathBuf {
     context.config.dir.join(format!("core-{}", context.id))
 }
-

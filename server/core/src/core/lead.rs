@@ -10,8 +10,6 @@ use base::limits::UNREAD_DRAIN_NS_MAX;
 use base::machine::io::{ConnId, Output};
 use base::refusal::RefusalKind;
 use replication::fault::{Fault, is_injected};
-use replication::ids::Lsn;
-use replication::log::LogWriter;
 
 use super::{Core, spread, subscribers, system};
 use crate::admin::sentinel::publish_switch_master;
@@ -390,10 +388,6 @@ impl Core {
         {
             // The last record says that everything before it is durable; wait for it too.
             return self.store.push_log_operations(&mut self.context);
-        }
-        if let Some(durable) = self.store.log.as_ref().map(LogWriter::durable) {
-            // Exclude the final seal record, whose loss is harmless.
-            self.context.host.note_reach(self.context.id, Lsn(durable.0.saturating_sub(1)));
         }
         self.context.lifecycle.stop();
         self.context.flush_outbox();

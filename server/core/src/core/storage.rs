@@ -277,10 +277,9 @@ impl Core {
         let Core { context, store, replication, .. } = self;
         match outcome {
             Ok(durable) => {
-                // A stop reports the end itself, without the seal.
-                if !context.lifecycle.is_draining() {
-                    context.host.note_reach(context.id, durable);
-                }
+                // The last record of a stop is its seal, whose loss is harmless.
+                let seals = u64::from(context.lifecycle.is_draining());
+                context.host.note_reach(context.id, Lsn(durable.0.saturating_sub(seals)));
                 replication.report_durable_writes(context, store, durable);
                 replication.release_durable(context, store, durable);
             }

@@ -16,8 +16,6 @@ use archive::replay::Replay;
 use archive::values::ResolvingReader;
 use base::config::Config;
 use base::config::archive::{Archive, S3Settings};
-use base::directory::identity::Identity;
-use base::limits::MEMBER_ENTRY;
 use engine::checkpoint::values::Values;
 use engine::keyspace::Shard;
 use engine::keyspace::digest::{Digest, digest_of_key, try_digest_of_database};
@@ -165,9 +163,8 @@ fn read_local(file: OpenCheckpoint, config: &Config) -> Result<Option<Local>> {
     let has_references = reader.summary().has_references();
     let mut reader = ResolvingReader::new(reader, Some(&values::open(&config.dir, &keyring)?))?;
     let (mut decoder, mut digest, mut bytes) = (Values::new(random_hasher()), Digest::default(), 0);
-    // A restore into a running database of this kind sends each value in pieces.
-    let entry = if Identity::load(&config.dir)?.is_member() { MEMBER_ENTRY } else { config.entry };
-    let pieces = PieceLimit::of(entry.words_bytes_max, Some(config.proto_max_bulk_len));
+    // A restore into a running database sends each value in pieces.
+    let pieces = PieceLimit::of(Some(config.proto_max_bulk_len));
     while let Some(block) = reader.next_block()? {
         let mut refusal = None;
         let read = decoder.read(block, |head, value| {

@@ -6,14 +6,13 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use anyhow::Result;
-use base::limits::MEMBER_ENTRY;
 use engine::args::OwnedArgs;
 use engine::keyspace::Shard;
 use engine::limits::DATABASE_COUNT;
 use engine::rdb::pieces::PieceLimit;
 use engine::rdb::{self, file::Record, input::Input};
 use engine::search::{Catalog, definition_edits};
-use engine::settings::{EntryLimits, Settings};
+use engine::settings::Settings;
 use engine::system::Section;
 use engine::types::ValueType;
 use storage::archive::random_hasher;
@@ -46,15 +45,10 @@ impl Support {
             let info = Info::parse(&client::command(server, &["INFO"])?);
             let version = info.number("quoring_cluster_version");
             shard.cluster_version = version.map_or(u16::MAX, |it| it as u16);
-            let entry = if info.text("quoring_node").is_ok() {
-                MEMBER_ENTRY
-            } else {
-                EntryLimits::default()
-            };
             // The user may lack the right to ask.
             let string_bytes_max =
                 setting(server, "proto-max-bulk-len").and_then(|it| it.parse().ok());
-            pieces = PieceLimit::of(entry.words_bytes_max, string_bytes_max);
+            pieces = PieceLimit::of(string_bytes_max);
         }
         Ok(Support { shard, pieces, left_out: BTreeSet::new() })
     }
