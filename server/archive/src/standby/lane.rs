@@ -21,6 +21,11 @@ use crate::reader::Cursor;
 /// The system records that a standby copies. It keeps its own settings and events.
 pub const COPIED_SECTIONS: [Section; 3] = [Section::Users, Section::Libraries, Section::Indexes];
 
+fn is_copied(section: Section, name: &[u8]) -> bool {
+    COPIED_SECTIONS.contains(&section)
+        || section == Section::Settings && [TIERING_RECORD, PASSWORD_RECORD].contains(&name)
+}
+
 pub(super) const SOURCE_IS_STANDBY: &str =
     "the source has become a standby. Give its primary's archive to quoring-ctl follow";
 pub(super) const UPGRADE: &str = "Upgrade the standby before its primary";
@@ -171,10 +176,7 @@ impl Lane {
                     progress.token = None;
                 }
                 (Change::System(_), None) => return Err(format!("unknown record. {UPGRADE}")),
-                (Change::System(_), Some(section))
-                    if !COPIED_SECTIONS.contains(&section)
-                        && !(section == Section::Settings
-                            && [TIERING_RECORD, PASSWORD_RECORD].contains(&effect.key)) => {}
+                (Change::System(_), Some(section)) if !is_copied(section, effect.key) => {}
                 (Change::Cut { .. }, _) => {}
                 _ if progress.stage == Stage::Seek => {}
                 _ => {

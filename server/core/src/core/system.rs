@@ -29,7 +29,7 @@ const SYSTEM_SHARD_INDEX: usize = SYSTEM_SHARD as usize;
 /// Applies the recovered records, and the edits of the configuration since the last start.
 pub(super) fn initialize(core: &mut Core) {
     settings::on_system_records(core);
-    users::preview_lines(&mut core.context, core.checkpoints.incarnation.0.into());
+    users::preview_lines(&mut core.context, core.checkpoints.incarnation.0);
     apply_records(core, false);
 }
 

@@ -22,7 +22,7 @@ impl Replication {
         let received = std::mem::take(&mut self.settings.user_lines);
         let records = &context.system.released;
         // Until there is a user or a password, no later line can be in conflict with one.
-        let has_logins = records.table(Section::Users).len() > 0
+        let has_logins = !records.table(Section::Users).is_empty()
             || records.get(Section::Settings, PASSWORD_RECORD).is_some();
         let own = context.auth.unrecorded_lines.as_ref().filter(|it| has_logins || !it.is_empty());
         if own.is_none() && received.is_empty() || context.pause.is_read_only() {
