@@ -96,7 +96,7 @@ impl Core {
         }
     }
 
-    pub(super) fn confirm_order(&mut self, check: OrderCheck) {
+    pub(crate) fn confirm_order(&mut self, check: OrderCheck) {
         self.context.outbox.send(check.from, Message::OrderConfirmed(check));
     }
 

@@ -338,6 +338,8 @@ impl Core {
                     QueuedWork::Forwarded { from, head: header, .. } => {
                         self.refuse_forwarded(from, &header, BUSY.as_bytes())
                     }
+                    // The commands before it have just been refused.
+                    QueuedWork::OrderCheck(check) => self.confirm_order(check),
                     other => self.waiting.park(shard, other),
                 }
             }
