@@ -77,7 +77,8 @@ pub fn check_users(
     let (public_id, node) = (public_id(identity.cluster), identity.node);
     settings.load(&mut effective, records, public_id, node);
     settings.apply_password(&mut effective, &mut users);
-    users.preview(&UserLines::new(&config.access.users, public_id, node, 0), records);
+    let lines = UserLines::new(&config.access.users, public_id, node, 0);
+    users.preview(&lines.with_file(config.access.file.is_some()), records);
     users.set_records(records);
     let names = users.overruled_names().join(", ");
     if !names.is_empty() {

@@ -257,6 +257,20 @@ fn edited_user_applies_everywhere_once_and_a_dropped_password_stays() {
     await_everywhere(&cluster, "PING", "NOAUTH");
 }
 
+/// A restarted follower first knows only the records from before its last edit.
+#[test]
+fn undone_edit_of_a_user_applies_in_an_idle_cluster() {
+    let old = "--user a on >1";
+    let mut cluster = start([old; 3]);
+    let follower = (cluster.leader().unwrap() + 1) % 3;
+    for (password, revoked) in [(2, 1), (3, 2), (2, 3), (1, 2)] {
+        converse(&mut client(&cluster, follower), "CONFIG SET timeout 500; CONFIG SET timeout 0");
+        restart(&mut cluster, follower, &format!("--user a on >{password}"));
+        await_everywhere(&cluster, &format!("AUTH a {password}"), "OK");
+        await_everywhere(&cluster, &format!("AUTH a {revoked}"), "WRONGPASS");
+    }
+}
+
 #[test]
 fn node_without_a_leader_stops_reading_and_still_answers_its_operator() {
     let mut cluster = start([""; 3]);

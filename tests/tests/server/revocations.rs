@@ -56,6 +56,29 @@ fn edited_lines_apply_from_every_source_and_unchanged_ones_undo_no_command() {
 }
 
 #[test]
+fn forgotten_flag_that_returns_revives_no_password() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("users");
+    std::fs::write(&file, "user a on >old\nuser b on >p\nuser c on >p\n").unwrap();
+    let with_file = format!("--aclfile {}", file.display());
+    let with_lines = "--user a on >old --user b on >p --user c on >p";
+    // Without its `aclfile` a server keeps the users. Missing `user` lines count as removed.
+    for (name, flags, kept) in [("file", &with_file[..], "OK"), ("lines", with_lines, "WRONG")] {
+        let data = directory.path().join(name);
+        run(&data, flags, "ACL SETUSER a resetpass >new => OK; ACL DELUSER b => 1");
+        run(&data, "", &format!("STORED; AUTH c p => {kept}"));
+        let revoked = "STORED; AUTH a old => WRONG; AUTH b p => WRONG";
+        run(&data, flags, &format!("{revoked}; AUTH a new => {kept}; AUTH c p => OK"));
+    }
+    let data = directory.path().join("password");
+    run(&data, "--requirepass 1", "AUTH 1; CONFIG SET requirepass 2; CONFIG SET requirepass 3");
+    for flags in ["", "--requirepass 1", "--requirepass 2"] {
+        run(&data, flags, "AUTH 1 => WRONG; AUTH 2 => WRONG; AUTH 3 => OK; CONFIG SET timeout 500");
+    }
+    run(&data, "--requirepass 4", "AUTH 3 => WRONG; AUTH 4 => OK");
+}
+
+#[test]
 fn first_line_replaces_a_user_that_a_command_has_made() {
     let data = tempfile::tempdir().unwrap();
     run(data.path(), "", "ACL SETUSER a on >old => OK");

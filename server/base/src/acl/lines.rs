@@ -34,7 +34,14 @@ struct Digests {
     owner: String,
     /// The start of the node that has sent the lines.
     start: u64,
+    /// The lines come from an `aclfile`.
+    #[serde(default)]
+    has_file: bool,
     lines: BTreeMap<String, String>,
+}
+
+fn digest(rules: &str) -> String {
+    Hash::of(rules.as_bytes()).to_string()[..16].to_owned()
 }
 
 impl UserLines {
@@ -43,11 +50,22 @@ impl UserLines {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let rules: BTreeMap<_, _> =
             users.iter().map(|user| (text(&user.name), text(&user.describe()))).collect();
-        let digest = |rules: &str| Hash::of(rules.as_bytes()).to_string()[..16].to_owned();
         let lines = rules.iter().map(|(name, rules)| (name.clone(), digest(rules))).collect();
         let owner = format!("{public_id:x}");
-        let digests = Digests { owner, start, lines };
+        let digests = Digests { owner, start, has_file: false, lines };
         UserLines { node, digests, rules, is_edit: true }
+    }
+
+    pub fn with_file(mut self, has_file: bool) -> UserLines {
+        self.digests.has_file = has_file;
+        self
+    }
+
+    /// Whether the node had an `aclfile`, and now has no users at all. That is no edit of a line.
+    pub fn lack_their_file(&self, records: &Records) -> bool {
+        self.is_empty()
+            && !self.digests.has_file
+            && self.previous(records).is_some_and(|it| it.has_file)
     }
 
     /// Marks lines that ACL SAVE has written or ACL LOAD has applied. They change no user.
@@ -66,9 +84,10 @@ impl UserLines {
 
     /// Whether the records have these lines, or later ones of the same node.
     pub fn are_recorded(&self, records: &Records) -> bool {
-        self.previous(records).is_some_and(|it| {
+        let is_same = |it: Digests| {
             it.lines == self.digests.lines || self.is_edit && it.start == self.digests.start
-        })
+        };
+        self.previous(records).is_some_and(is_same) || self.lack_their_file(records)
     }
 
     /// The changes of users. A node's first lines only create users, since they may be outdated.
@@ -110,8 +129,13 @@ impl UserLines {
     pub fn digest_edits(&self, records: &Records) -> Vec<Edit> {
         let (own, mut applied) = (&self.digests.lines, self.applied(records));
         for name in self.edited_names(records) {
+            let stored = records.get(Section::Users, name.as_bytes());
+            let user = stored.and_then(|it| Record::decode(name.as_bytes(), it).user);
+            let present = user.map(|it| digest(&String::from_utf8_lossy(&it.describe())));
             match own.get(&name) {
                 Some(digest) => applied.lines.insert(name, digest.clone()),
+                // A command has overridden the removed line, which must not apply if it returns.
+                None if applied.lines.get(&name) != present.as_ref() => None,
                 None => applied.lines.remove(&name),
             };
         }
@@ -125,7 +149,8 @@ impl UserLines {
 
     /// The users whose line was added, changed or removed since this node's previous lines.
     fn edited_names(&self, records: &Records) -> BTreeSet<String> {
-        let Some(Digests { lines: before, .. }) = self.previous(records) else { return [].into() };
+        let previous = self.previous(records).filter(|_| !self.lack_their_file(records));
+        let Some(Digests { lines: before, .. }) = previous else { return [].into() };
         let own = &self.digests.lines;
         let names = own.keys().chain(before.keys());
         names.filter(|name| own.get(*name) != before.get(*name)).cloned().collect()

@@ -215,7 +215,14 @@ impl ClusterSettings {
         let has_foreign_password = self.is_foreign_password(node, report.file_value(PASSWORD));
         self.nodes.insert(node, Report { order: id, has_foreign_password, ..report });
         for (name, value) in request.iter().filter(|_| id != last_id) {
-            let known = self.file_values(name);
+            let mut known = self.file_values(name);
+            // A file that was edited since its node's start may have any of the replaced passwords.
+            if let Some(old) = self.entries.get(name).filter(|_| name == PASSWORD) {
+                known.extend(old.known.iter().take(password::REPLACED_MAX).cloned());
+                known.insert(old.value.clone());
+                known.retain(|hash| Some(hash) != value.as_ref());
+                known.extend(self.file_values(name));
+            }
             let entry = match value.clone() {
                 Some(value) => Entry { value, is_ordered: true, known },
                 None => self.choose(name, electorate),
@@ -272,8 +279,11 @@ impl ClusterSettings {
                 let is_protected = agreed == *default
                     && is_protection(name, &entry.value)
                     && !is_injected(Fault::MembershipResetsSettings);
-                let is_kept = entry.known.contains(&agreed) || is_by_membership || is_protected;
-                if entry.value != agreed && is_kept {
+                let is_kept = entry.known.contains(&agreed) || is_by_membership;
+                if entry.value != agreed && (is_protected || is_kept && entry.revokes(name)) {
+                    // A flag that is forgotten and then returns is no edit.
+                    entry.known.insert(agreed);
+                } else if entry.value != agreed && is_kept {
                     entry.known = [agreed].into();
                 } else {
                     self.password_changes.take_if(|_| name == PASSWORD && entry.value != agreed);
@@ -387,6 +397,11 @@ impl ClusterSettings {
 }
 
 impl Entry {
+    /// Whether `known` has passwords that a command has replaced.
+    fn revokes(&self, name: &str) -> bool {
+        name == PASSWORD && self.is_ordered
+    }
+
     fn agreed(value: &str) -> Entry {
         Entry { value: value.into(), is_ordered: false, known: [value.into()].into() }
     }

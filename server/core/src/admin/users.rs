@@ -15,8 +15,12 @@ use crate::context::Context;
 
 /// Lets the edits of the configured users apply at once, before the leader has stored them.
 pub(crate) fn preview_lines(context: &mut Context, start: u64) {
-    let lines =
-        UserLines::new(&context.config.access.users, context.public_id(), context.node.node, start);
+    let (access, node) = (&context.config.access, context.node.node);
+    let lines = UserLines::new(&access.users, context.public_id(), node, start);
+    let lines = lines.with_file(access.file.is_some());
+    if context.is_coordinator() && lines.lack_their_file(&context.system.released) {
+        tracing::warn!("aclfile is no longer set. Its users stay until ACL DELUSER removes them");
+    }
     context.auth.users.preview(&lines, &context.system.released);
     context.auth.unrecorded_lines = Some(lines);
     context.auth.start = start;
@@ -25,6 +29,7 @@ pub(crate) fn preview_lines(context: &mut Context, start: u64) {
 /// The lines of the `aclfile` after ACL SAVE or ACL LOAD of these users.
 pub(crate) fn applied_lines(context: &Context, users: &[User]) -> UserLines {
     UserLines::new(users, context.public_id(), context.node.node, context.auth.start)
+        .with_file(true)
         .already_applied()
 }
 
@@ -36,7 +41,8 @@ pub(crate) fn apply_user_records(
     stale_users: Option<Users>,
 ) -> Vec<ConnId> {
     let (auth, records) = (&mut context.auth, &context.system.released);
-    if auth.unrecorded_lines.take_if(|lines| lines.are_recorded(records)).is_some() {
+    if let Some(lines) = auth.unrecorded_lines.take_if(|lines| lines.are_recorded(records)) {
+        auth.unconfirmed_lines = Some(lines);
         auth.users.end_preview();
     }
     auth.users.set_records(records);

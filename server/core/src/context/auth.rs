@@ -13,6 +13,8 @@ pub struct Auth {
     pub users: Users,
     /// This node's configured users, until the committed records remember them.
     pub unrecorded_lines: Option<UserLines>,
+    /// Lines that the records seem to remember. After a start, those records may be outdated.
+    pub unconfirmed_lines: Option<UserLines>,
     /// The number of this start of the node.
     pub start: u64,
     pub failed_logins: Failures,
@@ -25,6 +27,7 @@ impl Auth {
         Auth {
             users,
             unrecorded_lines: None,
+            unconfirmed_lines: None,
             start: 0,
             failed_logins: Failures::default(),
             acl_log: Log::default(),

@@ -66,6 +66,12 @@ impl Core {
                 }
                 None => self.close_connection(conn),
             }
+        } else if connection.replies.is_empty()
+            && !connection.query.is_empty()
+            && let Some(connection) = self.clients.connections.take(conn)
+        {
+            // The released commands were silent, so no completed send resumes the later ones.
+            self.reschedule_connection(connection);
         }
     }
 }

@@ -20,6 +20,13 @@ const RESEND_INTERVAL_NS: u64 = 10 * REPORT_INTERVAL_NS;
 impl Replication {
     pub(crate) fn drive_user_lines(&mut self, context: &mut Context, store: &mut Store) {
         let received = std::mem::take(&mut self.settings.user_lines);
+        if context.auth.unconfirmed_lines.is_some()
+            && self.has_current_users(context)
+            && let Some(lines) = context.auth.unconfirmed_lines.take()
+            && !lines.are_recorded(&context.system.released)
+        {
+            context.auth.unrecorded_lines.get_or_insert(lines);
+        }
         let records = &context.system.released;
         // Until there is a user or a password, no later line can be in conflict with one.
         let has_logins = !records.table(Section::Users).is_empty()

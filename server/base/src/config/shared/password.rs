@@ -9,7 +9,7 @@ pub use archive::standby::role::PASSWORD_RECORD;
 use super::{ClusterSettings, Entry, PASSWORD, RECORD};
 
 /// A copy that is configured with an even older password takes it for its own.
-const REPLACED_MAX: usize = 64;
+pub(super) const REPLACED_MAX: usize = 64;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
