@@ -110,7 +110,7 @@ pub fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
                  separately",
             ));
         }
-        _ if call.args.is(2, "iftemporary") && schema.spares_documents => b"",
+        Some(_) if call.args.is(2, "iftemporary") && schema.spares_documents => b"",
         None | Some(b"") => b"*",
         // The name may have passed to another index since FT.DROPINDEX was admitted.
         _ if call.args.is(2, "iftemporary") && schema.idle_ms.is_some() => b"*",
