@@ -85,7 +85,8 @@ impl UserLines {
     /// Whether the records have these lines, or later ones of the same node.
     pub fn are_recorded(&self, records: &Records) -> bool {
         let is_same = |it: Digests| {
-            it.lines == self.digests.lines || self.is_edit && it.start == self.digests.start
+            it.lines == self.digests.lines && it.has_file == self.digests.has_file
+                || self.is_edit && it.start == self.digests.start
         };
         self.previous(records).is_some_and(is_same) || self.lack_their_file(records)
     }
