@@ -10,13 +10,13 @@ fn findings(path: &str, text: &str) -> Vec<String> {
 fn each_rule_finds_what_it_is_for() {
     let long_function = format!("//! x\nfn f() {{\n{}}}\n", "    a();\n".repeat(120));
     let long_line = format!("//! x\n{}\n", "a".repeat(101));
-    let long_file = format!("//! x\n{}", "a\n".repeat(600));
+    let long_file = format!("//! x\n{}", "a\n".repeat(900));
     let mark = format!("//! x\n// {}\n", forbidden_markers()[0]);
     for (text, rule) in [
         ("fn f() {}\n", "opens with"),
         (&long_function, "122 lines"),
         (&long_line, "characters"),
-        (&long_file, "601 lines"),
+        (&long_file, "901 lines"),
         (&mark, "does not land"),
         ("//! x\nfn f() { unsafe { g() } }\n", "unsafe stands only"),
     ] {

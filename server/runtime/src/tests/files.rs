@@ -423,10 +423,8 @@ fn a_missing_segment_and_a_bad_size_are_failures() {
         ]
     });
     let missing = Err(OsError(libc::ENOENT));
-    assert_eq!(
-        results,
-        [(1, missing), (2, Err(OsError(libc::EINVAL))), (3, missing), (4, missing)]
-    );
+    // A new file takes the place of a missing one that was to be recycled.
+    assert_eq!(results, [(1, missing), (2, Err(OsError(libc::EINVAL))), (3, Ok(())), (4, missing)]);
 }
 
 #[test]

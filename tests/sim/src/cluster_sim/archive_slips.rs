@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn start_that_logs_nothing_leaves_no_gap() {
-        check_scene(8, cut_power_during_start, ExtraFault::SilentStartDropsEntries, "a gap");
+        check_scene(24, cut_power_during_start, ExtraFault::SilentStartDropsEntries, "a gap");
     }
 
     #[test]

@@ -309,11 +309,13 @@ fn while_memory_is_short_each_command_frees_some() {
     let maximum = FREED_PER_TURN_MAX / FREED_PER_COMMAND_MAX;
     // Each frees the rest of a table's segment too, which holds up to some 800.
     for (commands, remaining) in [(2, 1), (maximum, 0)] {
-        let mut driver = ManualDriver::start(config(1), 2);
+        let mut driver = ManualDriver::start(config(1), 3);
         let [add, delete] = set_and_deletion(FREED_PER_TURN_MAX * 19 / 10);
         driver.send(0, add);
         driver.settle();
-        driver.send(0, [encode_line("CONFIG SET maxmemory 1"), delete].concat());
+        // The client of a CONFIG SET waits until the setting is stored.
+        driver.send(2, encode_line("CONFIG SET maxmemory 1"));
+        driver.send(0, delete);
         driver.turn(0);
         driver.send(1, encode_line("SET key value").repeat(commands));
         assert_eq!(lazyfree_pending(&mut driver), remaining, "{commands} commands");
@@ -399,7 +401,7 @@ fn clients_are_served_while_eviction_follows_a_lowered_limit() {
 /// A command that allocates evicts more than it adds, in the same turn.
 #[test]
 fn commands_that_need_memory_evict_beside_the_turns_own() {
-    let mut driver = ManualDriver::start(config(1), 1);
+    let mut driver = ManualDriver::start(config(1), 2);
     // The excess is too small to make clients wait.
     let value = "x".repeat(400);
     let keys = 4 * EVICTED_PER_TURN_MAX;
@@ -409,7 +411,7 @@ fn commands_that_need_memory_evict_beside_the_turns_own() {
     }
     driver.settle();
     assert_eq!(driver.replies(0), keys + 1);
-    driver.send(0, encode_line("CONFIG SET maxmemory 200000"));
+    driver.send(1, encode_line("CONFIG SET maxmemory 200000"));
     driver.turn(0);
     let evicted = |driver: &ManualDriver| driver.node.core(0).see().keys_gone().1 as usize;
     assert_eq!(evicted(&driver), EVICTED_PER_TURN_MAX);
@@ -419,7 +421,7 @@ fn commands_that_need_memory_evict_beside_the_turns_own() {
     let maximum = 2 * EVICTED_PER_TURN_MAX + EVICTED_PER_COMMAND * commands;
     assert_eq!(evicted(&driver), maximum);
     driver.settle();
-    assert_eq!(driver.replies(0), commands + 1);
+    assert_eq!(driver.replies(0), commands);
 }
 
 #[test]

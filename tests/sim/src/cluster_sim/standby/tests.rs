@@ -35,22 +35,21 @@ fn standby_runs_no_operations_while_it_splits() {
     assert_eq!(pair.standby.last_value, 0);
 }
 
-fn stop_standby_of_busy_primary() -> Result<(), String> {
+fn stop_standby_of_busy_primary(extra_ticks: u64) -> Result<(), String> {
     let mut pair = pair_without_faults(300)?;
     let busy_tick = |pair: &mut Pair| {
         pair.primary.left = 6;
         pair.primary.wake_clients();
         pair.tick()
     };
-    (0..300).try_for_each(|_| busy_tick(&mut pair))?;
+    (0..300 + extra_ticks).try_for_each(|_| busy_tick(&mut pair))?;
     (0..3).for_each(|machine| pair.standby.add_to_all(machine, || QueuedInput::Shutdown));
+    // A stopped machine does not boot again.
+    pair.standby.machines.iter_mut().for_each(|it| it.is_lost = true);
     for _ in 0..500 {
         busy_tick(&mut pair)?;
-        for machine in pair.standby.machines.iter_mut().filter(|it| !it.is_up()) {
-            // Cancels the machine's next boot.
-            machine.start += 1;
-        }
         if pair.standby.machines.iter().all(|it| !it.is_up()) {
+            pair.standby.machines.iter_mut().for_each(|it| it.is_lost = false);
             let is_archived = pair.standby.is_archived()?;
             return is_archived.then_some(()).ok_or("the stop has left writes out".into());
         }
@@ -60,8 +59,9 @@ fn stop_standby_of_busy_primary() -> Result<(), String> {
 
 #[test]
 fn stopping_standby_archives_all_that_it_has_applied() {
-    stop_standby_of_busy_primary().unwrap();
-    let found = ExtraFault::StandbyIgnoresFinalCut.plant_in(stop_standby_of_busy_primary);
+    (0..3).try_for_each(stop_standby_of_busy_primary).unwrap();
+    let found = ExtraFault::StandbyIgnoresFinalCut
+        .plant_in(|| (0..20).try_for_each(stop_standby_of_busy_primary));
     assert!(found.unwrap_err().contains("the stop"));
 }
 
