@@ -28,7 +28,7 @@ fn delete_keys_over_tls_takes_only_the_matching_keys_of_one_database() {
     let _server = site.start("data", &ca.server_flags(port.number, "--cores 2").join(" ")).unwrap();
     let (at, connector) = (([127, 0, 0, 1], port.number).into(), ca.connector("client").unwrap());
     let client = &mut Client::connect_with(at, Some(&connector)).unwrap();
-    converse(client, "ACL SETUSER u on >p ~old:* +info +select +scan +unlink => OK");
+    converse(client, "ACL SETUSER u on >p ~old:* %R~* +info +select +scan +unlink => OK");
     converse(client, &format!("SET old:0 1; SELECT 3; {} => OK", mset(2500)));
     client.send_raw(b"*2\r\n$4\r\nINCR\r\n$7\r\nold:\xff\0\n\r\n").unwrap();
     client.read().unwrap();
