@@ -28,6 +28,9 @@ pub struct Settings {
     pub backfill_spare_bytes: usize,
     /// Without a log, effects only tell that something has changed.
     pub has_log: bool,
+    pub has_archive: bool,
+    /// From the system records: see [`crate::system::tombstones`].
+    pub tombstones_until_ms: i64,
     /// Strings from this length on are shared. The simulator lowers it.
     pub shared_bytes_min: usize,
     pub can_spare: CanSpare,
@@ -190,6 +193,8 @@ impl Default for Settings {
             search_dialect: 1,
             backfill_spare_bytes: usize::MAX,
             has_log: true,
+            has_archive: false,
+            tombstones_until_ms: i64::MIN,
             can_spare: |_| true,
             maxmemory_bytes: 0,
             tiering: Default::default(),

@@ -47,6 +47,9 @@ fn set_time(call: &mut Call<'_, '_>, form: TimeForm, command: &str) -> CommandRe
     let value = integer(call.args.at(2))?;
     let at_ms = form.at_ms(value, call.space.now_ms()).ok_or_else(|| invalid_expire(command))?;
     let Some(old_at_ms) = call.space.peek(key).map(Entry::expires_at_ms) else {
+        if at_ms <= call.space.now_ms() {
+            call.space.note_missed_deletion(key);
+        }
         call.reply.flag(false);
         return Ok(());
     };

@@ -218,6 +218,7 @@ pub fn flushdb(call: &mut Call<'_, '_>) -> CommandResult {
         crate::search::drop_all(&mut call.space)?;
     }
     call.space.flush_database();
+    call.space.begin_tombstones();
     call.space.shards.record_flush();
     call.reply.ok();
     Ok(())
@@ -229,6 +230,7 @@ pub fn flushall(call: &mut Call<'_, '_>) -> CommandResult {
     for db in 0..DATABASE_COUNT as u16 {
         call.space.in_database(db).flush_database();
     }
+    call.space.begin_tombstones();
     call.space.shards.record_flush();
     call.reply.ok();
     Ok(())

@@ -16,7 +16,11 @@ impl Space<'_> {
     pub fn delete(&mut self, key: &[u8]) -> bool {
         let db = self.db();
         let (shard, hash) = self.shard_of(key);
-        shard.delete(db, hash, key)
+        let existed = shard.delete(db, hash, key);
+        if !existed {
+            self.note_missed_deletion(key);
+        }
+        existed
     }
 
     /// Sets a key's expiry time. A past time deletes the key. False if the key is missing.
@@ -132,7 +136,7 @@ impl Space<'_> {
         let has_log = self.settings.has_log;
         let (shard, hash) = self.shard_of(key);
         if expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms) {
-            shard.delete(db, hash, key);
+            self.delete(key);
             return;
         }
         shard.drop_entry(db, hash, key);

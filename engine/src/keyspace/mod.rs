@@ -7,6 +7,7 @@
 //! - [`entry`]: a key and its value in one allocation.
 //! - [`garbage`]: lazy freeing; [`eviction`]: `maxmemory`, using the LRU/LFU data of [`access`].
 //! - `undo_log`, `undo`: rollback of scripts.
+//! - [`tombstones`]: deletions of missing keys after a flush.
 //! - `seam`: what the keyspace knows of checkpoints, search and tiering.
 //! - `expiry`: expiry of keys. [`timers`]: expiry inside values.
 //! - `key_table`: the keys of one database. `split`: splitting a shard.
@@ -42,6 +43,7 @@ mod split;
 pub mod stream;
 pub mod string;
 pub mod timers;
+pub mod tombstones;
 pub mod touched;
 mod undo;
 mod undo_log;

@@ -70,6 +70,8 @@ pub struct Shard {
     pub(super) unobserved_ms: Option<(i64, i64)>,
     /// The latest deadline of a key that has expired.
     pub(super) last_expired_ms: Option<i64>,
+    /// The end of the period for [tombstones](super::tombstones), if a flush has run here.
+    pub(crate) tombstones_until_ms: i64,
     /// Cached results of PFCOUNT.
     pub(crate) counts: Counts,
     /// The index of the open log entry.
@@ -122,6 +124,7 @@ impl Shard {
             touched: Touched::default(),
             last_expired_ms: None,
             unobserved_ms: None,
+            tombstones_until_ms: i64::MIN,
             counts: Counts::default(),
             open_index: 1,
             released: 0,

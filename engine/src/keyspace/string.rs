@@ -80,7 +80,7 @@ impl Space<'_> {
         if let Expiry::At(at_ms) = expiry
             && at_ms <= now_ms
         {
-            shard.delete(db, hash, key);
+            self.delete(key);
             return;
         }
         let at_ms = match expiry {

@@ -7,6 +7,7 @@ mod map;
 mod records;
 #[cfg(test)]
 mod tests;
+pub mod tombstones;
 
 use std::collections::VecDeque;
 

@@ -9,10 +9,11 @@ use engine::effect::apply::apply_effects;
 use engine::effect::decode::{Change, Decoder, Effect};
 use engine::keyspace::digest::digest_of_value;
 use engine::keyspace::event_stream::{PREFIX, TOOL_PREFIX};
+use engine::keyspace::tombstones::is_tombstone;
 use engine::keyspace::{Entry, Shard, Shards};
 use engine::limits::DATABASE_COUNT;
 use engine::settings::Settings;
-use engine::system::Section;
+use engine::system::{Section, tombstones};
 
 use crate::Result;
 use crate::object::{Kind, Record};
@@ -27,7 +28,10 @@ pub struct Undo {
     /// The search indexes and aliases that were created after the flush.
     redefined: BTreeSet<Box<[u8]>>,
     keeps_event_streams: bool,
+    tombstones_until_ms: i64,
 }
+
+type Expiries = BTreeMap<Box<[u8]>, Option<i64>>;
 
 #[derive(Default)]
 struct DatabaseState {
@@ -37,16 +41,27 @@ struct DatabaseState {
     /// The written keys that the flush had removed.
     superseded: BTreeSet<Box<[u8]>>,
     /// Those of them that began anew with another value, and the expiry times of their old ones.
-    displaced: BTreeMap<Box<[u8]>, Option<i64>>,
+    displaced: Expiries,
+    /// Those of them that a client deleted while they were missing.
+    deleted: Expiries,
 }
 
 impl Undo {
     /// `shard` has the data as of `index`. `shards` is empty, and has the shard's hasher.
     pub fn new(mut shards: Shards, shard: Box<Shard>, (index, through): (u64, u64)) -> Undo {
-        let id = shard.id();
+        let (id, tombstones_until_ms) = (shard.id(), tombstones::until_ms(shard.system.records()));
         shards.put(shard);
         let (databases, redefined) = Default::default();
-        Undo { shards, shard: id, index, through, databases, redefined, keeps_event_streams: false }
+        Undo {
+            shards,
+            shard: id,
+            index,
+            through,
+            databases,
+            redefined,
+            keeps_event_streams: false,
+            tombstones_until_ms,
+        }
     }
 
     /// Counts flushed event streams as lost even if later events have recreated them.
@@ -90,8 +105,26 @@ impl Undo {
 
     /// The superseded keys whose old values are lost, and would not have expired by now.
     pub fn displaced(&self, now_ms: i64) -> impl Iterator<Item = (u16, &[u8])> {
+        self.unexpired(now_ms, |it| &it.displaced)
+    }
+
+    /// The removed keys that a client deleted next, and that would not have expired by now.
+    pub fn deleted(&self, now_ms: i64) -> impl Iterator<Item = (u16, &[u8])> {
+        self.unexpired(now_ms, |it| &it.deleted)
+    }
+
+    /// Of the first shard: the time up to which all deletions since the flush were logged.
+    pub fn tombstones_until_ms(&self) -> i64 {
+        self.tombstones_until_ms
+    }
+
+    fn unexpired(
+        &self,
+        now_ms: i64,
+        keys: fn(&DatabaseState) -> &Expiries,
+    ) -> impl Iterator<Item = (u16, &[u8])> {
         (0..).zip(&self.databases).flat_map(move |(db, it)| {
-            let alive = it.displaced.iter().filter(move |(_, at)| at.is_none_or(|at| at > now_ms));
+            let alive = keys(it).iter().filter(move |(_, at)| at.is_none_or(|at| at > now_ms));
             alive.map(move |(key, _)| (db, &**key))
         })
     }
@@ -107,6 +140,15 @@ impl Undo {
             && self.index > self.through
         {
             self.redefined.insert(name.into());
+        }
+        if let (Change::System(Some(record)), Some(Section::Settings), tombstones::RECORD) =
+            (effect.change, Section::from_number(effect.db), effect.key)
+            && let Some(until_ms) = tombstones::decode(record)
+            // A later flush extends the period only if that had not ended.
+            && (self.index <= self.through
+                || until_ms.saturating_sub(tombstones::PERIOD_MS) <= self.tombstones_until_ms)
+        {
+            self.tombstones_until_ms = until_ms;
         }
         let (db, mut applies) = (usize::from(effect.db), self.index <= self.through);
         let database = self.databases.get_mut(db).ok_or("an effect names no database")?;
@@ -148,6 +190,10 @@ impl Undo {
         let (old_digest, expires_at_ms) = (old.with_value(digest_of_value)?, old.expires_at_ms());
         let deletion = Effect { db, key, change: Change::Delete };
         self.apply(deletion, settings)?;
+        if is_tombstone(&effect.change) {
+            self.databases[usize::from(db)].deleted.insert(key.into(), expires_at_ms);
+            return Ok(());
+        }
         // An earlier run has brought the value back: at once, or under a name of its own.
         let is_restored = match effect.change {
             Change::Rename { .. } => effect.key.starts_with(TOOL_PREFIX.as_bytes()),

@@ -118,3 +118,21 @@ fn last_plain_node_completes_the_plain_archive_at_its_stop() {
     assert_eq!(restored.client().unwrap().run("GET a").unwrap().flat(), "last");
     assert!(site.run(&restored, "undo-flush @plain", false).contains("archive of other data"));
 }
+
+#[test]
+fn key_deleted_after_a_flush_and_a_failover_stays_deleted() {
+    let site = Site::new().unwrap();
+    let flags = site.expand("--archive @archive --archive-every 200ms");
+    let mut cluster = Cluster::start_with(3, &Vec::from_iter(flags.split(' '))).unwrap();
+    cluster.ask("MSET session 1 kept 1").unwrap();
+    let first = cluster.leader().unwrap();
+    site.run(node(&cluster, first), "archive mark @archive full", true);
+    cluster.ask("FLUSHALL").unwrap();
+    site.run(node(&cluster, first), "archive mark @archive flushed", true);
+    cluster.kill(first).unwrap();
+    let second = cluster.leader().unwrap();
+    assert_eq!(cluster.ask("DEL session").unwrap().flat(), "0");
+    site.run(node(&cluster, second), "undo-flush @archive", true);
+    let exists = ["EXISTS session", "EXISTS kept"].map(|it| cluster.ask(it).unwrap().flat());
+    assert_eq!(exists, ["0", "1"]);
+}

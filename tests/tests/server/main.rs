@@ -17,6 +17,7 @@ mod damage;
 mod descriptors;
 mod encryption;
 mod faults;
+mod flushes;
 mod functions;
 mod info;
 mod journal;

@@ -3,8 +3,10 @@
 //! Invariant: it only creates keys. A key that the archive shows as written since the flush is left
 //! out, and the server refuses any other that exists. Event streams are merged instead.
 //!
-//! Invariant: it fails if a flushed value stays lost because its key was written since.
+//! Invariant: it fails if a flushed value stays lost because its key was written since, or if
+//! a key that it has restored may have been deleted since.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -29,6 +31,8 @@ use super::{indexes, parallel};
 
 /// After a longer download the archive is brought up to date once more.
 const MARK_AGE_MAX: Duration = Duration::from_secs(2);
+
+const UNCHANGED: &str = "nothing was changed";
 
 /// Keys that are named in the report.
 const SHOWN_KEYS_MAX: usize = 20;
@@ -59,7 +63,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let mut target = (!options.dry_run).then(|| Failover::open(server)).transpose()?;
     let command = options.describe();
     let (_, resumed) = inspect(target.as_mut(), &command)?;
-    await_archive_current(options, target.as_mut(), out)?;
+    await_archive_current(options, target.as_mut(), out).context(UNCHANGED)?;
     let marked_at = Instant::now();
     let (store, mut catalogue, keys) = options.location.open_with_keys()?;
     let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
@@ -89,20 +93,22 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     space.check_plan(&*fetcher.store, &before, false, options.yes)?;
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &before.base));
     let (mut undos, records) = load(&fetcher, space, &catalogue, &before, after)?;
-    if marked_at.elapsed() > MARK_AGE_MAX {
-        await_archive_current(options, target.as_mut(), out)?;
+    let mut catch_up = |target: Option<&mut Failover>, undos: &mut [Undo], out: &mut _| {
+        await_archive_current(options, target, out)?;
         let previous = std::mem::replace(&mut catalogue, options.location.open()?.1);
         ensure!(previous.shards.len() == catalogue.shards.len(), "the shards were split meanwhile");
-        replay(&fetcher, space, previous.object + 1, &catalogue, &mut undos)?;
-    }
-    let has_gap =
-        catalogue.ranges.iter().any(|it| it.end == End::Gap && it.last.number >= flush.after);
-    if has_gap {
-        writeln!(out, "warning: the archive has a gap since. Keys deleted in it may come back")?;
+        replay(&fetcher, space, previous.object + 1, &catalogue, undos)
+    };
+    if marked_at.elapsed() > MARK_AGE_MAX {
+        catch_up(target.as_mut(), &mut undos, out).context(UNCHANGED)?;
     }
     let displaced_count = report_displaced(options, &undos, out)?;
     let lost = || undos.iter().flat_map(Undo::lost_entries).filter(|(db, _)| options.covers(*db));
-    let Some(target) = &mut target else { return list_keys(lost(), out) };
+    let has_lost = lost().next().is_some();
+    let Some(target) = &mut target else {
+        report_unknown_deletions(&catalogue, &flush, &undos[0], out)?;
+        return list_keys(lost(), out);
+    };
     let (cut, is_encrypted) = (flush.before, keys.is_some());
     let (existing, ignores_capacity) = (Existing::Keep, options.yes);
     let mut delivery =
@@ -112,6 +118,17 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         target.retry_printing(out, |server, out| {
             indexes::restore_except(&records, |name| undos[0].is_redefined(name), server, out)
         })?;
+    }
+    let mut are_deletions_kept = true;
+    if has_lost {
+        let left_out = overridden(options, &undos);
+        catch_up(Some(target), &mut undos, out)
+            .context("the keys are restored, but some may have been deleted meanwhile")?;
+        let overtaken = Vec::from_iter(
+            overridden(options, &undos).into_iter().filter(|it| !left_out.contains(it)),
+        );
+        are_deletions_kept = !report_overtaken(&overtaken, out)?
+            & !report_unknown_deletions(&catalogue, &flush, &undos[0], out)?;
     }
     let has_displaced = displaced_count > 0 || outcome == Outcome::SomeKept;
     if has_displaced {
@@ -123,7 +140,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
             options.location.archive
         )?;
     }
-    Ok(outcome == Outcome::Complete && !has_displaced && !has_gap)
+    Ok(outcome == Outcome::Complete && !has_displaced && are_deletions_kept)
 }
 
 impl Options {
@@ -150,7 +167,7 @@ fn await_archive_current(
         let name = format!("before-undo-flush-{}", time::now_ms());
         orders::mark(&options.location, &name, server, out)
     })?;
-    ensure!(is_current, "the archive lacks the server's latest writes. Nothing was changed");
+    ensure!(is_current, "the archive lacks the server's latest writes");
     Ok(())
 }
 
@@ -222,7 +239,10 @@ fn replay(
 fn report_displaced(options: &Options, undos: &[Undo], out: &mut impl Write) -> Result<usize> {
     let is_covered = |(db, _): &(u16, &[u8])| options.covers(*db);
     let count = undos.iter().flat_map(Undo::superseded).filter(is_covered).count();
-    writeln!(out, "{count} flushed keys were written or restored since, and stay as they are")?;
+    writeln!(
+        out,
+        "{count} flushed keys were written, deleted or restored since, and stay as they are"
+    )?;
     let now_ms = time::now_ms();
     let keys = || undos.iter().flat_map(|undo| undo.displaced(now_ms)).filter(is_covered);
     for (db, key) in keys().take(if options.dry_run { usize::MAX } else { SHOWN_KEYS_MAX }) {
@@ -234,4 +254,54 @@ fn report_displaced(options: &Options, undos: &[Undo], out: &mut impl Write) -> 
         writeln!(out, "displaced   {more} more; --dry-run lists all")?;
     }
     Ok(keys().count())
+}
+
+/// The flushed keys that clients have deleted or replaced since.
+fn overridden(options: &Options, undos: &[Undo]) -> BTreeSet<(u16, Vec<u8>)> {
+    let now_ms = time::now_ms();
+    let keys = undos.iter().flat_map(|undo| undo.deleted(now_ms).chain(undo.displaced(now_ms)));
+    keys.filter(|(db, _)| options.covers(*db)).map(|(db, key)| (db, key.into())).collect()
+}
+
+/// Lists the keys that clients have changed after they were chosen, and before they arrived.
+/// Returns whether there are any.
+fn report_overtaken(keys: &[(u16, Vec<u8>)], out: &mut impl Write) -> Result<bool> {
+    for (db, key) in keys {
+        writeln!(out, "overtaken   db{db} \"{}\"", key.escape_ascii())?;
+    }
+    if !keys.is_empty() {
+        writeln!(
+            out,
+            "CHECK: clients deleted or wrote the overtaken keys while this command ran. Delete \
+             again those that are back with their old values"
+        )?;
+    }
+    Ok(!keys.is_empty())
+}
+
+/// Returns whether the archive may lack deletions since the flush.
+fn report_unknown_deletions(
+    catalogue: &Catalogue,
+    flush: &Flush,
+    first: &Undo,
+    out: &mut impl Write,
+) -> Result<bool> {
+    let has_gap =
+        catalogue.ranges.iter().any(|it| it.end == End::Gap && it.last.number >= flush.after);
+    let newest_ms = catalogue.last_cut.as_ref().map_or(flush.time_ms, |cut| cut.point.time_ms);
+    let cause = match first.tombstones_until_ms() {
+        _ if has_gap => "the archive has a gap since the flush".into(),
+        until_ms if until_ms < flush.time_ms => {
+            "the server did not log deletions of missing keys after this flush".into()
+        }
+        until_ms if until_ms < newest_ms => {
+            format!("deletions of missing keys were logged only until {}", time::utc(until_ms))
+        }
+        _ => return Ok(false),
+    };
+    writeln!(
+        out,
+        "CHECK: {cause}, so keys that clients have deleted, such as sessions, may return"
+    )?;
+    Ok(true)
 }

@@ -89,9 +89,10 @@ pub fn mset(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
         let (key, path) = (call.args.at(1), path_at(call.args, 2));
+        let is_root = path.as_ref().is_ok_and(|path| path.is_root());
         let outcome = call.space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
             let path = path?;
-            if path.is_root() {
+            if is_root {
                 return Ok((1, true));
             }
             let count = with_draft(editor, budget, |draft, root| {
@@ -101,7 +102,7 @@ pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
             })?;
             Ok((count, count > 0 && cleared(root(editor)).is_none()))
         })?;
-        let (count, removes_key) = outcome.unwrap_or_default();
+        let (count, removes_key) = outcome.unwrap_or((0, is_root));
         if removes_key {
             call.space.delete(key);
         }

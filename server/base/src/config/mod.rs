@@ -492,6 +492,8 @@ impl Config {
             can_spare: self.can_spare.unwrap_or(|_| true),
             maxmemory_bytes: self.maxmemory_bytes,
             has_log: self.durability != Durability::None,
+            has_archive: self.archive.is_on(),
+            tombstones_until_ms: i64::MIN,
             eviction: self.eviction,
             entry: EntryLimits {
                 can_spare: self.entry.can_spare.and(self.can_spare),

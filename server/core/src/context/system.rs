@@ -53,6 +53,7 @@ impl super::Context {
         let catalog = self.settings.catalog.clone();
         self.settings = engine::settings::Settings {
             catalog,
+            tombstones_until_ms: self.settings.tombstones_until_ms,
             backfill_spare_bytes: self.settings.backfill_spare_bytes,
             ..self.config.engine_settings().with_blocking(engine::tier::Blocking::Never)
         };
@@ -60,6 +61,8 @@ impl super::Context {
 
     /// Call after the records that commands see have changed.
     pub(crate) fn refresh_catalog(&mut self) {
+        self.settings.tombstones_until_ms =
+            engine::system::tombstones::until_ms(self.system.records());
         if let Some(catalog) = self.settings.catalog.updated(self.system.records()) {
             self.settings.catalog = catalog.into();
         }

@@ -68,6 +68,7 @@ fn single(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
     }
     Ok(Some(match effect.change {
         Change::Cut { .. } => return Ok(None),
+        ref change if engine::keyspace::tombstones::is_tombstone(change) => return Ok(None),
         Change::System(record) => return Ok(from_system_record(effect, record)),
         Change::Delete => ("del", json!({})),
         Change::SetString(value) => ("set", json!({"value": text(value)})),
