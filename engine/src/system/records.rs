@@ -61,7 +61,7 @@ impl Records {
     }
 
     /// Returns whether anything has changed.
-    pub(crate) fn edit(&mut self, section: Section, name: Bytes, value: Option<Bytes>) -> bool {
+    pub fn edit(&mut self, section: Section, name: Bytes, value: Option<Bytes>) -> bool {
         let changes = self.get(section, &name) != value.as_ref();
         if changes {
             self.revision += 1;

@@ -17,7 +17,7 @@
 //! - [`standby`]: a database that follows an archive, and its promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
 //! - [`online_split`], [`split`]: the same archive with more shards, without or with a restart.
-//! - [`failure`]: the kinds of errors.
+//! - [`logins`]: the newest users. [`failure`]: the kinds of errors.
 
 pub mod archiver;
 pub mod backfill;
@@ -35,6 +35,7 @@ pub mod inspection;
 mod joint_base;
 pub mod limits;
 mod logged_cuts;
+pub mod logins;
 pub mod node;
 pub mod object;
 pub mod online_split;

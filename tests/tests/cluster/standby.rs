@@ -549,3 +549,27 @@ fn standby_stops_at_a_split_of_its_source_and_can_follow_or_be_promoted() {
     assert_eq!(ask(&other, "GETSET k 1"), "before");
     assert!(site.ctl("changes @a --surplus", true).contains("after"));
 }
+
+#[test]
+fn standby_cluster_inherits_the_password_and_its_changes() {
+    let site = Site::new().unwrap();
+    let primary = archived(&site, "east", "--archive @a --shards 4");
+    ask(&primary, "SET x 2");
+    let flags = site.expand("--standby-of @a --archive-every 200ms --election-timeout-ms 3000");
+    let mut cluster = Cluster::start_with(3, &Vec::from_iter(flags.split(' '))).unwrap();
+    let leader = leader_of(&cluster);
+    let mut admin = primary.client().unwrap();
+    let mut change = |cluster: &Cluster, password: &str| {
+        admin.run(&format!("CONFIG SET requirepass {password}")).unwrap();
+        for node in cluster.servers.iter().flatten() {
+            wait(node, &format!("AUTH {password}"), "OK");
+            assert!(ask(node, "GET x").starts_with("NOAUTH"));
+        }
+    };
+    change(&cluster, "old");
+    cluster.kill(leader).unwrap();
+    change(&cluster, "new");
+    assert!(
+        cluster.servers.iter().flatten().all(|it| ask(it, "AUTH old").starts_with("WRONGPASS"))
+    );
+}

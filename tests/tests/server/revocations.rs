@@ -202,3 +202,37 @@ fn restore_keeps_later_revocations_unless_told_otherwise() {
     site.ctl("restore @a --to-mark before --dir @then --old-users", true);
     run(&site.path("then"), "", "AUTH gone p => OK; AUTH old => OK; GET k => 1");
 }
+
+#[test]
+fn delayed_standby_applies_revocations_at_once_and_a_promotion_keeps_them() {
+    let site = Site::new().unwrap();
+    let primary = site.start("east", "--archive @a --requirepass old").unwrap();
+    let mut admin = primary.client().unwrap();
+    converse(&mut admin, "AUTH old; SET k 1; ACL SETUSER gone on >p; ACL SETUSER kept on >p");
+    converse(&mut admin, "ACL SETUSER root on >r ~* +@all => OK");
+    site.run(&primary, "archive mark @a before --password old", true);
+    let [running, stopped] = ["running", "stopped"].map(|name| {
+        let standby = site.start(name, "--standby-of @a").unwrap();
+        let mut client = standby.client().unwrap();
+        client.await_reply("AUTH default old", "OK").unwrap();
+        client.await_reply("ACL USERS", "root").unwrap();
+        converse(&mut client, "AUTH old; CONFIG SET standby-delay 1h => OK");
+        standby
+    });
+    stopped.stop().unwrap();
+    let before = jiff::Timestamp::now();
+    converse(&mut admin, "SET k 2; ACL DELUSER gone; ACL SETUSER kept resetpass >q => OK");
+    converse(&mut admin, "CONFIG SET requirepass new => OK");
+    site.run(&primary, "archive mark @a after --password new", true);
+    let script = "AUTH gone p => WRONG; AUTH kept p => WRONG; AUTH old => WRONG; AUTH new => OK; \
+                  GET k => 1; AUTH kept q => OK";
+    running.client().unwrap().await_reply("AUTH new", "OK").unwrap();
+    talk(&running, script);
+
+    // The other standby has missed the revocations, and is promoted at once.
+    primary.stop().unwrap();
+    drop(running);
+    let promoted = site.start("stopped", "").unwrap();
+    site.run(&promoted, &format!("promote --force --to {before} --user root --password r"), true);
+    talk(&promoted, script);
+}

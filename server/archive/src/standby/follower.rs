@@ -16,6 +16,7 @@ use replication::fault::{ExtraFault, Fault, is_injected};
 
 use super::lane::{Batch, Lane, SOURCE_IS_STANDBY, UPGRADE};
 use super::load::Load;
+use super::lookahead::Lookahead;
 use super::progress::{NOT_JOINED, Progress, Stage};
 use super::role::{Standby, history};
 use super::sightings::Sightings;
@@ -97,6 +98,7 @@ pub struct Follower {
     expected: Vec<(u16, u64)>,
     reader: Option<Reader>,
     load: Option<Load>,
+    lookahead: Option<Lookahead>,
     /// Shards up to this cursor need a later base, for this reason.
     gap: Option<(Cursor, String)>,
     steps: u64,
@@ -123,8 +125,20 @@ impl Follower {
             None => self.sightings = Sightings::default(),
         }
         if !log_handover_token(&mut lanes, input) {
-            output.error =
-                store.and_then(|it| self.advance(it, &mut lanes, input, &mut output)).err();
+            let advance = |store| match self.look_ahead(store, &mut lanes, input) {
+                Ok(true) => {
+                    output.has_more = true;
+                    Ok(())
+                }
+                Ok(false) => self.advance(store, &mut lanes, input, &mut output),
+                // The data goes on, but a promotion waits.
+                Err(error) => {
+                    let advanced = self.advance(store, &mut lanes, input, &mut output);
+                    output.is_caught_up = false;
+                    advanced.and(Err(format!("cannot read the source's newest users: {error}")))
+                }
+            };
+            output.error = store.and_then(advance).err();
         }
         self.expected = stamps(&lanes);
         output.batches = lanes.into_iter().flat_map(|lane| lane.batches).collect();
@@ -151,6 +165,36 @@ impl Follower {
             _ => return None,
         };
         Some(Output { error: Some(error), ..Output::default() })
+    }
+
+    /// While the data is held back, keeps the logins current. Returns whether that takes a batch,
+    /// which then ends the step.
+    fn look_ahead(
+        &mut self,
+        store: &dyn ObjectStore,
+        lanes: &mut [Lane],
+        input: &Input,
+    ) -> Result<bool> {
+        let has_records = |it: &&mut Lane| {
+            (it.shard, it.progress.epoch) == (0, input.role.epoch)
+                && matches!(it.progress.stage, Stage::Replay | Stage::Follow)
+        };
+        let Some(lane) = lanes.first_mut().filter(has_records) else {
+            self.lookahead = None;
+            return Ok(false);
+        };
+        let is_due = self.lookahead.is_none()
+            || input.role.is_promoting()
+            || self.steps.is_multiple_of(STEPS_PER_SEAL_CHECK);
+        if is_due && input.until_ms < i64::MAX {
+            let (catalogue, _) = fetch_source(store, input)?;
+            if followed_count(&catalogue, lane.progress.history).is_none() {
+                return Err(OTHER_DATA.into());
+            }
+            let begin = || Lookahead::new(&input.system, lane.progress);
+            self.lookahead.get_or_insert_with(begin).advance(store, &catalogue)?;
+        }
+        Ok(self.lookahead.as_ref().is_some_and(|it| it.update(lane, &input.system)))
     }
 
     fn advance(

@@ -26,6 +26,10 @@ fn is_copied(section: Section, name: &[u8]) -> bool {
         || section == Section::Settings && [TIERING_RECORD, PASSWORD_RECORD].contains(&name)
 }
 
+fn is_login(section: Section, name: &[u8]) -> bool {
+    section == Section::Users || (section, name) == (Section::Settings, PASSWORD_RECORD)
+}
+
 pub(super) const SOURCE_IS_STANDBY: &str =
     "the source has become a standby. Give its primary's archive to quoring-ctl follow";
 pub(super) const UPGRADE: &str = "Upgrade the standby before its primary";
@@ -97,6 +101,8 @@ pub struct Lane {
     pub bytes: usize,
     /// The position after the last batch.
     pub batched_progress: Progress,
+    /// The shard has the users and the password of this cut already.
+    pub logins_cut: u64,
     nonce: u64,
 }
 
@@ -110,6 +116,7 @@ impl Lane {
             batches,
             bytes,
             batched_progress: progress,
+            logins_cut: 0,
             nonce,
         }
     }
@@ -177,6 +184,8 @@ impl Lane {
                 }
                 (Change::System(_), None) => return Err(format!("unknown record. {UPGRADE}")),
                 (Change::System(_), Some(section)) if !is_copied(section, effect.key) => {}
+                (Change::System(_), Some(section))
+                    if is_login(section, effect.key) && (1..=self.logins_cut).contains(&cut) => {}
                 (Change::Cut { .. }, _) => {}
                 _ if progress.stage == Stage::Seek => {}
                 _ => {
