@@ -105,6 +105,7 @@ impl Drives for DrivenCore {
         match operation {
             StorageOperation::Log(operation) => log_operation(operation),
             StorageOperation::HurrySegment => Operation::HurrySegment,
+            StorageOperation::RenewFolder => Operation::RenewFolder,
             StorageOperation::Values(work) => values::operation(work),
             StorageOperation::Checkpoint(operation) => Operation::Side(side_operation(operation)),
             StorageOperation::Rebuild(request) => Operation::Job(Box::new(move || {

@@ -57,6 +57,8 @@ pub enum Operation<B> {
     PrepareSegment(PrepareSegment),
     /// Ends the pacing of the preparations under way. It has no result.
     HurrySegment,
+    /// Creates the log's missing directory, in which later segments are made. It has no result.
+    RenewFolder,
     /// Makes completed writes durable under `LogSync::OnRequest`.
     Fdatasync {
         id: u64,
@@ -226,6 +228,13 @@ impl<B: LogBuffer> LogFiles<B> {
                 }
                 self.resume_prepares(ring).map(|()| None)
             }
+            Operation::RenewFolder => {
+                if let Err(error) = self.renew_directory() {
+                    let path = self.directory.display();
+                    tracing::error!(%path, "cannot create the log's folder again: {error}");
+                }
+                Ok(None)
+            }
             Operation::RemoveSegment { number } => self.start_removal(ring, number),
             Operation::Read(read) => {
                 let slot = self.allocate_slot(Pending::Read(read));
@@ -241,6 +250,14 @@ impl<B: LogBuffer> LogFiles<B> {
                 Err(error) => Ok(Some(Done::Side { result: Err(error) })),
             },
         }
+    }
+
+    /// The descriptor keeps its number, since calls in flight may name it.
+    fn renew_directory(&mut self) -> std::io::Result<()> {
+        fs::create_dir(&self.directory)?;
+        File::open(self.directory.join(".."))?.sync_all()?;
+        let flags = rustix::io::DupFlags::CLOEXEC;
+        Ok(rustix::io::dup3(File::open(&self.directory)?, &mut self.directory_fd, flags)?)
     }
 
     /// A step completed: the next one is submitted, or the operation is done.

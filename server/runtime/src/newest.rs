@@ -157,6 +157,20 @@ pub fn note_reach(data: &Path, reached: &[Marker]) -> io::Result<()> {
     File::open(&markers.directory)?.sync_all()
 }
 
+/// Records durably that a core's log is no longer needed. `ends` are its shards' last indexes.
+pub fn forget_log(data: &Path, core: u16, ends: &[Marker]) -> io::Result<()> {
+    let Some(markers) = NewestFiles::load(data)? else { return Ok(()) };
+    let path = |prefix, marker: &Marker| markers.directory.join(marker_name(prefix, *marker));
+    for end in ends.iter().filter(|_| markers.ends.is_some()) {
+        File::create(path(END_PREFIX, end))?;
+    }
+    for (prefix, all) in [(REACH_PREFIX, &markers.reached), (CORE_PREFIX, &markers.segments)] {
+        let mut own = all.iter().filter(|marker| marker.0 == core);
+        own.try_for_each(|marker| fs::remove_file(path(prefix, marker)))?;
+    }
+    File::open(&markers.directory)?.sync_all()
+}
+
 /// One core's newest-segment marker.
 #[derive(Debug)]
 pub struct NewestFile {
@@ -188,7 +202,7 @@ impl NewestFile {
     }
 }
 
-fn marker_directory(data: &Path, incarnation: u64) -> PathBuf {
+pub fn marker_directory(data: &Path, incarnation: u64) -> PathBuf {
     data.join(format!("{DIRECTORY_PREFIX}{incarnation:016x}"))
 }
 

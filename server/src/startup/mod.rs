@@ -486,7 +486,11 @@ impl InitialState {
         let Some(identity) = &self.identity else {
             return Ok(WatchedFiles { known_peers, watch: None, scrubber: None });
         };
-        let watch = Arc::new(FileWatch::new(config.cores, is_volatile(&config.dir)));
+        let retired = starts::retired_logs(config, identity, &self.recovered)?;
+        let incarnation = storage::newest::next_incarnation(&self.recovered.tails);
+        let markers = runtime::newest::marker_directory(&config.dir, incarnation.0);
+        let watch = FileWatch::new(config.cores, retired, markers, is_volatile(&config.dir));
+        let watch = Arc::new(watch);
         let scrubber = Scrubber::start(config, identity.cluster, &watch, Arc::clone(&known_peers))
             .map_err(|error| format!("cannot start a thread: {error}"))?;
         Ok(WatchedFiles { known_peers, watch: Some(watch), scrubber: Some(scrubber) })

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use base::machine::file_watch::{NeededSegment, RetiredLog};
 use replication::fault::{Fault, is_injected};
 use replication::group::{GroupStart, NodeId, Vote};
 use replication::ids::{Incarnation, Index, ShardId, Term};
 use replication::log::limits::TRANSACTION_BYTES_MAX;
+use replication::log::uses;
 use replication::log::{LogIdentity, LogWriter, Tail};
 use replication::release::resolve::ShardLogEnd;
+use runtime::disk::{SegmentFile, list_segments};
+use runtime::error::RuntimeError;
 
 use crate::config::Config;
 use crate::config::cluster::Cluster;
@@ -142,6 +146,33 @@ pub(super) fn retire_logs(
         }
     }
     retired
+}
+
+/// The logs that remain of cores that no longer exist.
+pub(super) fn retired_logs(
+    config: &Config,
+    identity: &Identity,
+    Recovered { tails, replayed, .. }: &Recovered,
+) -> Result<Vec<RetiredLog>, RuntimeError> {
+    let describe = |(core, tail): (u16, &Tail)| {
+        let folder = config.dir.join(format!("core-{core}"));
+        let files = list_segments(&folder)?.into_iter().filter(|it| it.number <= tail.newest);
+        let segment = |SegmentFile { number, path, size_bytes }| {
+            let end = tail.runs.end_of(number).unwrap_or(0);
+            let end = if number == tail.segment { end.min(tail.offset) } else { end };
+            (NeededSegment { path, identity: identity.log(core), number, end }, size_bytes)
+        };
+        let mut lasts = Vec::new();
+        for (shard, last) in tail.uses.iter().flat_map(|it| &it.lasts).chain(&tail.released) {
+            // No checkpoint reaches an entry that recovery has dropped.
+            let ending = replayed.endings.get(usize::from(shard.0));
+            let dropped = ending.filter(|it| it.void_from.is_some());
+            uses::note(&mut lasts, *shard, dropped.map_or(*last, |it| it.used.min(*last)));
+        }
+        let segments = files.map(segment).collect();
+        Ok(RetiredLog { core, folder, segments, lasts, ..RetiredLog::default() })
+    };
+    (0..).zip(tails).skip(config.cores).map(describe).collect()
 }
 
 /// Whether the survivor of a forced quorum has no replica of this shard, and so must not lead it.

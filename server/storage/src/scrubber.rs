@@ -1,20 +1,21 @@
 //! The threads that watch a running server's data directory (ADR 118). One records how far the logs
-//! reach, and keeps `node.toml`. The other slowly reads the files that a restart needs.
+//! reach, keeps `node.toml`, and removes damaged logs of retired cores. The other slowly reads the
+//! files that a restart needs.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use base::config::Config;
-use base::machine::file_watch::{FileWatch, NeededFile};
+use base::machine::file_watch::{FileWatch, NeededFile, RetiredLog};
 use replication::checkpoint::CheckpointSource;
 use replication::cipher::Keyring;
 use replication::log::SegmentSource;
 use replication::log::walk::find_damage;
-use runtime::disk::FileReader;
-use runtime::newest::note_reach;
+use runtime::disk::{FileReader, list_segments};
+use runtime::newest::{forget_log, note_reach};
 
 use crate::checkpoint_files::DIRECTORY;
 use crate::known_peers::PersistedPeers;
@@ -62,6 +63,7 @@ impl Scrubber {
                         }
                     }
                 }
+                remove_released_logs(&directory, &logs);
                 if is_last || round % INTERVALS_PER_IDENTITY_CHECK == 0 {
                     identity.rewrite_if_damaged();
                 }
@@ -88,6 +90,37 @@ impl Drop for Scrubber {
     }
 }
 
+fn remove_released_logs(directory: &Path, watch: &FileWatch) {
+    let is_released = |log: &RetiredLog| log.released_by.len() == watch.cores.len();
+    // The cores must not wait for the disk, so the lock is not held meanwhile.
+    let Some((at, log)) = watch
+        .retired()
+        .iter()
+        .enumerate()
+        .find_map(|(at, log)| is_released(log).then(|| (at, log.clone())))
+    else {
+        return;
+    };
+    match remove_log(directory, &log) {
+        Ok(()) => {
+            watch.retired()[at] =
+                RetiredLog { core: log.core, folder: log.folder, ..Default::default() }
+        }
+        Err(error) => tracing::debug!(core = log.core, "cannot remove a retired log: {error}"),
+    }
+}
+
+/// The folder stays, since a start refuses a gap in the numbers of the folders.
+fn remove_log(directory: &Path, log: &RetiredLog) -> Result<(), Box<dyn std::error::Error>> {
+    let ends = Vec::from_iter(log.lasts.iter().map(|(shard, last)| (shard.0, last.0)));
+    forget_log(directory, log.core, &ends)?;
+    if !log.folder.exists() {
+        std::fs::create_dir(&log.folder)?;
+    }
+    list_segments(&log.folder)?.iter().try_for_each(|it| std::fs::remove_file(&it.path))?;
+    Ok([&log.folder, directory].iter().try_for_each(|it| std::fs::File::open(it)?.sync_all())?)
+}
+
 fn scrub(watch: &FileWatch, reader: &Reader) {
     runtime::placement::move_to_background();
     let mut pass_time = Duration::ZERO;
@@ -100,6 +133,13 @@ fn scrub(watch: &FileWatch, reader: &Reader) {
                 if let Some(fault) = reader.find_fault(&file) {
                     core.files().damaged.push((file, fault));
                 }
+            }
+        }
+        let retired = watch.retired().clone();
+        for (segment, _) in retired.into_iter().flat_map(|log| log.segments) {
+            let file = NeededFile::Segment(segment);
+            if let Some(fault) = reader.find_fault(&file) {
+                watch.cores[0].files().damaged.push((file, fault));
             }
         }
         pass_time = began.elapsed();
@@ -142,7 +182,7 @@ impl Reader {
 struct SlowFile(FileReader);
 
 impl SlowFile {
-    fn open(path: &std::path::Path) -> Option<SlowFile> {
+    fn open(path: &Path) -> Option<SlowFile> {
         let reader = FileReader::open(path).ok()?;
         reader.disable_read_ahead();
         Some(SlowFile(reader))

@@ -96,12 +96,13 @@ fn start_after_a_crash_refuses_a_log_that_has_lost_acknowledged_writes() {
     }
 }
 
-const DAMAGES: [fn(&Path); 5] = [
+const DAMAGES: [fn(&Path); 6] = [
     |data| files(&data.join("checkpoints"), ".ckpt").iter().for_each(|it| flip_bit(it, 4100)),
     |data| fs::remove_dir_all(data.join("checkpoints")).unwrap(),
     |data| files(&data.join("core-0"), ".log").iter().for_each(|it| _ = fs::remove_file(it)),
     |data| files(&data.join("core-0"), ".log").iter().for_each(|it| fs::write(it, "").unwrap()),
     |data| fs::remove_file(data.join("node.toml")).unwrap(),
+    |data| fs::remove_dir_all(data.join("core-0")).unwrap(),
 ];
 
 #[test]
@@ -123,6 +124,60 @@ fn idle_server_rewrites_removed_files_and_survives_a_crash() {
     DAMAGES[2](&site.path("data"));
     server.await_line("are sound again", WAIT_MAX).unwrap();
     site.run(&server, "status", true);
+    server.kill().unwrap();
+    check_whole(&site);
+}
+
+#[test]
+fn removed_folder_of_a_core_is_rebuilt_and_survives_a_crash() {
+    for folder in ["data/core-0", "data/core-1"] {
+        let site = Site::new().unwrap();
+        let server = with_keys(site.start("data", &format!("{FLAGS} --cores 2")).unwrap());
+        fs::remove_dir_all(site.path(folder)).unwrap();
+        server.await_line("are sound again", WAIT_MAX).unwrap();
+        server.client().unwrap().await_reply("MSET key:0 a key:1 a key:2 a key:4 a", "OK").unwrap();
+        server.kill().unwrap();
+        check_whole(&site);
+    }
+}
+
+fn with_keys(server: Server) -> Server {
+    let mut client = server.client().unwrap();
+    (0..KEYS).for_each(|key| check(&mut client, &format!("SET key:{key} value"), Value::ok()));
+    server
+}
+
+/// A server with one core, whose other shards are only in the logs of two retired cores.
+fn with_retired_logs(site: &Site, flags: &str) -> Server {
+    with_keys(site.start("data", &format!("{FLAGS} --cores 3 {flags}")).unwrap()).kill().unwrap();
+    site.start("data", &format!("{FLAGS} {flags}")).unwrap()
+}
+
+#[test]
+fn stop_replaces_a_damaged_log_of_a_retired_core() {
+    let damages: [fn(&Path); 3] = [
+        |folder| fs::remove_dir_all(folder).unwrap(),
+        |folder| fs::remove_file(&files(folder, ".log")[0]).unwrap(),
+        |folder| fs::write(&files(folder, ".log")[0], "").unwrap(),
+    ];
+    for damage in damages {
+        let site = Site::new().unwrap();
+        let server = with_retired_logs(&site, "");
+        damage(&site.path("data/core-1"));
+        server.stop().unwrap();
+        check_whole(&site);
+    }
+}
+
+#[test]
+fn scrubber_finds_a_flipped_bit_in_the_log_of_a_retired_core() {
+    let site = Site::new().unwrap();
+    let server = with_retired_logs(&site, "--archive @archive");
+    let sound = files(&site.path("data/core-1"), ".log");
+    flip_bit(&files(&site.path("data/core-2"), ".log")[0], 4100);
+    server.await_line("are sound again", WAIT_MAX).unwrap();
+    assert_eq!(files(&site.path("data/core-1"), ".log"), sound);
+    site.run(&server, "archive mark @archive later", true);
     server.kill().unwrap();
     check_whole(&site);
 }

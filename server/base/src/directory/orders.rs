@@ -38,6 +38,8 @@ pub enum StorageOperation {
     Log(LogOperation),
     /// Finish the log's next segment without waiting for further writes. It has no result.
     HurrySegment,
+    /// Make the log's folder again, which is missing. It has no result.
+    RenewFolder,
     /// In the node's directory of checkpoints; one at a time.
     Checkpoint(FileOperation),
     /// Reload a shard from disk; one at a time per shard.

@@ -3,6 +3,7 @@
 //! The cores say how far their logs reach, and which files a restart needs. The threads record the
 //! former on disk, and read the latter again. Only a core decides whether a finding still matters.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -67,15 +68,43 @@ impl CoreWatch {
     }
 }
 
+/// The log of a core that an earlier start had. Nothing writes it, but a restart reads it. A
+/// damaged one is removed once checkpoints cover it.
+#[derive(Clone, Default)]
+pub struct RetiredLog {
+    pub core: u16,
+    pub folder: PathBuf,
+    /// With their sizes.
+    pub segments: Vec<(NeededSegment, u64)>,
+    /// Each shard's last entry in it.
+    pub lasts: Vec<(ShardId, Index)>,
+    pub is_damaged: bool,
+    /// The running cores whose shards need it no longer.
+    pub released_by: BTreeSet<u16>,
+}
+
 pub struct FileWatch {
     pub cores: Vec<CoreWatch>,
+    retired: Mutex<Vec<RetiredLog>>,
+    /// The folder of this start's markers. It is gone if the directory was moved or emptied.
+    pub markers: PathBuf,
     /// The directory is on a file system that a reboot empties.
     pub is_volatile: bool,
 }
 
 impl FileWatch {
-    pub fn new(core_count: usize, is_volatile: bool) -> FileWatch {
-        FileWatch { cores: (0..core_count).map(|_| CoreWatch::default()).collect(), is_volatile }
+    pub fn new(
+        core_count: usize,
+        retired: Vec<RetiredLog>,
+        markers: PathBuf,
+        is_volatile: bool,
+    ) -> FileWatch {
+        let cores = (0..core_count).map(|_| CoreWatch::default()).collect();
+        FileWatch { cores, retired: retired.into(), markers, is_volatile }
+    }
+
+    pub fn retired(&self) -> MutexGuard<'_, Vec<RetiredLog>> {
+        self.retired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn has_damage(&self) -> bool {

@@ -5,13 +5,13 @@
 //! damaged segment is released once the log has moved on and checkpoints cover it.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use base::directory::orders::StorageOperation;
 use base::directory::segment_path;
-use base::limits::{FILE_CHECK_NS, REWRITE_AT_STOP_NS_MAX};
-use base::machine::file_watch::{FileWatch, NeededFile, NeededSegment};
+use base::limits::{FILE_CHECK_NS, REWRITE_AT_STOP_NS_MAX, SEGMENT_RETRY_NS};
+use base::machine::file_watch::{FileWatch, NeededFile, NeededSegment, RetiredLog};
 use base::machine::io::Output;
 use replication::ids::{Index, ShardId};
 use replication::log::{LogIdentity, LogWriter};
@@ -20,6 +20,9 @@ use super::Checkpoints;
 use super::soundness::checkpoint_path;
 use crate::context::Context;
 use crate::store::Store;
+
+const MISSING: &str = "it is missing";
+const RESIZED: &str = "its size has changed";
 
 impl Checkpoints {
     /// Checks the files if that is due. `is_receiving`: a peer's checkpoint may replace a file.
@@ -38,7 +41,7 @@ impl Checkpoints {
         };
         self.check_log_exists_now(context, store, true);
         let Some(log) = &mut store.log else { return };
-        let is_in_place = self.is_directory_in_place(context);
+        let is_in_place = self.is_directory_in_place(context, &watch);
         let mut has_damage = !is_in_place;
         if is_in_place {
             self.take_findings(context, log, &watch);
@@ -47,13 +50,14 @@ impl Checkpoints {
                 needed.extend(self.check_checkpoints(context));
             }
             watch.cores[usize::from(context.id)].files().needed = needed;
-            has_damage = self.rewrite_damaged(context, store);
+            has_damage = self.rewrite_damaged(context, store) | self.check_retired(context, &watch);
         }
         let shared = &watch.cores[usize::from(context.id)].has_damage;
         if shared.swap(has_damage, Ordering::Relaxed) && !has_damage {
             tracing::info!(core = context.id, "the files that a restart needs are sound again");
         }
-        self.damage.is_rewriting = has_damage && is_in_place;
+        self.damage.is_rewriting =
+            has_damage && (is_in_place || self.damage.renew_folder_ns.is_some());
         // A replacement takes its next step with the next housekeeping.
         let pause_ns = if self.damage.is_rewriting { 0 } else { FILE_CHECK_NS };
         self.damage.next_check_ns = context.now.mono_ns + pause_ns;
@@ -84,18 +88,64 @@ impl Checkpoints {
         self.damage.is_rewriting
     }
 
-    /// Files that have left with their directory may come back, and none can be written meanwhile.
-    fn is_directory_in_place(&mut self, context: &Context) -> bool {
-        match context.host.file_stamp(&log_folder(context)) {
-            Ok(Some(stamp)) => *self.damage.folder_inode.get_or_insert(stamp.inode) == stamp.inode,
+    /// Files that have left with the data directory may come back, and none can be written
+    /// meanwhile. A folder that is missing by itself is made again.
+    fn is_directory_in_place(&mut self, context: &mut Context, watch: &FileWatch) -> bool {
+        let (folder, damage) = (log_folder(context), &mut self.damage);
+        let (now_ns, due_ns) = (context.now.mono_ns, damage.renew_folder_ns.take());
+        match context.host.file_stamp(&folder) {
+            Ok(Some(stamp)) => *damage.folder_inode.get_or_insert(stamp.inode) == stamp.inode,
+            Ok(None) if exists(context, &watch.markers) => {
+                if due_ns.is_some_and(|due_ns| due_ns <= now_ns) {
+                    report(context, folder, MISSING);
+                    context.outputs.push(Output::Log(StorageOperation::RenewFolder));
+                    damage.folder_inode = None;
+                }
+                // The wait shows whether the rest of the directory is being removed too.
+                let due_ns = due_ns.filter(|due_ns| *due_ns > now_ns);
+                damage.renew_folder_ns = Some(due_ns.unwrap_or(now_ns + SEGMENT_RETRY_NS));
+                false
+            }
             Ok(None) | Err(_) => false,
         }
+    }
+
+    /// Checks the logs of retired cores, and covers this core's shards in the damaged ones. Returns
+    /// whether any of those is still there.
+    fn check_retired(&mut self, context: &Context, watch: &FileWatch) -> bool {
+        let mut retired = watch.retired();
+        for log in retired.iter_mut() {
+            if let Some((path, fault)) = find_retired_fault(context, log) {
+                give_up_retired(context, log, path, fault);
+            }
+            if !log.is_damaged {
+                continue;
+            }
+            // The records of this start have the votes that the log may hold.
+            let mut is_needed = !self.all_started() || context.splits.needs_parents;
+            for (shard, last) in log.lasts.iter().filter(|it| context.owns_shard(it.0.0.into())) {
+                if self.files_of(shard.0).newest_trusted().max(self.first_index) < *last {
+                    self.request_checkpoint(shard.0);
+                    is_needed = true;
+                }
+            }
+            log.released_by.extend((!is_needed).then_some(context.id));
+        }
+        retired.iter().any(|log| log.is_damaged)
     }
 
     fn take_findings(&mut self, context: &Context, log: &mut LogWriter, watch: &FileWatch) {
         let findings = std::mem::take(&mut watch.cores[usize::from(context.id)].files().damaged);
         for (file, fault) in findings {
             match file {
+                NeededFile::Segment(it) if it.identity.core != context.id => {
+                    let has_it = |log: &&mut RetiredLog| {
+                        log.segments.iter().any(|(segment, _)| segment.path == it.path)
+                    };
+                    if let Some(log) = watch.retired().iter_mut().find(has_it) {
+                        give_up_retired(context, log, it.path, &fault);
+                    }
+                }
                 NeededFile::Segment(it) => give_up_segment(context, log, it.number, &fault),
                 NeededFile::Checkpoint(shard, index) => {
                     self.give_up_checkpoint(context, shard, index, &fault)
@@ -117,7 +167,7 @@ impl Checkpoints {
                     .as_ref()
                     .is_some_and(|it| (it.shard(), it.index()) == (shard.0, index));
                 match context.host.file_stamp(&checkpoint_path(context, shard, index)) {
-                    Ok(None) => self.give_up_checkpoint(context, shard, index, "it is missing"),
+                    Ok(None) => self.give_up_checkpoint(context, shard, index, MISSING),
                     Ok(Some(stamp)) if known.is_some_and(|it| it != stamp) && !is_replaced => {
                         self.give_up_checkpoint(context, shard, index, "it was changed");
                     }
@@ -171,9 +221,9 @@ fn check_segments(context: &Context, log: &mut LogWriter) -> Vec<NeededFile> {
         let (number, path) = (held.number, segment_path(&log_folder(context), held.number));
         let is_detached = log.is_gone() && log.current_segment() == Some(number);
         match context.host.file_stamp(&path) {
-            Ok(None) => give_up_segment(context, log, number, "it is missing"),
+            Ok(None) => give_up_segment(context, log, number, MISSING),
             Ok(Some(stamp)) if stamp.size_bytes != held.size_bytes => {
-                give_up_segment(context, log, number, "its size has changed");
+                give_up_segment(context, log, number, RESIZED);
             }
             Ok(Some(_)) if is_detached => give_up_segment(context, log, number, "it was replaced"),
             Ok(Some(_)) | Err(_) => {
@@ -189,6 +239,27 @@ fn give_up_segment(context: &Context, log: &mut LogWriter, number: u64, fault: &
     if log.note_damaged(number) {
         report(context, segment_path(&log_folder(context), number), fault);
     }
+}
+
+fn find_retired_fault(context: &Context, log: &RetiredLog) -> Option<(PathBuf, &'static str)> {
+    let files = log.segments.iter().map(|(it, size_bytes)| (&it.path, Some(*size_bytes)));
+    [(&log.folder, None)].into_iter().chain(files).find_map(|(path, size_bytes)| {
+        let fault = match context.host.file_stamp(path).ok()? {
+            None => MISSING,
+            Some(stamp) => size_bytes.filter(|it| *it != stamp.size_bytes).map(|_| RESIZED)?,
+        };
+        Some((path.clone(), fault))
+    })
+}
+
+fn give_up_retired(context: &Context, log: &mut RetiredLog, path: PathBuf, fault: &str) {
+    if !std::mem::replace(&mut log.is_damaged, true) {
+        report(context, path, fault);
+    }
+}
+
+fn exists(context: &Context, path: &Path) -> bool {
+    matches!(context.host.file_stamp(path), Ok(Some(_)))
 }
 
 fn report(context: &Context, path: PathBuf, fault: &str) {

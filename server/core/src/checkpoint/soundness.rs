@@ -18,6 +18,8 @@ pub(crate) struct Damage {
     pub(super) stamps: BTreeMap<(ShardId, Index), FileStamp>,
     /// The inode of this core's folder. Another one means that the directory was replaced.
     pub(super) folder_inode: Option<u64>,
+    /// While the folder is missing by itself: when to make it again.
+    pub(super) renew_folder_ns: Option<u64>,
     /// Since when the log has damaged segments.
     pub(super) in_log_since_ns: Option<u64>,
     /// Files are being rewritten, which a stop waits for.

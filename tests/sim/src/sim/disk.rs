@@ -251,7 +251,9 @@ impl Disk {
             StorageOperation::ReadPiece(request) => InFlight::ReadPiece(request),
             StorageOperation::VerifyCheckpoint(request) => InFlight::Verify(request),
             StorageOperation::ReadLog(request) => InFlight::ReadLog(request),
-            StorageOperation::HurrySegment => unreachable!("the host has no file watch"),
+            StorageOperation::HurrySegment | StorageOperation::RenewFolder => {
+                unreachable!("the host has no file watch")
+            }
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::Archive(step) => InFlight::Archive(step),
             StorageOperation::Standby(step) => InFlight::Standby(step.into()),
