@@ -16,6 +16,7 @@ pub fn clusterscan(call: &mut Call<'_, '_>) -> CommandResult {
     check_enabled(call)?;
     let (cursor, count) = (call.args.at(1), call.space.shards.count());
     let options = parse_options(call.args, 2, Scanned::Cluster)?;
+    options.check_strict(call.space.settings)?;
     if cursor == b"0" {
         return write_reply(call, &first_cursor(options.slot.unwrap_or(0)), &[]);
     }

@@ -211,6 +211,16 @@ impl crate::settings::VisibleKeys {
     pub fn include(&self, key: &[u8]) -> bool {
         self.0.as_ref().is_none_or(|patterns| patterns.iter().any(|it| matches(it, key)))
     }
+
+    /// Whether one of the patterns is sure to match every key that `wanted` matches.
+    pub fn cover(&self, wanted: &[u8]) -> bool {
+        let prefix = wanted.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default();
+        // Without brackets and escapes, a final star is a wildcard.
+        let is_open_ended =
+            |it: &[u8]| it.ends_with(b"*") && !it.iter().any(|byte| b"[\\".contains(byte));
+        let covers = |it: &Vec<u8>| it == wanted || is_open_ended(it) && matches(it, prefix);
+        self.0.as_ref().is_none_or(|patterns| patterns.iter().any(covers))
+    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,9 @@ use crate::settings::Settings;
 use crate::slot::{first_slot_of, shard_of_slot};
 use crate::tier::Residency;
 
+/// The error of a STRICT scan.
+pub const HIDES_KEYS: &str = "NOPERM The key patterns of this user may hide keys that match";
+
 /// MATCH, COUNT, TYPE, NOVALUES and NOSCORES of a scan.
 pub struct ScanOptions<'a> {
     pub pattern: Option<&'a [u8]>,
@@ -22,14 +25,16 @@ pub struct ScanOptions<'a> {
     /// NOVALUES or NOSCORES: the reply has only the fields or members.
     pub alone: bool,
     pub slot: Option<u16>,
+    /// STRICT: the scan fails rather than hide keys from its user.
+    is_strict: bool,
 }
 
 /// The kind of scan, which determines the extra options accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Scanned {
-    /// TYPE.
+    /// TYPE and STRICT.
     Keys,
-    /// TYPE and SLOT.
+    /// TYPE, STRICT and SLOT.
     Cluster,
     Set,
     /// NOVALUES, of Redis 7.4.
@@ -51,6 +56,13 @@ impl Scanned {
 impl ScanOptions<'_> {
     pub fn matches(&self, text: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, text))
+    }
+
+    pub(super) fn check_strict(&self, settings: &Settings) -> CommandResult {
+        match self.is_strict && !settings.visible_keys.cover(self.pattern.unwrap_or(b"*")) {
+            true => Err(CommandError::new(HIDES_KEYS)),
+            false => Ok(()),
+        }
     }
 
     /// Checked before expiry, so keys of other types are not lazily expired.
@@ -76,8 +88,14 @@ pub fn parse_options<'a>(
     from: usize,
     scanned: Scanned,
 ) -> Result<ScanOptions<'a>, CommandError> {
-    let mut options =
-        ScanOptions { pattern: None, count: 10, type_name: None, alone: false, slot: None };
+    let mut options = ScanOptions {
+        pattern: None,
+        count: 10,
+        type_name: None,
+        alone: false,
+        slot: None,
+        is_strict: false,
+    };
     let mut at = from;
     while at < args.len() {
         let value = args.get(at + 1);
@@ -103,6 +121,11 @@ pub fn parse_options<'a>(
             }
             (_, word) if scanned.names_only_option() == Some(word) => {
                 options.alone = true;
+                at += 1;
+                continue;
+            }
+            (_, b"strict") if matches!(scanned, Scanned::Keys | Scanned::Cluster) => {
+                options.is_strict = true;
                 at += 1;
                 continue;
             }
@@ -180,6 +203,7 @@ pub fn further_shards_in(
 pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let cursor = parse_cursor(call.args.at(1))?;
     let options = parse_options(call.args, 2, Scanned::Keys)?;
+    options.check_strict(call.space.settings)?;
     let (db, count) = (call.space.db(), call.space.shards.count());
     if options.count > call.bound.elements_max.max(crate::limits::SCAN_IN_PLACE_COUNT_MAX) {
         call.bound.admit(call.space.shards.held().map(|shard| shard.database(db).len()).sum())?;

@@ -14,26 +14,37 @@ const COMMAND_BYTES: usize = 4096;
 #[derive(Clone, Copy, Debug)]
 pub struct PieceLimit {
     pub bytes_max: usize,
+    /// A string travels in pieces, but the server lets it grow only so far.
+    string_bytes_max: usize,
 }
 
 impl PieceLimit {
-    pub const NONE: PieceLimit = PieceLimit { bytes_max: usize::MAX };
+    pub const NONE: PieceLimit = PieceLimit { bytes_max: usize::MAX, string_bytes_max: usize::MAX };
 
     /// `string_bytes_max` is the server's `proto-max-bulk-len`, if that is known.
     pub fn of(string_bytes_max: Option<usize>) -> PieceLimit {
         // A command counts twice towards the size of its entry.
         let logged_bytes_max = ENTRY_WORDS_BYTES_MAX / 2 - COMMAND_BYTES;
-        PieceLimit { bytes_max: logged_bytes_max.min(string_bytes_max.unwrap_or(STRING_BYTES_MAX)) }
+        let string_bytes_max = string_bytes_max.unwrap_or(STRING_BYTES_MAX);
+        PieceLimit { bytes_max: logged_bytes_max.min(string_bytes_max), string_bytes_max }
     }
 
     /// Describes a piece of an encoded value that is too large.
     pub fn refusal(self, encoding: Encoding, value: &[u8]) -> Option<String> {
-        let mut largest = 0;
+        let (mut largest, mut string_bytes) = (0, 0);
         let walked = walk(&mut Input::new(value, u64::MAX), encoding, &mut |item| {
             largest = largest.max(piece_bytes(&item, value.len()));
+            if let Item::String(text) = item {
+                string_bytes = text.len();
+            }
             Ok(())
         });
-        let bytes_max = self.bytes_max;
+        let PieceLimit { bytes_max, string_bytes_max } = self;
+        if string_bytes > string_bytes_max {
+            return Some(format!(
+                "it has {string_bytes} bytes, and the server takes {string_bytes_max}"
+            ));
+        }
         (walked.is_ok() && largest > bytes_max).then(|| {
             format!("{largest} bytes of it need one command, and the server takes {bytes_max}")
         })

@@ -29,6 +29,7 @@ mod migrate;
 mod migrated_settings;
 mod mirror;
 mod notifications;
+mod partial_copies;
 mod pinning;
 mod processes;
 mod profiling;

@@ -280,6 +280,8 @@ fn waiver_leaves_out_only_the_refused_index() {
     let target = &mut server.client().unwrap();
     converse(target, "ACL SETUSER u on >p +@all ~d:* ~quoring-ctl:*");
     source.run("HSET d:1 t x; FT.CREATE a PREFIX 1 secret: SCHEMA t TEXT");
+    mirror(&source, server.address(), "--user u --password p").ends(2, "may hide keys");
+    converse(target, "ACL SETUSER u %W~* => OK");
     mirror(&source, server.address(), "--user u --password p").ends(2, "refuses FT.CREATE \"a\"");
     let tool = mirror(&source, server.address(), "--user u --password p --skip-unsupported");
     tool.await_line("following");

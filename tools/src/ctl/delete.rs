@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 
+use super::access::require_visible;
 use super::client::{self, Link, Server, Value, encode, is_transient};
 use super::event_streams::is_stream_key;
 use super::import::pipeline::{Moved, parse_redirect};
@@ -139,11 +140,9 @@ impl Deletion<'_> {
     /// Returns the matching keys. A failure closes the connection, and keeps the cursor.
     fn run_slice(&mut self) -> Result<Vec<Vec<u8>>> {
         let mut link = self.link.take().map_or_else(|| self.connect(), Ok)?;
-        // CLUSTERSCAN returns the keys of one shard, and redirects to its leader.
-        let is_cluster = self.info.number("cluster_enabled").is_ok_and(|it| it == 1);
-        let scan = if is_cluster { "CLUSTERSCAN" } else { "SCAN" }.as_bytes();
         let (pattern, count) = (self.options.pattern.as_bytes(), self.slice_keys().to_string());
-        let args = [scan, &self.cursor, b"MATCH", pattern, b"COUNT", count.as_bytes()];
+        let args =
+            [self.scan_command(), &self.cursor, b"MATCH", pattern, b"COUNT", count.as_bytes()];
         let [next, keys] = link.ask(&args)?.pair()?;
         let mut keys = keys.items()?.into_iter().map(Value::bytes).collect::<Result<Vec<_>>>()?;
         keys.retain(|key| !is_internal_key(key) && (!is_stream_key(key) || is_stream_key(pattern)));
@@ -172,7 +171,15 @@ impl Deletion<'_> {
         if self.options.db != 0 {
             link.ask(&["SELECT", &self.options.db.to_string()])?;
         }
+        let pattern = self.options.pattern.as_bytes();
+        require_visible(link.ask(&[self.scan_command(), b"0", b"MATCH", pattern, b"STRICT"]))?;
         Ok(link)
+    }
+
+    /// CLUSTERSCAN returns the keys of one shard, and redirects to its leader.
+    fn scan_command(&self) -> &'static [u8] {
+        let is_cluster = self.info.number("cluster_enabled").is_ok_and(|it| it == 1);
+        if is_cluster { b"CLUSTERSCAN" } else { b"SCAN" }
     }
 
     fn change_node(&mut self, error: &anyhow::Error) {

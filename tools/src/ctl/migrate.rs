@@ -217,6 +217,9 @@ fn target_support(replay: &mut Replay) -> Result<Support> {
 impl<W: Write> Migration<'_, W> {
     fn start(&mut self, mut scans: Vec<Scan>, replay: &mut Replay) -> Result<()> {
         let Options { psync_command, stores, .. } = self.options;
+        if self.options.skip_unsupported {
+            replay.omissions.limit = Some(target_support(replay)?.pieces);
+        }
         if self.options.scan {
             self.load_snapshots(&mut scans, replay)?;
             self.feeds.extend(scans.into_iter().map(|scan| Box::new(scan) as Box<dyn Feed>));
@@ -387,7 +390,11 @@ impl<W: Write> Migration<'_, W> {
         for (shard, primary) in self.shards.iter().zip(&mut self.primaries) {
             shard.check_primary(primary).context(shard.name())?;
             let info = shard::info(primary, "keyspace")?;
-            let left_out = count_existing(primary, &info, &replay.event_streams)?;
+            let mut left_out = count_existing(primary, &info, &replay.event_streams)?;
+            for (database, key) in replay.omissions.keys.iter().filter(|it| shard.owns(&it.1)) {
+                primary.ask(&["SELECT", &database.to_string()])?;
+                left_out += u64::from(primary.ask(&[&b"PTTL"[..], key])?.number()? == -1);
+            }
             expected += info.lasting_keys()?.saturating_sub(left_out);
         }
         let found = replay.await_lasting_keys(|found| found == expected)?;

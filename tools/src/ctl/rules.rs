@@ -8,6 +8,7 @@ use engine::keyspace::Entry;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::types::series::links::rules_of;
 
+use super::access::{SCAN_PROBE, require_visible};
 use super::client::{Link, Server, Value, command, unless_transient};
 use super::masters::Masters;
 use super::operator::require_consent;
@@ -87,6 +88,7 @@ fn find(
 ) -> Result<Option<String>> {
     for db in databases {
         link.ask(&["SELECT", &db.to_string()])?;
+        require_visible(link.ask(&SCAN_PROBE))?;
         let mut cursor = Some(String::from("0"));
         while let Some(at) = cursor {
             let [next, keys] =

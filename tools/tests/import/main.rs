@@ -191,12 +191,18 @@ fn large_values_arrive_in_parts_as_restore_makes_them() {
     assert_eq!(target.take_digest(), expected);
 }
 
+/// The import cannot ask for this limit, so a long string interrupts it.
+fn limit_strings_unseen(target: &mut Target) {
+    target.run("CONFIG SET proto-max-bulk-len 1048576");
+    target.run("ACL SETUSER default -config|get");
+}
+
 #[test]
 fn an_interrupted_import_resumes_at_the_key_that_failed() {
     let mut target = Target::start();
     let long = record_of(b'b', &payload_of(&format!("SET k {}", "x".repeat(1_200_000))));
     let file = file_of(&[b"\xfe\x03\0\x01a\x011", &long[..], b"\0\x01c\x013"].concat());
-    target.run("CONFIG SET proto-max-bulk-len 1048576");
+    limit_strings_unseen(&mut target);
     target.import(&file, &[], 2, "\"b\" at offset 16: the server says: ERR string exceeds");
     let is_marked =
         |target: &mut Target| target.run("EXISTS quoring-ctl:unfinished-restores").flat();
@@ -232,7 +238,7 @@ fn resumed_import_starts_over_if_the_server_may_have_lost_keys() {
             Target { client, server, directory: target.directory, relay: None }
         };
         target = restart(target);
-        target.run("CONFIG SET proto-max-bulk-len 1048576");
+        limit_strings_unseen(&mut target);
         target.import(&file, &[], 2, "string exceeds");
         target.run("CONFIG SET proto-max-bulk-len 2000000");
         if is_flushed {

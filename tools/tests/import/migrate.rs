@@ -459,3 +459,26 @@ fn scan_copies_again_after_events_were_off() {
     migration.ends(0, "move the clients");
     assert_eq!(target.run("GET k").flat(), "new");
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_key_that_is_too_large_is_skipped_with_its_later_writes() {
+    let (mut redis, site) = (Redis::start("--repl-diskless-sync no"), Site::new().unwrap());
+    let target = site.start("target", "--proto-max-bulk-len 1mb").unwrap();
+    let large = "x".repeat(1_100_000);
+    redis.run(&format!("RPUSH list a {large}; RPUSH renewed {large}; SET small 1"));
+    Migration::start(redis.address, target.address(), "").ends(2, "unsupported: the key \"list\"");
+
+    let flags = format!("{WIPE} --skip-unsupported");
+    let mut migration = Migration::following(redis.address, target.address(), &flags);
+    migration.await_line("NOT COPIED: the key \"list\"");
+    redis.run("LMOVE list other LEFT LEFT");
+    migration.ends(2, "LMOVE uses the key \"list\"");
+
+    let migration = Migration::following(redis.address, target.address(), &flags);
+    redis.run("RPUSH list b; DEL renewed; RPUSH renewed c");
+    migration.ask_for_cut_over();
+    migration.ends(0, "move the clients");
+    let script = "DBSIZE => 3; EXISTS list => 0; LRANGE renewed 0 -1 => c";
+    harness::cases::converse(&mut target.client().unwrap(), script);
+}

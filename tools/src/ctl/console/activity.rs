@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::nodes::{Nodes, Peer, subfield};
 use super::plots::STAGES;
+use crate::ctl::access::{SCAN_PROBE, require_visible};
 use crate::ctl::client::{UNEXPECTED, Value, encode, is_transient};
 
 const ROWS_MAX: usize = 20;
@@ -220,6 +221,10 @@ impl Scan {
         (node, db): (u64, u16),
         cursor: &str,
     ) -> Result<String> {
+        if cursor == "0" {
+            let [command @ .., last] = SCAN_PROBE;
+            require_visible(query_each(peer, db, &command, [last])?.remove(0).checked())?;
+        }
         let [next, keys] =
             query_each(peer, db, &["SCAN", cursor, "COUNT"], [SCAN_COUNT])?.remove(0).pair()?;
         let keys = keys.items()?.into_iter().map(Value::bytes).collect::<Result<Vec<_>>>()?;

@@ -1,12 +1,14 @@
 //! Replays a snapshot and the writes after it on a server, for AOF files and migrations.
 //!
 //! - `sequence`: bytes as writes. `deadlines`: no key expires early. `target`: exactly once.
+//! - `omissions`: the keys that are too large for the target.
 //!
 //! A deadline is an expiry time. During the replay, near deadlines are held (moved far ahead), and
 //! at the end they are released (restored). The marker is a key at the target that numbers the
 //! applied batches.
 
 mod deadlines;
+mod omissions;
 pub mod sequence;
 mod target;
 
@@ -19,12 +21,14 @@ use engine::limits::DATABASE_COUNT;
 use engine::number::parse_i64;
 use engine::rdb::input::Input;
 use engine::rdb::{self, file::Record};
+use omissions::Omissions;
 use sequence::Command;
 use target::{MARKER, Target};
 
 use super::commands::{Key, Outlet};
 use super::source::{self, Entry, Source};
 use super::support::Support;
+use crate::ctl::access::{SCAN_PROBE, require_visible};
 use crate::ctl::client::{self, Server};
 use crate::ctl::event_streams::{self, is_stream_key};
 use crate::ctl::failover::Failover;
@@ -46,6 +50,7 @@ pub struct Replay {
     deadlines: Deadlines,
     /// The keys to which the target appends events. The source's keys of these names are left out.
     pub(crate) event_streams: Vec<String>,
+    pub(crate) omissions: Omissions,
     database: usize,
     /// When the current commands came from the source. Redis before 7.0 sends relative times.
     pub received_at: Option<Instant>,
@@ -69,6 +74,7 @@ impl Replay {
             deadlines: Deadlines::new(hold_ms as i64, now_ms),
             database: 0,
             event_streams: event_streams::live_keys(&info),
+            omissions: Omissions::default(),
             received_at: None,
         })
     }
@@ -79,7 +85,7 @@ impl Replay {
             Record::Key { ref name, expires_at_ms, encoding } => {
                 self.database = checked_database(entry.database)?;
                 let key = Key { name, expires_at_ms, encoding, value: entry.value };
-                key.send(entry.expanded_bytes, self).map(drop)
+                self.send_key(&key, entry.expanded_bytes)
             }
             Record::Functions(ref source) => self.run(0, &[b"FUNCTION", b"LOAD", source]),
             Record::ModuleKey(ref name) | Record::ForeignKey { ref name, .. } => {
@@ -96,18 +102,20 @@ impl Replay {
     }
 
     /// The first pass of a migration over a snapshot. Lists and counts the parts that the target
-    /// would refuse. With `skips_dictionaries`, dictionaries do not count.
+    /// would refuse. With `skips`, dictionaries and keys that are too large do not count.
     pub(crate) fn list_unsupported(
         &mut self,
         source: &mut Source,
         support: &mut Support,
-        skips_dictionaries: bool,
+        skips: bool,
     ) -> Result<u64> {
         let (mut count, mut refused_count) = (0_u64, 0);
         source.read("checking", source::skip_value, |entry| {
-            let mut refusals = Vec::from_iter(support.key_refusal(entry));
+            let is_waived = |_: &String| skips && support.size_refusal(entry).is_some();
+            let mut refusals =
+                Vec::from_iter(support.key_refusal(entry).filter(|it| !is_waived(it)));
             for refusal in support.add_dictionaries(entry) {
-                match skips_dictionaries {
+                match skips {
                     true => eprintln!("warning: NOT COPIED: {refusal}"),
                     false => refusals.push(refusal + ". --skip-unsupported omits it"),
                 }
@@ -122,6 +130,10 @@ impl Replay {
 
     pub fn apply(&mut self, command: &Command<'_>) -> Result<()> {
         let spec = command.spec().context("unsupported")?;
+        if self.omissions.omits_command(command)? {
+            self.skip(command);
+            return Ok(());
+        }
         let args: Vec<_> = command.args.iter_from(0).collect();
         if command.is_continued && !self.target.keeps_together {
             self.deadlines.advance(&mut self.target)?;
@@ -159,7 +171,14 @@ impl Replay {
             return self.run(database, &[b"DEL", name]);
         }
         self.database = checked_database(database)?;
-        Key { name, expires_at_ms, encoding, value }.send(input.expanded_bytes(), self).map(drop)
+        self.send_key(&Key { name, expires_at_ms, encoding, value }, input.expanded_bytes())
+    }
+
+    fn send_key(&mut self, key: &Key<'_>, expanded_bytes: u64) -> Result<()> {
+        match self.omissions.omits_value(self.database, key, expanded_bytes) {
+            true => self.send(&[b"DEL", key.name]),
+            false => key.send(expanded_bytes, self).map(drop),
+        }
     }
 
     pub fn run(&mut self, database: usize, args: &[&[u8]]) -> Result<()> {
@@ -169,6 +188,7 @@ impl Replay {
 
     /// Deletes the target's keys, indexes and libraries. Its event streams stay.
     pub(crate) fn clear(&mut self) -> Result<()> {
+        self.omissions.keys.clear();
         if self.event_streams.is_empty() {
             self.run(0, &[b"FLUSHALL"])?;
         } else {
@@ -189,6 +209,8 @@ impl Replay {
         database: usize,
         should_delete: impl Fn(&[u8]) -> bool,
     ) -> Result<()> {
+        self.omissions.keys.retain(|(db, key)| *db != database || !should_delete(key));
+        require_visible(self.target.query(database, &SCAN_PROBE)).context("the target")?;
         let mut cursor = String::from("0");
         loop {
             let reply = self.target.query(database, &["SCAN", &cursor, "COUNT", "10000"])?;

@@ -114,16 +114,18 @@ impl Support {
             }
             Record::Key { name, encoding, .. } => {
                 let kind = encoding.extension_type(entry.value);
-                let bytes = entry.value.len() as u64 + entry.expanded_bytes;
-                let of_size = || {
-                    let is_large = bytes > self.pieces.bytes_max as u64;
-                    is_large.then(|| self.pieces.refusal(*encoding, entry.value))?
-                };
+                let of_size = || self.size_refusal(entry);
                 (name, kind.and_then(|kind| self.version_refusal(kind)).or_else(of_size)?)
             }
             _ => return None,
         };
         Some(describe_key(entry.database, name, &cause))
+    }
+
+    /// The reason why a key is too large for the target.
+    pub fn size_refusal(&self, entry: &Entry<'_>) -> Option<String> {
+        let Record::Key { encoding, .. } = entry.record else { return None };
+        size_refusal(self.pieces, encoding, entry.value, entry.expanded_bytes)
     }
 
     /// The reason why the target would refuse the payload of a DUMP.
@@ -183,6 +185,16 @@ impl Support {
             )
         })
     }
+}
+
+pub fn size_refusal(
+    pieces: PieceLimit,
+    encoding: rdb::Encoding,
+    value: &[u8],
+    expanded_bytes: u64,
+) -> Option<String> {
+    let is_large = value.len() as u64 + expanded_bytes > pieces.bytes_max as u64;
+    is_large.then(|| pieces.refusal(encoding, value))?
 }
 
 pub fn describe_key(database: u64, name: &[u8], cause: &str) -> String {

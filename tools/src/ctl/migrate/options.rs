@@ -30,7 +30,8 @@ pub struct Options {
     /// Confirms --flush-target where the target's keys are not those of an unfinished migration
     #[arg(long, requires = "flush_target")]
     pub yes_delete_live_data: bool,
-    /// Leave out the indexes, aliases, dictionaries and compaction rules that cannot be copied
+    /// Leave out keys that are too large, and indexes, aliases, dictionaries and compaction rules
+    /// that cannot be copied
     #[arg(long)]
     pub skip_unsupported: bool,
     /// The source's name for PSYNC; or HOST:PORT=NAME, once for each node

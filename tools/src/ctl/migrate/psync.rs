@@ -25,7 +25,7 @@ pub struct Psync {
     shard: Shard,
     spool: Arc<Mutex<Spool>>,
     support: Support,
-    skips_dictionaries: bool,
+    skips_unsupported: bool,
     sequence: Sequence,
     /// A snapshot that waits to be loaded, and its offset.
     checked: Option<(Source, u64)>,
@@ -42,14 +42,14 @@ impl Psync {
     pub fn new(
         shard: Shard,
         spool: Arc<Mutex<Spool>>,
-        (support, skips_dictionaries): (Support, bool),
+        (support, skips_unsupported): (Support, bool),
         counts_deletions: bool,
     ) -> Psync {
         Psync {
             shard,
             spool,
             support,
-            skips_dictionaries,
+            skips_unsupported,
             sequence: Sequence::default(),
             checked: None,
             is_loaded: false,
@@ -68,7 +68,7 @@ impl Psync {
         };
         drop(spool);
         let (source, _) = self.checked.insert(snapshot);
-        let count = replay.list_unsupported(source, &mut self.support, self.skips_dictionaries);
+        let count = replay.list_unsupported(source, &mut self.support, self.skips_unsupported);
         self.alias_candidates.append(&mut source.search.foreign_names);
         count.map(Some).context("the snapshot")
     }
@@ -117,7 +117,7 @@ impl Feed for Psync {
             let deletes = ["DEL", "UNLINK", "HDEL"].iter().any(|name| command.args.is(0, name));
             self.write_count += u64::from(!deletes || self.counts_deletions);
             if is_search(command)
-                || self.skips_dictionaries && self.support.lacks_dictionary(command)
+                || self.skips_unsupported && self.support.lacks_dictionary(command)
             {
                 self.alias_candidates.extend(alias_in(command));
                 replay.skip(command);

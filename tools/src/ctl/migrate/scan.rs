@@ -15,6 +15,7 @@ use engine::types::{TYPES, ValueType};
 use super::events::{self, Events, Name};
 use super::feed::{Feed, lock};
 use super::shard::{self, Outage, SOURCE_RESTARTED, Shard};
+use crate::ctl::access::{SCAN_PROBE, require_visible};
 use crate::ctl::client::{Link, Value, encode};
 use crate::ctl::import::replay::Replay;
 use crate::ctl::import::source::Entry;
@@ -280,11 +281,16 @@ impl Pass {
     }
 }
 
-/// Each database that has keys, with the cursor that starts its scan.
+/// Each database that has keys, with the cursor that starts its scan. Fails if a scan would hide
+/// keys.
 pub fn first_cursors(link: &mut Link) -> Result<Vec<(usize, String)>> {
     let keyspace = link.ask(&["INFO", "keyspace"])?.text()?;
     let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
-    Ok(keyspace.lines().filter_map(number).map(|one| (one, "0".into())).collect())
+    let begin = |database: usize| {
+        link.ask(&["SELECT", &database.to_string()])?;
+        require_visible(link.ask(&SCAN_PROBE)).map(|()| (database, "0".into()))
+    };
+    keyspace.lines().filter_map(number).map(begin).collect()
 }
 
 /// The counts of the commands that may hide a change of keys, and the id of the counting run.

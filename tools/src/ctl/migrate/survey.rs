@@ -20,7 +20,8 @@ const STEP_KEYS: &str = "256";
 pub fn require_supported(refused_count: u64) -> Result<()> {
     ensure!(
         refused_count == 0,
-        "{refused_count} unsupported: delete or convert them at the source"
+        "{refused_count} unsupported: delete or convert them at the source. --skip-unsupported \
+         leaves out keys that are only too large"
     );
     Ok(())
 }
@@ -104,7 +105,8 @@ pub fn run(options: &Options, link: &mut Link, info: &Info, support: &Support) -
     // Only their payloads show expiring members, or excessive length.
     let dumped: &[&str] = if is_since("redis_version", [8, 12]) { &["set", "bitmap"] } else { &[] };
     eprintln!("checking the types of the source's keys");
-    let mut survey = Survey { link, support, dumped, refused_count: 0 };
+    let mut survey =
+        Survey { link, support, dumped, skips_large: options.skip_unsupported, refused_count: 0 };
     match survey.scan() {
         Err(error) if error.is::<Refusal>() => eprintln!("warning: types NOT CHECKED: {error}"),
         outcome => outcome?,
@@ -117,6 +119,7 @@ struct Survey<'a> {
     support: &'a Support,
     /// The types that need a DUMP.
     dumped: &'a [&'a str],
+    skips_large: bool,
     refused_count: u64,
 }
 
@@ -154,14 +157,18 @@ impl Survey<'_> {
                 None => Some(format!("of type {}", name.escape_debug())),
             };
             match cause {
-                None if is_large && name != "string" => doubtful.push(key),
+                None if is_large => doubtful.push(key),
                 cause => self.report(database, &key, cause),
             }
         }
         self.send_each(b"DUMP", &doubtful)?;
         for key in doubtful {
             if let Value::Text(payload) = self.link.read()?.checked()? {
-                self.report(database, &key, self.support.payload_refusal(&payload));
+                let is_large =
+                    |(encoding, value)| self.support.pieces.refusal(encoding, value).is_some();
+                if !(self.skips_large && engine::rdb::unseal(&payload).is_some_and(is_large)) {
+                    self.report(database, &key, self.support.payload_refusal(&payload));
+                }
             }
         }
         Ok(())

@@ -13,6 +13,7 @@ use engine::value::stream::{Delivery, Edit, Sequence, pack};
 
 use super::shadow::{Shadow, value_of};
 use super::target::Target;
+use crate::ctl::access::{SCAN_PROBE, require_visible};
 use crate::ctl::client::{Value, encode};
 
 /// The keys of one round trip, and their size, which the target buffers.
@@ -42,6 +43,8 @@ pub fn run(shadow: &mut Shadow, target: &mut Target) -> Result<u64> {
 
 fn delete_extra(shadow: &mut Shadow, target: &mut Target, db: u16) -> Result<u64> {
     let (mut cursor, mut count, mut space) = ("0".to_owned(), 0, shadow.database(db));
+    target.link.ask(&["SELECT", &db.to_string()])?;
+    require_visible(target.link.ask(&SCAN_PROBE))?;
     loop {
         target.link.ask(&["SELECT", &db.to_string()])?;
         let scan = ["SCAN", &cursor, "COUNT", &BATCH_KEYS_MAX.to_string()];
