@@ -7,12 +7,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use archive::catalogue::{Catalogue, Head, log_name};
+use archive::object;
+use archive::store::ObjectStore;
 use harness::cases::converse;
 use harness::client::encode;
 use harness::ports::Port;
 use harness::site::Site;
 use harness::{Client, Server, encryption};
 use server::runtime::tls::client::Connector;
+use server::storage::archive::Directory;
 
 use super::plan::{PROFILE, await_output, connector, formed, log_in, plan, restart, secret, start};
 
@@ -248,4 +252,72 @@ fn restore_falls_back_to_the_base_before_a_damaged_one() {
         let expected = format!("DBSIZE => {}; GET orders => {}", KEY_COUNT + 1, ORDERS + 1);
         converse(&mut target.client().unwrap(), &expected);
     }
+}
+
+#[test]
+fn restored_cluster_requires_the_old_password_unless_it_has_its_own() {
+    let site = Site::new().unwrap();
+    let source = site.start("source", "--archive @first --requirepass old").unwrap();
+    let client = &mut source.client().unwrap();
+    converse(client, "AUTH old; CONFIG SET requirepass new => OK");
+    fill(client);
+    site.run(&source, "archive mark @first last --password new", true);
+    let restore = "restore @first --latest --cluster --drill";
+    let is_protected = |server: &Server, password: &str| {
+        let client = &mut server.client().unwrap();
+        client.await_reply("PING", "NOAUTH").unwrap();
+        assert!(client.run("AUTH old").unwrap().flat().starts_with("WRONGPASS"));
+        converse(client, &format!("AUTH {password} => OK; GET orders => {ORDERS}"));
+        client.run("ACL LIST").unwrap().flat().matches('#').count()
+    };
+
+    let flags = site.expand("--archive @second --archive-every 200ms");
+    let cluster = harness::Cluster::start_with(3, &Vec::from_iter(flags.split(' '))).unwrap();
+    let leader = cluster.leader().unwrap();
+    cluster.ask("FLUSHALL").unwrap();
+    let follower = cluster.servers[(leader + 1) % 3].as_ref().unwrap();
+    site.run(follower, restore, true);
+    assert_eq!(is_protected(follower, "new"), 1);
+    cluster.servers.iter().flatten().for_each(|node| _ = is_protected(node, "new"));
+
+    // The password travels on. A restore that stops halfway leaves the data protected.
+    site.run(follower, "archive mark @second last --password new", true);
+    let small = site.start("small", "--maxmemory 4mb").unwrap();
+    let again = "restore @second --latest --cluster --drill --yes";
+    assert!(site.run(&small, again, false).contains("OOM"));
+    assert!(site.run(&small, again, false).contains("requires a password"));
+    converse(&mut small.client().unwrap(), "AUTH new; CONFIG SET maxmemory 0 => OK");
+    site.run(&small, &format!("{again} --password new"), true);
+    assert_eq!(is_protected(&small, "new"), 1);
+
+    let own = site.start("own", "--requirepass own").unwrap();
+    assert!(
+        site.run(&own, &format!("{restore} --password own"), true).contains("another password")
+    );
+    assert_eq!(is_protected(&own, "own"), 1);
+}
+
+#[test]
+fn restore_that_cannot_seal_the_old_archive_needs_a_flag() {
+    let _plain = encryption::exempt("the test edits an object");
+    let site = Site::new().unwrap();
+    let source = site.start("source", "--archive @first").unwrap();
+    converse(&mut source.client().unwrap(), "SET orders 1 => OK");
+    site.run(&source, "archive mark @first last", true);
+    drop(source);
+    // The archive has long been silent, and takes no new object.
+    let store = Directory::open(&site.path("first"), false).unwrap();
+    let number = Catalogue::newest_number(&store).unwrap().unwrap();
+    let (name, mut head) = (log_name(number), Head::fetch(&store, number).unwrap());
+    head.catalogue.last_cut.as_mut().unwrap().point.time_ms = 0;
+    let body = object::body(&name, &store.require(&name).unwrap()).unwrap();
+    fs::write(site.path("first").join(&name), object::seal(&name, &head, &body)).unwrap();
+    fs::remove_dir_all(site.path("first/drafts")).unwrap();
+    fs::write(site.path("first/drafts"), "").unwrap();
+
+    let (target, restore) = (site.start("new", "").unwrap(), "restore @first --latest --cluster");
+    let refusal = site.run(&target, restore, false);
+    assert!(refusal.contains("cannot seal"), "{refusal}");
+    converse(&mut target.client().unwrap(), "DBSIZE => 0");
+    assert!(site.run(&target, &format!("{restore} --allow-unsealed"), true).contains("NONE"));
 }

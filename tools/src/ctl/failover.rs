@@ -49,6 +49,13 @@ impl Failover {
         Failover { volatile_run: None, ..self }
     }
 
+    /// Changes the credentials of later connections.
+    pub fn log_in_as(&mut self, user: &str, password: &str) {
+        for server in &mut self.servers {
+            (server.user, server.password) = (Some(user.into()), Some(password.into()));
+        }
+    }
+
     pub fn server(&self) -> &Server {
         &self.servers[0]
     }

@@ -80,6 +80,9 @@ pub struct Options {
     /// With --cluster: make the old cluster read-only even if it still writes its archive
     #[arg(long, requires = "cluster")]
     fence: bool,
+    /// With --cluster: go on if the old archive cannot be sealed. Keep the old nodes stopped
+    #[arg(long, requires = "cluster")]
+    allow_unsealed: bool,
     /// Keep the keys and libraries that the server has. With this, --all needs no empty server
     #[arg(long, conflicts_with = "dir")]
     only_missing: bool,
@@ -113,7 +116,7 @@ enum Ttl {
 }
 
 /// Returns false if the moment is not restorable.
-pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Result<bool> {
     let (store, catalogue, keys) = options.location.open_with_keys()?;
     let catalogue = options.await_time(catalogue, server)?;
     let opened_at = Instant::now();
@@ -142,16 +145,9 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     if options.dry_run && options.keys.is_empty() {
         return Ok(true);
     }
-    ensure!(
-        !has_keys || !options.cluster || resumed.is_some(),
-        "the cluster has keys, and --cluster needs empty nodes. An unfinished restore (see \
-         quoring-ctl status) must be repeated with the same flags"
-    );
-    ensure!(
-        !has_keys || !options.all || options.only_missing || resumed.is_some(),
-        "the server has keys. --only-missing keeps them, and --keys '*' overwrites them. After a \
-         FLUSHALL, use quoring-ctl undo-flush"
-    );
+    if has_keys && resumed.is_none() {
+        check_existing_keys(options)?;
+    }
     let mut _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
     let directory = path.map(|path| destination::begin(path, &options.location.key)).transpose()?;
     let is_slow = options.location.archive.contains("://") || options.rate.is_some();
@@ -194,40 +190,61 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     }
     let form = || cluster::form_for_restore(server, out).and_then(|()| Failover::open(server));
     let target = &mut target.map_or_else(form, Ok)?;
-    let closes = if options.only_missing { Closes::OnlyIfClosed } else { Closes::IfEmpty };
-    let loading = match options.all {
-        true => Loading::begin(target, &name_of_work(&command, cut), closes)?,
-        false => Loading::default(),
-    };
-    let mut send = || {
-        // Settings and users precede the marker, so a restore that has one has them already.
-        if options.cluster && marked.is_none() {
-            target.retry_printing(out, |it, out| cluster::restore_system(records, it, out))?;
-        }
-        let keeps = options.all || options.only_missing;
-        let mut delivery = Delivery {
-            target,
-            command: command.clone(),
-            cut,
-            existing: if keeps { Existing::Keep } else { Existing::Overwrite },
-            is_encrypted: keys.is_some(),
-            memory: &options.memory,
-            ignores_capacity: options.yes,
+    let fill = |target: &mut Failover, out: &mut W| {
+        let closes = if options.only_missing { Closes::OnlyIfClosed } else { Closes::IfEmpty };
+        let loading = match options.all {
+            true => Loading::begin(target, &name_of_work(&command, cut), closes)?,
+            false => Loading::default(),
         };
-        let outcome = delivery.send(wanted, options.all.then_some(records), out)?;
-        Ok(matches!(outcome, Outcome::Complete | Outcome::SomeKept))
+        let mut send = || {
+            // Settings and users precede the marker, so a restore that has one has them already.
+            if options.cluster && marked.is_none() {
+                target.retry_printing(out, |it, out| cluster::restore_system(records, it, out))?;
+            }
+            let keeps = options.all || options.only_missing;
+            let mut delivery = Delivery {
+                target,
+                command: command.clone(),
+                cut,
+                existing: if keeps { Existing::Keep } else { Existing::Overwrite },
+                is_encrypted: keys.is_some(),
+                memory: &options.memory,
+                ignores_capacity: options.yes,
+            };
+            let outcome = delivery.send(wanted, options.all.then_some(records), out)?;
+            Ok(matches!(outcome, Outcome::Complete | Outcome::SomeKept))
+        };
+        let is_sent = send();
+        if !matches!(is_sent, Ok(true)) {
+            loading.abandon(target.server());
+            return is_sent;
+        }
+        loading.end(target)?;
+        if !options.cluster {
+            return Ok(true);
+        }
+        Folder::update_for(target.server(), out, |folder| folder.end_recovery())?;
+        target.retry_printing(out, cluster::report_archive)
     };
-    let is_sent = send();
-    if !matches!(is_sent, Ok(true)) {
-        loading.abandon(target.server());
-        return is_sent;
+    match options.cluster {
+        true => cluster::with_password(records, target, out, fill),
+        false => fill(target, out),
     }
-    loading.end(target)?;
-    if !options.cluster {
-        return Ok(true);
-    }
-    Folder::update_for(target.server(), out, |folder| folder.end_recovery())?;
-    target.retry_printing(out, cluster::report_archive)
+}
+
+/// Fails unless the restore may begin at a server that has keys.
+fn check_existing_keys(options: &Options) -> Result<()> {
+    ensure!(
+        !options.cluster,
+        "the cluster has keys, and --cluster needs empty nodes. An unfinished restore (see \
+         quoring-ctl status) must be repeated with the same flags"
+    );
+    ensure!(
+        !options.all || options.only_missing,
+        "the server has keys. --only-missing keeps them, and --keys '*' overwrites them. After a \
+         FLUSHALL, use quoring-ctl undo-flush"
+    );
+    Ok(())
 }
 
 /// Asks for consent to restore a moment whose data may be partial.

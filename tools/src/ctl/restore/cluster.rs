@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use archive::standby::role::TIERING_RECORD;
-use base::acl::password::{Hash, Passwords};
+use base::acl::password::Hash;
 use base::acl::record::Record;
 use base::acl::user::sets_passwords;
 use base::config::archive::{EVERY_MS_DEFAULT, EVERY_RECORD, parse_duration};
@@ -15,8 +15,10 @@ use base::config::shared::{
 use base::refusal::RefusalKind;
 use engine::system::{Records, Section};
 
-use crate::ctl::access::is_open;
+use crate::ctl::access::needs_no_login;
 use crate::ctl::client::{Link, Server, command, escape_controls, refusal_of};
+use crate::ctl::console::random_token;
+use crate::ctl::failover::Failover;
 use crate::ctl::nodes;
 use crate::ctl::operator::require_consent;
 use crate::ctl::plan::folder::Folder;
@@ -85,13 +87,6 @@ pub fn check_password(
     has_yes_flag: bool,
     out: &mut impl Write,
 ) -> Result<()> {
-    if requires_password(records)
-        && (server.password.is_none() && server.tls.is_none() || is_open(server))
-    {
-        let harm = "the old cluster required a password, and the new nodes require none. Give them \
-                    a requirepass";
-        require_consent(has_yes_flag, harm)?;
-    }
     let Some(archived) = password::hash_of(records) else { return Ok(()) };
     let folder = Folder::of_profile()?;
     let password = match &folder {
@@ -111,6 +106,46 @@ pub fn check_password(
         require_consent(has_yes_flag, &format!("{harm}. {remedy}"))?;
     }
     Ok(writeln!(out, "WARNING     {harm}")?)
+}
+
+/// Gives the old cluster's password to nodes that have none, and then runs `work`. Only its hash is
+/// known, so `default` has a second, random password for as long as this command needs one.
+pub fn with_password<W: Write>(
+    records: &Records,
+    target: &mut Failover,
+    out: &mut W,
+    work: impl FnOnce(&mut Failover, &mut W) -> Result<bool>,
+) -> Result<bool> {
+    let Some(hashes) = password::default_hashes(records) else { return work(target, out) };
+    let (is_open, user) = target.retry(|server| {
+        let mut link = Link::open(server)?;
+        Ok((needs_no_login(&mut link)?, link.ask(&["ACL", "WHOAMI"])?.bytes()?))
+    })?;
+    if !is_open {
+        return work(target, out);
+    }
+    let own = (user == b"default").then(random_token).transpose()?;
+    // While `default` has no password, it accepts this one too.
+    own.iter().for_each(|password| target.log_in_as("default", password));
+    let own = own.map(|password| Hash::of(password.as_bytes()));
+    let set_rules = |server: &Server, rules: &[String]| {
+        let args = ["ACL", "SETUSER", "default"].into_iter().chain(rules.iter().map(|it| &**it));
+        Link::open(server)?.ask(&Vec::from_iter(args)).map(drop)
+    };
+    let added = hashes.iter().chain(&own).map(|hash| format!("#{hash}"));
+    let rules = Vec::from_iter(["resetpass".into()].into_iter().chain(added));
+    target.retry(|server| set_rules(server, &rules)).context("cannot set the password")?;
+    writeln!(out, "password    that of the old cluster; later commands need its credentials")?;
+    let outcome = work(target, out);
+    if let Some(own) = own
+        && let Err(error) = set_rules(target.server(), &[format!("!{own}")])
+    {
+        eprintln!(
+            "warning: the user default keeps a random password that nobody knows: {error:#}. \
+             ACL SETUSER default !{own} removes it"
+        );
+    }
+    outcome
 }
 
 pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
@@ -149,16 +184,7 @@ pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) 
         link.ask(&args).with_context(|| format!("cannot restore the user {shown}"))?;
         writeln!(out, "user        {shown}")?;
     }
-    if requires_password(records) && is_open(server) {
-        writeln!(out, "WARNING     the old cluster required a password, and this one does not")?;
-    }
     Ok(out.flush()?)
-}
-
-fn requires_password(records: &Records) -> bool {
-    let default = records.get(Section::Users, b"default").map(|it| Record::decode(b"default", it));
-    password::hash_of(records).is_some()
-        || default.and_then(|it| it.user).is_some_and(|it| it.passwords != Passwords::Any)
 }
 
 /// Returns false if the archive is failing.

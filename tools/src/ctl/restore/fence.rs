@@ -85,8 +85,14 @@ impl<'a> OldCluster<'a> {
                 Ok(()) => {
                     "the old archive is sealed: if its cluster returns, it is read-only".into()
                 }
-                Err(error) if options.fence => return Err(error),
-                Err(error) => format!("NONE, so keep the old nodes stopped: {error:#}"),
+                Err(error) if options.allow_unsealed => {
+                    format!("NONE, so keep the old nodes stopped: {error:#}")
+                }
+                Err(error) => bail!(
+                    "{error:#}. The old cluster would take writes if it returned. Give this \
+                     command the right to write there, or stop the old nodes for good and add \
+                     --allow-unsealed. Nothing was changed"
+                ),
             }
         } else {
             bail!(

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 pub use archive::standby::role::PASSWORD_RECORD;
 
 use super::{ClusterSettings, Entry, PASSWORD, RECORD};
+use crate::acl::password::Hash;
+use crate::acl::table::Users;
 
 /// A copy that is configured with an even older password takes it for its own.
 pub(super) const REPLACED_MAX: usize = 64;
@@ -42,6 +44,17 @@ impl SourcePassword {
 /// The hash of the password that the data requires, if any.
 pub fn hash_of(records: &Records) -> Option<String> {
     SourcePassword::of(records).map(|source| source.hash).filter(|hash| !hash.is_empty())
+}
+
+/// The hashes with which `default` logs in to this data. `None` if it needs no password.
+pub fn default_hashes(records: &Records) -> Option<Vec<Hash>> {
+    let source = SourcePassword::of(records).unwrap_or_default();
+    let mut users = Users::new(&[], None, None);
+    users.set_records(records);
+    users.set_cluster_requirepass(Hash::parse(source.hash.as_bytes()), source.password_changes);
+    let user = users.default_user();
+    let hashes = if user.is_enabled { user.passwords.hashes() } else { &[] };
+    (!user.is_open()).then(|| hashes.into())
 }
 
 /// The edit that gives a copy the password of these records.
