@@ -19,11 +19,11 @@ const LOST_CONFIRMATION: &str = "panic: assertion `left == right` failed|is out 
 planted! {
     5_000;
     GroupAnswersBeforeSync 83 LOST_CONFIRMATION
-    LargeUnfenced 3 WRONG_DATA
+    LargeUnfenced 6 WRONG_DATA
     LargeEntryRepeated 0 NO_PROGRESS
-    LeaseForEver 17 WRONG_DATA
+    LeaseForEver 19 WRONG_DATA
     AnswersUncommitted 2 WRONG_DATA
-    RepliesUnleased 120 WRONG_DATA
+    RepliesUnleased 126 WRONG_DATA
     EffectsKept 46 WRONG_DATA
     AppliesUncommitted 3 WRONG_DATA
     DecidedAhead 7 "which had been decided"
@@ -31,16 +31,16 @@ planted! {
     FollowerAnswers 1 WRONG_DATA
     EndForgotten 1 WRONG_DATA
     OpenTaken 4 WRONG_DATA
-    DirectoriesUnchecked 52 NO_PROGRESS
-    TunnelRepeats 236 WRONG_DATA
+    DirectoriesUnchecked 71 NO_PROGRESS
+    TunnelRepeats 242 WRONG_DATA
     WatchForgotten 75 WRONG_DATA
     LeasesToldKept 306 WRONG_DATA
     RemovesAnyway 51 NO_PROGRESS
-    ReceivedUnchecked 94 "no valid checkpoint reaches it"
+    ReceivedUnchecked 112 "no valid checkpoint reaches it"
     EmitsUnraised 8 "requires version"
-    VersionsUnchecked 58 "requires version"
+    VersionsUnchecked 106 "requires version"
     CheckpointUnsynced 0 "damaged: "
-    HandoverUndrained 35 "its client was cut off"
+    HandoverUndrained 41 "its client was cut off"
     ExpiryUnlogged 0 WRONG_DATA
     JsonEditUnlogged 0 WRONG_DATA
     BloomEditUnlogged 0 WRONG_DATA
@@ -50,66 +50,66 @@ planted! {
     EventUnlogged 0 WRONG_DATA
     RollbackSkipped 0 "extension types disagree"
     FollowerUnindexed 1 "search: "
-    SearchUnfenced 8 "search: "
-    SearchPartial 0 "search: "
-    FollowerExpires 0 WRONG_DATA
-    SendsOnlyServing 16 NO_PROGRESS
-    PiecesMixed 534 "no valid checkpoint reaches it"
+    SearchUnfenced 11 "search: "
+    SearchPartial 1 "search: "
+    FollowerExpires 1 WRONG_DATA
+    SendsOnlyServing 36 NO_PROGRESS
+    PiecesMixed 633 "no valid checkpoint reaches it"
     FirstEntryIgnored 11 WRONG_DATA
     OwnEntryUncounted 1 "not within|an entry that was never closed"
     FullAwaitsMarker 10 NO_PROGRESS
     MarkerUnsaid 9 NO_PROGRESS
     ReplayOvertaken 143 "was answered|not a value"
-    OutIgnored 37 "has too many holders"
-    LeavesAlone 828 NO_PROGRESS
+    OutIgnored 49 "has too many holders"
+    LeavesAlone 1094 NO_PROGRESS
     WaitingQueued 109 "was answered"
-    AskersUnseen 3 NO_PROGRESS
+    AskersUnseen 4 NO_PROGRESS
     ShorterAtOnce 4382 WRONG_DATA
-    StartsUnchecked 20 NO_PROGRESS
+    StartsUnchecked 26 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
     HeardUnreleased 11 "was heard at"
-    NotifiedUnreleased 2 "marks, of which"
-    CacheOutlivesLeader 167 "a cache keeps old values"
-    WitnessForgotten 198 "several keys: "
+    NotifiedUnreleased 3 "marks, of which"
+    CacheOutlivesLeader 181 "a cache keeps old values"
+    WitnessForgotten 205 "several keys: "
     MovedToOwnCore 0 "not core "
     MovedUnnoted 0 "without its redirected commands"
-    DoubtDenied 153 WRONG_DATA
-    GrowsUndrained 10 "Raft groups start only after"
+    DoubtDenied 171 WRONG_DATA
+    GrowsUndrained 29 "Raft groups start only after"
     GrowsUndecided 42 WRONG_DATA
-    AsideUnchecked 104 WRONG_DATA
-    RevokedUnconfirmed 7 "was taken away|was granted"
+    AsideUnchecked 176 WRONG_DATA
+    RevokedUnconfirmed 9 "was taken away|was granted"
     RevokedOnOneCore 4 "was taken away|was granted"
-    ReadsUnaligned 9 "a read sees half a transaction"
-    CheckpointUnaligned 9 "a read sees half a transaction"
-    ScriptsUnshared 6 "has lost its script"
+    ReadsUnaligned 10 "a read sees half a transaction"
+    CheckpointUnaligned 17 "a read sees half a transaction"
+    ScriptsUnshared 9 "has lost its script"
     SettingsIgnored 0 "a write ran with"
-    EventRepeated 17 "was recorded twice"
-    WritesUnleased 173 "a write ran with"
-    TokenOutlivesExpiry 8 "has expired, and it is served"
+    EventRepeated 18 "was recorded twice"
+    WritesUnleased 290 "a write ran with"
+    TokenOutlivesExpiry 23 "has expired, and it is served"
     VotesUnarchived 106 "has a gap"
-    GapUnrecorded 67 "and the leader had"
+    GapUnrecorded 113 "and the leader had"
     BaseTooEarly 4 "is missing"
     TimeGoesBack 12 "the time of Cut"
-    ArchivesUndecided 12 "restored with other data"
-    MembershipResetsSettings 4 "the founder's setting"
+    ArchivesUndecided 16 "restored with other data"
+    MembershipResetsSettings 6 "the founder's setting"
     NamesForgotten 0 NO_PROGRESS
     VotesUnmet 11 "leads without its directory"
-    MembershipUnmarked 12 "without a replica"
-    LivingNodeReplaced 17 "it was always heard"
+    MembershipUnmarked 20 "without a replica"
+    LivingNodeReplaced 22 "it was always heard"
     ReplacedTooEarly 1 "copies of shard"
-    DeadReplicasKept 14 "healing: not within"
-    PinsUnchecked 0 "another key than its pin"
+    DeadReplicasKept 16 "healing: not within"
+    PinsUnchecked 1 "another key than its pin"
     ReadsWithoutCopy 6 WRONG_DATA
     VacantTakesEntries 0 WRONG_DATA
     ShardUnleased 228 WRONG_DATA
     ShardAnswersKept 28 WRONG_DATA
-    SpreadUnsettled 143 WRONG_DATA
-    SplitUnawaited 121 WRONG_DATA
+    SpreadUnsettled 183 WRONG_DATA
+    SplitUnawaited 181 WRONG_DATA
     CutUnheld 84 "is there without"
     SplitTailUnarchived 3 "and the leader had|restored with other data|is there without"
-    SplitLogUnchecked 33 "was split at entry|another had|Register(|Pair(|Counter(|List("
-    SplitSettledEarly 117 "has no valid checkpoint"
-    StandbyRepeats 32 "differs from"
+    SplitLogUnchecked 45 "was split at entry|another had|Register(|Pair(|Counter(|List("
+    SplitSettledEarly 126 "has no valid checkpoint"
+    StandbyRepeats 33 "differs from"
     PromotesEarly 1 "differs from cut"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
     SealUnchecked 1 "a replaced primary takes a write"

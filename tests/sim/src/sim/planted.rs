@@ -22,46 +22,46 @@ pub(super) const OF_JOURNAL: [Fault; 3] =
 planted! {
     20_000;
     ReplyBeforeSync 0 WRONG_DATA
-    LongEntryDurableEarly 3096 WRONG_DATA
-    ReadUnreleased 217 WRONG_DATA
-    DurableOutOfOrder 63 LOST_ENTRIES
-    FailedWriteTaken 0 LOST_ENTRIES
+    LongEntryDurableEarly 4350 WRONG_DATA
+    ReadUnreleased 225 WRONG_DATA
+    DurableOutOfOrder 86 LOST_ENTRIES
+    FailedWriteTaken 252 LOST_ENTRIES
     CorruptionCut 53 WRONG_DATA
-    ChainUnchecked 22 LOST_ENTRIES
-    LinkForgotten 113 "money came or went|transfers lost or doubled|tokens of"
-    WitnessForgotten 772 WRONG_DATA
-    DecidedEarly 23 LOST_ENTRIES
-    PredecessorIgnored 675 LOST_ENTRIES
-    MarkedEarly 9 LOST_ENTRIES
-    HalvesTaken 8 WRONG_DATA
-    CutOnce 38 LOST_ENTRIES
+    ChainUnchecked 27 LOST_ENTRIES
+    LinkForgotten 415 "money came or went|transfers lost or doubled|tokens of"
+    WitnessForgotten 1468 WRONG_DATA
+    DecidedEarly 24 LOST_ENTRIES
+    PredecessorIgnored 1025 LOST_ENTRIES
+    MarkedEarly 25 LOST_ENTRIES
+    HalvesTaken 25 WRONG_DATA
+    CutOnce 43 LOST_ENTRIES
     VoidForgotten 9 LOST_ENTRIES
-    CheckpointUnsynced 4 "damaged by a power cut"
-    CheckpointUnreleased 895 "are of different times"
-    SegmentsReleasedEarly 23 LOST_ENTRIES
+    CheckpointUnsynced 5 "damaged by a power cut"
+    CheckpointUnreleased 951 "are of different times"
+    SegmentsReleasedEarly 44 LOST_ENTRIES
     NoFallback 3 ".ckpt: corrupt"
-    LineJumped 259 "a changed key should have stopped|a value that is no more|possible were"
-    NotifiedUnreleased 6 "marks, of which"
+    LineJumped 427 "a changed key should have stopped|a value that is no more|possible were"
+    NotifiedUnreleased 9 "marks, of which"
     UntrackedSilently 11 "a cache keeps old values"
     NoticesLeftAbroad 0 "a cache keeps old values"
-    HomeForgets 8 "open.waiters.is_empty()"
+    HomeForgets 9 "open.waiters.is_empty()"
     IncarnationKept 0 "an incarnation is never used twice"
-    WaitsAfterEnd 203 "said no more, and waited"
+    WaitsAfterEnd 341 "said no more, and waited"
     DropsAtEnd 11 "was not answered"
-    SegmentsUnmissed 0 "does not miss the newest segment"
+    SegmentsUnmissed 2 "does not miss the newest segment"
     LastIdUnresolved 0 "woke nobody"
     SaltsRepeated 1 "two starts share a salt"
-    ScriptHalfSeen 45 "is in no entry"
-    ScriptHalfLogged 772 WRONG_DATA
+    ScriptHalfSeen 77 "is in no entry"
+    ScriptHalfLogged 2045 WRONG_DATA
     ScriptWaitsHolding 9 "has no holder"
-    RoundUnlinked 42 WRONG_DATA
-    PartsUnfenced 8 WRONG_DATA
-    ReservedEntryClosed 20 "entry is not in its transaction"
+    RoundUnlinked 56 WRONG_DATA
+    PartsUnfenced 11 WRONG_DATA
+    ReservedEntryClosed 30 "entry is not in its transaction"
     StrayKept 25 WRONG_DATA
     PooledUnfenced 244 WRONG_DATA
     ReferenceKept 0 WRONG_DATA
-    JournalIgnored 1 LOST_PIECES
-    JournalUnchecked 29 LOST_PIECES
+    JournalIgnored 2 LOST_PIECES
+    JournalUnchecked 60 LOST_PIECES
     JournaledOutOfOrder 10 LOST_PIECES
 }
 
