@@ -98,6 +98,28 @@ def slow_readers_evict_nothing(stack: ExitStack) -> None:
     server.kill()
 
 
+def the_smallest_node_sets_the_bound(stack: ExitStack) -> None:
+    peers = ",".join(f"{it}=127.0.0.1:{reserve_port(stack)}" for it in (1, 2, 3))
+    flags = f"--nodes {peers} --election-timeout-ms 2000"
+    limits = {1: 2048 * MIB, 2: 2048 * MIB, 3: 500 * MIB}
+    nodes = [Server(stack, f"unequal{it}", limits[it], f"{flags} --node {it}") for it in limits]
+    large, _, small = nodes
+    for node in nodes:
+        node.await_ready()
+    if small.info("role") == "master":
+        small.ask([[b"FAILOVER"]])
+    until("a large node to lead", lambda: small.info("role") != "master")
+    count = large.fill(range(1000))
+    assert 250_000 < count < 440_000, f"the cluster took {count} keys"
+    read = [[b"READONLY"], [b"DBSIZE"]]
+    until("the small node to have all keys", lambda: small.ask(read)[1] == b":%d" % count)
+    for batch in range(150):
+        assert large.ask([[b"DEL", *keys(batch)]]) == [b":%d" % BATCH_KEYS]
+    until("writes to resume", lambda: set(large.write(0)) == {b"+OK"})
+    for node in nodes:
+        node.kill()
+
+
 def the_chart_bears_an_absent_follower(stack: ExitStack) -> None:
     """Uses the shards, `maxmemory` and memory limit of the Helm chart."""
     peers = ",".join(f"{it}=127.0.0.1:{reserve_port(stack)}" for it in (1, 2, 3))
@@ -124,6 +146,7 @@ def the_chart_bears_an_absent_follower(stack: ExitStack) -> None:
 def run(stack: ExitStack) -> None:
     writes_are_refused_in_time(stack)
     slow_readers_evict_nothing(stack)
+    the_smallest_node_sets_the_bound(stack)
     the_chart_bears_an_absent_follower(stack)
 
 

@@ -16,6 +16,8 @@ use super::timer::monotonic_ns;
 const DATA_PERCENT: u64 = 75;
 /// No write is taken beyond this share, even if deleted data has left holes for it.
 const WRITES_PERCENT: u64 = 90;
+/// With less data than this share, buffers or other processes are the cause of a shortage.
+const OUTGROWN_PERCENT: u64 = 60;
 /// Beyond this share the largest clients are disconnected, until all keep the second share.
 const CRITICAL_PERCENT: u64 = 93;
 const CLIENTS_PERCENT: u64 = 3;
@@ -110,8 +112,10 @@ impl Guard {
         // An operator who sets `maxmemory` chooses the bound, unless it could never take effect.
         let has_own_bound = (1..=self.system_bytes).contains(&self.maxmemory_bytes);
         let next_bound_bytes = if has_own_bound { share(CRITICAL_PERCENT) } else { bound_bytes };
+        let refuses_writes = is_full && !has_own_bound;
         MemoryPressure {
-            refuses_writes: is_full && !has_own_bound,
+            refuses_writes,
+            is_outgrown: refuses_writes && data_bytes >= self.system_bytes / 100 * OUTGROWN_PERCENT,
             client_bytes_max: (process_bytes >= share(CRITICAL_PERCENT))
                 .then(|| share(CLIENTS_PERCENT)),
             valid_ns: next_bound_bytes
@@ -147,6 +151,16 @@ mod tests {
         assert!(refuses(guard, 5_000, 9_000), "unless it does not fit into the holes");
         assert!(refuses(guard, 7_000, 7_600));
         assert!(!refuses(guard, 7_000, 7_400));
+    }
+
+    #[test]
+    fn only_its_own_data_makes_a_node_stop_the_writes_of_its_cluster() {
+        let guard = &mut started_with(100);
+        assert!(refuses(guard, 5_000, 9_000));
+        assert!(!guard.judge(9_000, LIMIT_BYTES).is_outgrown, "buffers");
+        assert!(!guard.judge(5_500, 5_600).is_outgrown, "another process");
+        assert!(refuses(guard, 7_000, 7_500));
+        assert!(guard.judge(7_500, LIMIT_BYTES).is_outgrown);
     }
 
     #[test]

@@ -92,6 +92,8 @@ impl ClientCounts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryPressure {
     pub refuses_writes: bool,
+    /// The data itself is the cause, rather than buffers or other processes.
+    pub is_outgrown: bool,
     /// Set if the process is about to be killed: the memory that all clients together may keep.
     pub client_bytes_max: Option<u64>,
     /// The process cannot come near its limit within this time.
@@ -99,8 +101,12 @@ pub struct MemoryPressure {
 }
 
 impl MemoryPressure {
-    pub const NONE: MemoryPressure =
-        MemoryPressure { refuses_writes: false, client_bytes_max: None, valid_ns: u64::MAX };
+    pub const NONE: MemoryPressure = MemoryPressure {
+        refuses_writes: false,
+        is_outgrown: false,
+        client_bytes_max: None,
+        valid_ns: u64::MAX,
+    };
 }
 
 pub trait Host: Send {

@@ -59,4 +59,7 @@ pub struct FitnessRanking {
     pub mildest_reason: Option<UnfitReason>,
     /// No majority has space, so writes that may grow are refused.
     pub is_quorum_disk_full: bool,
+    /// The data fills the memory of a peer. A follower cannot refuse entries, so its leaders refuse
+    /// the writes that need memory (ADR 123).
+    pub has_outgrown_peer: bool,
 }

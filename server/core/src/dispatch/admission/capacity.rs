@@ -29,13 +29,14 @@ impl Core {
     /// Keeps the process within the memory of its machine or control group (ADR 123).
     #[inline(never)]
     pub(crate) fn check_memory_pressure(&mut self) {
-        let Core { context, store, memory, clients, .. } = self;
+        let Core { context, store, memory, clients, replication, .. } = self;
         let client_bytes = clients.connections.bytes();
         memory.update_all_usage(context, store, client_bytes);
         let data_bytes = memory.account.used_bytes() - client_bytes as u64;
         let pressure =
             context.host.memory_pressure(context.id, data_bytes, context.config.maxmemory_bytes);
-        memory.is_exhausted = pressure.refuses_writes;
+        replication.membership.set_outgrown(pressure.is_outgrown);
+        memory.is_exhausted = pressure.refuses_writes || replication.membership.has_outgrown_peer();
         memory.next_pressure_check_ns = context.now.mono_ns.saturating_add(pressure.valid_ns);
         if let Some(bytes_max) = pressure.client_bytes_max {
             let share_bytes = bytes_max as usize / context.config.cores;

@@ -88,10 +88,15 @@ impl Replication {
             }
             None => tracing::info!("this node is fit to lead again"),
         }
-        if is_due || has_changed {
+        // A node that cannot even catch up must not stop the others at each of its attempts.
+        let is_outgrown = self.membership.fitness.is_outgrown && self.membership.health.was_synced;
+        let was_outgrown =
+            std::mem::replace(&mut self.membership.fitness.has_announced_outgrown, is_outgrown);
+        if is_due || has_changed || is_outgrown != was_outgrown {
             self.membership.announce_fitness(&mut self.links, reason);
         }
         self.membership.fitness.unfit_peers.retain(|_, (_, until_ns)| now_ns < *until_ns);
+        self.membership.fitness.outgrown_peers.retain(|_, until_ns| now_ns < *until_ns);
         self.membership.fitness.ranking = self.rank_nodes(context);
         if self.membership.fitness.ranking != self.membership.view.ranking {
             self.broadcast_cluster_view(context);
@@ -119,8 +124,9 @@ impl Replication {
                 .local_unfit_reason(context.now.mono_ns, UNFIT_REPORT_TTL_NS)
                 .map(|it| (local_node, it)),
         );
+        let has_outgrown_peer = !self.membership.fitness.outgrown_peers.is_empty();
         if unfit.is_empty() {
-            return FitnessRanking::default();
+            return FitnessRanking { has_outgrown_peer, ..FitnessRanking::default() };
         }
         let can_lead = |node: &&NodeId| {
             self.is_eligible(context, **node)
@@ -140,6 +146,7 @@ impl Replication {
             unfit,
             mildest_reason: mildest_reason.unwrap_or(Some(UnfitReason::DiskFull)),
             is_quorum_disk_full: is_out_of_space,
+            has_outgrown_peer,
         }
     }
 }
@@ -169,9 +176,29 @@ impl Membership {
         self.fitness.disks_by_core.insert(core, report);
     }
 
+    pub(crate) fn has_outgrown_peer(&self) -> bool {
+        self.view.ranking.has_outgrown_peer
+    }
+
+    pub(crate) fn set_outgrown(&mut self, is_outgrown: bool) {
+        self.fitness.is_outgrown = is_outgrown;
+    }
+
     /// Records a peer's fitness report, which expires unless it is repeated.
     pub(crate) fn on_fitness(&mut self, context: &Context, node: NodeId, message: &[u8]) {
         let fitness = &mut self.fitness;
+        let until_ns = context.now.mono_ns + UNFIT_REPORT_TTL_NS;
+        if let [_, _, _, _, _, is_outgrown, .., FITNESS] = *message {
+            if is_outgrown == 0 {
+                fitness.outgrown_peers.remove(&node);
+            } else if fitness.outgrown_peers.insert(node, until_ns).is_none() {
+                tracing::warn!(
+                    node = node.0,
+                    "refusing writes: the data fills the memory of another node. Delete keys, or \
+                     give that node more memory"
+                );
+            }
+        }
         let reason = match *message {
             [reason, a, b, c, d, .., FITNESS] => {
                 fitness.peer_latencies_us.insert(node, u32::from_le_bytes([a, b, c, d]));
@@ -180,9 +207,7 @@ impl Membership {
             [DISK_FULL] => Some(UnfitReason::DiskFull),
             _ => None,
         };
-        fitness
-            .unfit_peers
-            .extend(reason.map(|it| (node, (it, context.now.mono_ns + UNFIT_REPORT_TTL_NS))));
+        fitness.unfit_peers.extend(reason.map(|it| (node, (it, until_ns))));
     }
 
     /// A disk counts as slow only if a majority is much faster. Otherwise no new leader would help.
@@ -223,7 +248,9 @@ impl Membership {
 
     fn announce_fitness(&mut self, links: &mut Links, reason: Option<UnfitReason>) {
         let [a, b, c, d] = self.fitness.latency_us.to_le_bytes();
-        self.send_to_all(links, &[reason.map_or(0, |it| it as u8), a, b, c, d, FITNESS]);
+        let code = reason.map_or(0, |it| it as u8);
+        let is_outgrown = self.fitness.has_announced_outgrown.into();
+        self.send_to_all(links, &[code, a, b, c, d, is_outgrown, FITNESS]);
         if reason == Some(UnfitReason::DiskFull) {
             // Older programs know only this message.
             self.send_to_all(links, &[DISK_FULL]);

@@ -214,6 +214,11 @@ pub struct Fitness {
     /// Why each unfit peer should not lead, and when its report expires.
     unfit_peers: BTreeMap<NodeId, (UnfitReason, u64)>,
     peer_latencies_us: BTreeMap<NodeId, u32>,
+    /// This node's data fills its memory.
+    is_outgrown: bool,
+    has_announced_outgrown: bool,
+    /// The peers that have said so of themselves, and when each report expires.
+    outgrown_peers: BTreeMap<NodeId, u64>,
     ranking: FitnessRanking,
     next_gossip_ns: u64,
     next_handover_ns: u64,
