@@ -69,7 +69,7 @@ impl Version {
     pub const LOGGED_CUTS: Version = Version(11);
     /// The log has the outcomes of forwarded commands.
     pub const OUTCOMES: Version = Version(11);
-    /// The system keyspace remembers each node's `user` lines, and has the password for copies.
+    /// A leader takes each node's `user` lines, and keeps a record of the password for copies.
     pub const REVOCATIONS: Version = Version(12);
 
     /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.

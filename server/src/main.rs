@@ -7,9 +7,9 @@ use std::process::ExitCode;
 
 use runtime::placement::Placement;
 use runtime::topology::Topology;
-use server::config::Durability;
 use server::config::flags::Flags;
 use server::config::log_filter::{log_filter, log_targets};
+use server::config::{Durability, stored_tls};
 use server::runtime::log_output::LogOutput;
 use server::runtime::{purger, restart, supervisor};
 use server::startup;
@@ -54,6 +54,7 @@ fn start(flags: Flags) -> Result<(), StartError> {
     let mut config = flags.into_config_with(|config| {
         topology.default_cores(core_directories(&config.dir).map_or(0, |logs| logs.len()))
     })?;
+    let remaining_tls = stored_tls::apply(&mut config)?;
     restart::keep_name();
     for (name, value) in restart::carried_settings() {
         config.set_bytes(&name, &value).map_err(|why| format!("{name}: {}", &*why))?;
@@ -85,7 +86,13 @@ fn start(flags: Flags) -> Result<(), StartError> {
     placement?.install();
     let is_durable = config.durability != Durability::None;
     let files = startup::next_start::files(&config);
+    let tls_path = stored_tls::path(&config);
     startup::run(config, |_| {
+        if let Some(text) = remaining_tls
+            && let Err(error) = runtime::host::replace_text(&tls_path, &text)
+        {
+            tracing::warn!("cannot update {}: {error}", tls_path.display());
+        }
         // A pipe cannot be read a second time.
         let is_watchable = !files.is_empty() && files.iter().all(|it| it.is_file() || !it.exists());
         if let Some(Err(error)) = is_watchable.then(|| restart::watch::start(files)) {

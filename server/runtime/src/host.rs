@@ -270,18 +270,23 @@ impl Host for Machine {
     }
 
     fn replace_text(&self, path: &Path, text: &str) -> io::Result<()> {
-        // Preserve a symlink by replacing its target.
-        let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let mut name = path.as_os_str().to_owned();
-        name.push(".new");
-        let temporary = Path::new(&name);
-        let written = write_atomically(temporary, path, text);
-        if written.is_err() {
-            // Best-effort cleanup; report the original error.
-            let _ = fs::remove_file(temporary);
-        }
-        written
+        replace_text(path, text)
     }
+}
+
+/// Replaces a file durably and atomically.
+pub fn replace_text(path: &Path, text: &str) -> io::Result<()> {
+    // Preserve a symlink by replacing its target.
+    let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let mut name = path.as_os_str().to_owned();
+    name.push(".new");
+    let temporary = Path::new(&name);
+    let written = write_atomically(temporary, path, text);
+    if written.is_err() {
+        // Best-effort cleanup; report the original error.
+        let _ = fs::remove_file(temporary);
+    }
+    written
 }
 
 /// Keeps the old file's permissions for owner and group, and gives none to others: the text may

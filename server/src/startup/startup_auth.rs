@@ -83,8 +83,8 @@ pub fn check_users(
     let names = users.overruled_names().join(", ");
     if !names.is_empty() {
         tracing::warn!(
-            "these stored ACL users differ from the configuration, and override it: {names}. \
-             An edit of their lines, ACL SETUSER or ACL LOAD changes them"
+            "commands have changed or deleted these configured ACL users, and stay in effect: \
+             {names}. An edit of their lines, ACL SETUSER or ACL LOAD changes them"
         );
     }
     if users.is_open() {

@@ -130,7 +130,7 @@ pub fn load_checkpoints(
         let LoadedShard { shard, files: shard_files, decision, .. } = loaded;
         for (name, error) in &decision.damaged {
             tracing::error!(
-                "{}/{name}: {error}; an older checkpoint and the log are used instead",
+                "{}/{name}: {error}; trying the log, and an older checkpoint if there is one",
                 directory.display()
             );
         }

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use tests::harness::cases::converse;
-use tests::harness::cluster::TOKEN;
+use tests::harness::cluster::{STEADY_MS, TOKEN};
 use tests::harness::ports::Port;
 use tests::harness::server::{binary, ctl};
 use tests::harness::{Client, Cluster, Server, encryption};
@@ -257,6 +257,19 @@ fn edited_user_applies_everywhere_once_and_a_dropped_password_stays() {
     await_everywhere(&cluster, "PING", "NOAUTH");
 }
 
+#[test]
+fn edited_user_applies_before_the_version_is_raised() {
+    let mut cluster = Cluster::start_at_version(11, &["--user", "a on >old"]).unwrap();
+    let follower = (cluster.leader().unwrap() + 1) % 3;
+    // Once the other nodes know `b`, the cluster has recorded this node's lines.
+    let steady = format!("--election-timeout-ms {STEADY_MS}");
+    restart(&mut cluster, follower, &format!("{steady} --user a on >old --user b on >p"));
+    await_everywhere(&cluster, "AUTH b p", "OK");
+    restart(&mut cluster, follower, &format!("{steady} --user a on >new"));
+    await_everywhere(&cluster, "AUTH a new", "OK");
+    await_everywhere(&cluster, "AUTH a old", "WRONGPASS");
+}
+
 /// A restarted follower first knows only the records from before its last edit.
 #[test]
 fn undone_edit_of_a_user_applies_in_an_idle_cluster() {
@@ -290,7 +303,13 @@ fn node_without_a_leader_stops_reading_and_still_answers_its_operator() {
             assert!(reply.starts_with(refusal), "{command}: {reply}");
         }
         let explicit = "local-settings replica-serve-stale-data replica-serve-stale-data yes";
-        converse(&mut reader, &format!("CONFIG SET {explicit} => OK; GET missing => nil"));
+        let reply = reader.run(&format!("CONFIG SET {explicit}")).unwrap().flat();
+        assert!(reply.contains("Restart it with that setting"), "{reply}");
+        converse(&mut reader, "CONFIG SET local-settings timeout => OK");
+        assert!(!reader.run("CONFIG GET *").unwrap().flat().contains("requirepass"));
         restart(&mut cluster, survivor, "");
     }
+    let explicit = "--local-settings replica-serve-stale-data --replica-serve-stale-data yes";
+    restart(&mut cluster, survivor, explicit);
+    converse(&mut client(&cluster, survivor), "READONLY; GET missing => nil");
 }

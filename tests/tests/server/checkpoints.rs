@@ -127,7 +127,7 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_and_the_log() {
         check(&mut client, "SAVE", Value::ok());
     }
     server.kill().unwrap();
-    let passed_over = "an older checkpoint and the log are used instead";
+    let passed_over = "trying the log, and an older checkpoint if there is one";
     let server = Server::start(directory.path(), &ONE_CORE).unwrap();
     assert!(!server.said_at_start().contains(passed_over), "{}", server.said_at_start());
     server.kill().unwrap();

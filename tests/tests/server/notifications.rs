@@ -158,3 +158,46 @@ fn eviction_is_notified_and_invalidates() {
         hear(subscriber, "message __keyevent@0__:evicted a");
     });
 }
+
+#[test]
+fn events_show_only_the_keys_of_the_user_s_patterns() {
+    everywhere(|address| {
+        let [writer, shop, listener, keyless] = &mut clients(address);
+        converse(writer, "CONFIG SET notify-keyspace-events KE$ => OK");
+        for (client, name, rules) in [
+            (&mut *shop, "shop", "~shop:* db=0 &*"),
+            (&mut *listener, "listener", "&__key*"),
+            (&mut *keyless, "keyless", "&*"),
+        ] {
+            converse(writer, &format!("ACL SETUSER {name} on >p +@all {rules} => OK"));
+            converse(client, &format!("AUTH {name} p => OK; PSUBSCRIBE __key*"));
+        }
+        converse(writer, "SET {k}secret 1");
+        hear(listener, "pmessage __key* __keyspace@0__:{k}secret set");
+        converse(writer, "SELECT 1; SET shop:{k} 1; SELECT 0; SET shop:{k} 1");
+        hear(shop, "pmessage __key* __keyspace@0__:shop:{k} set");
+        hear(shop, "pmessage __key* __keyevent@0__:set shop:{k}");
+        converse(writer, "PUBLISH __key end");
+        hear(keyless, "pmessage __key* __key end");
+        assert_eq!(writer.run("CONFIG SET notify-keyspace-events ").unwrap().flat(), "OK");
+    });
+}
+
+#[test]
+fn second_login_ends_what_the_new_user_may_not_hear() {
+    everywhere(|address| {
+        let [admin] = &mut clients(address);
+        converse(admin, "ACL SETUSER low on >p ~low:* &low +@all => OK");
+        for command in ["SUBSCRIBE high", "CLIENT TRACKING ON BCAST", "MONITOR"] {
+            let [listener] = &mut clients(address);
+            converse(listener, &format!("HELLO 3; {command}"));
+            listener.send(&["AUTH", "low", "p"]).unwrap();
+            listener.send(&["EVAL", "return 'still open'", "0"]).unwrap();
+            while let Ok(reply) = listener.read() {
+                assert_ne!(reply.flat(), "still open", "{command}");
+            }
+        }
+        let [listener] = &mut clients(address);
+        converse(listener, "HELLO 3; SUBSCRIBE low; AUTH low p => OK; PING => PONG");
+    });
+}

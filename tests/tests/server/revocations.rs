@@ -236,3 +236,66 @@ fn delayed_standby_applies_revocations_at_once_and_a_promotion_keeps_them() {
     site.run(&promoted, &format!("promote --force --to {before} --user root --password r"), true);
     talk(&promoted, script);
 }
+
+#[test]
+fn last_edit_of_a_tls_setting_wins() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, data) = (directory.path().join("quoring.toml"), directory.path().join("data"));
+    let flags = format!("--config {}", file.display());
+    let shows = |value| format!("CONFIG GET tls-auth-clients => tls-auth-clients {value}");
+    for (configured, expected, commands) in [
+        (Some("no"), "no", "CONFIG SET tls-auth-clients yes => OK"),
+        (None, "yes", "CONFIG REWRITE => OK; CONFIG SET tls-auth-clients optional => OK"),
+        (None, "optional", "CONFIG SET tls-auth-clients no => OK"),
+        (Some("optional"), "optional", "PING"),
+        (Some("yes"), "yes", "PING"),
+    ] {
+        if let Some(value) = configured {
+            std::fs::write(&file, format!("tls-auth-clients = '{value}'\n")).unwrap();
+        }
+        run(&data, &flags, &format!("{}; {commands}", shows(expected)));
+    }
+}
+
+#[test]
+fn rewrite_fails_if_it_would_leave_a_replaced_password_in_the_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, data) = (directory.path().join("quoring.toml"), directory.path().join("data"));
+    let flags = format!("--config {}", file.display());
+    std::fs::write(&file, "requirepass = 'old'\n").unwrap();
+    run(&data, &flags, "AUTH old; CONFIG SET requirepass new => OK");
+    let script = "AUTH new; CONFIG REWRITE => ERR Rewriting config file: the file has a replaced \
+        requirepass, and this node knows only the hash of the present one. Send CONFIG SET \
+        requirepass again first; CONFIG SET requirepass new; CONFIG REWRITE => OK";
+    run(&data, &flags, script);
+    assert!(std::fs::read_to_string(&file).unwrap().contains("new"));
+}
+
+#[test]
+fn edit_of_one_part_of_a_line_undoes_no_command_on_another() {
+    let data = tempfile::tempdir().unwrap();
+    let flags = |rules: &str| ["a", "b", "c"].map(|it| format!("--user {it} on {rules}")).join(" ");
+    let commands = "ACL SETUSER a resetpass >new; ACL SETUSER b off; ACL DELUSER c => 1";
+    run(data.path(), &flags(">old +echo"), commands);
+    let script = "STORED; AUTH a old => WRONG; AUTH b old => WRONG; AUTH c old => WRONG; \
+        AUTH a new => OK; PING => PONG";
+    run(data.path(), &flags(">old +echo +ping"), script);
+    let script =
+        "AUTH a new => WRONG; AUTH b third => WRONG; AUTH a third => OK; AUTH c third => OK";
+    run(data.path(), &flags(">third +echo +ping"), script);
+}
+
+#[test]
+fn edited_requirepass_replaces_the_one_that_acl_save_has_written() {
+    for restarts in 0..2 {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, data) = (directory.path().join("users"), directory.path().join("data"));
+        std::fs::write(&file, "user a on >p\n").unwrap();
+        let flags = |password| format!("--aclfile {} --requirepass {password}", file.display());
+        run(&data, &flags("old"), "AUTH old; ACL SAVE => OK; STORED");
+        (0..restarts).for_each(|_| run(&data, &flags("old"), "AUTH old => OK; STORED"));
+        for _ in 0..2 {
+            run(&data, &flags("new"), "AUTH old => WRONG; AUTH new => OK; STORED");
+        }
+    }
+}

@@ -245,3 +245,12 @@ fn settings_of_the_start_can_be_read_and_not_changed() {
         assert!(nodes.starts_with("1=127."), "{nodes}");
     }
 }
+
+#[test]
+fn misspelt_variable_of_a_setting_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = Command::new(binary().unwrap());
+    command.env("QUORING_REQUIRE_PASS", "secret");
+    let refusal = Server::refuses_by(command, directory.path(), &[]).unwrap();
+    assert!(refusal.contains("must be spelt QUORING_REQUIREPASS"), "{refusal}");
+}

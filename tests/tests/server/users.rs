@@ -106,7 +106,7 @@ fn aclfile_is_loaded_and_saved() {
     during_one_start(&data, &flags, "ACL DELUSER b => 1; ACL SETUSER c => OK; AUTH a abc => OK");
     write("user a on >new\nuser b on nopass\nuser d\n");
     let script = format!(
-        "ACL USERS => a b c d default; AUTH a abc => {WRONG}; ACL LOAD => OK; \
+        "ACL USERS => a c d default; AUTH a abc => {WRONG}; ACL LOAD => OK; \
          ACL USERS => a b d default; ACL SETUSER a <new >abc => OK; ACL SAVE => OK"
     );
     during_one_start(&data, &flags, &script);

@@ -2,7 +2,8 @@
 //!
 //! The system keyspace remembers a digest of each line, for every node and for the database. A line
 //! applies if it differs from both. So an unchanged file undoes no command, and an edit that
-//! reaches the nodes one by one applies once.
+//! reaches the nodes one by one applies once. The digest has three parts, and only the edited ones
+//! apply. So a new right in a line revives no password that a command has replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +23,9 @@ const RECORD: &str = "user-lines";
 pub struct UserLines {
     node: u64,
     digests: Digests,
-    /// The rules by name. Empty if ACL SAVE or ACL LOAD has made file and users equal.
+    /// The rules by name.
     rules: BTreeMap<String, String>,
+    /// False if ACL SAVE or ACL LOAD has made the file and the users equal.
     is_edit: bool,
 }
 
@@ -37,11 +39,33 @@ struct Digests {
     /// The lines come from an `aclfile`.
     #[serde(default)]
     has_file: bool,
-    lines: BTreeMap<String, String>,
+    lines: BTreeMap<String, Digest>,
 }
 
-fn digest(rules: &str) -> String {
-    Hash::of(rules.as_bytes()).to_string()[..16].to_owned()
+/// A hash of each part of a user: `on` or `off`, the ways to log in, and the rights.
+type Digest = [String; 3];
+
+fn digest(user: &User) -> Digest {
+    let blank = User::new(&user.name, Default::default());
+    [[true, false, false], [false, true, false], [false, false, true]].map(|parts| {
+        let part = with_parts(blank.clone(), user, parts);
+        Hash::of(&part.describe()).to_string()[..16].to_owned()
+    })
+}
+
+/// Replaces the selected parts of `user`, in the order of a [`Digest`].
+fn with_parts(user: User, source: &User, [state, login, rights]: [bool; 3]) -> User {
+    let mut merged = if rights { source.clone() } else { user.clone() };
+    merged.is_enabled = if state { source.is_enabled } else { user.is_enabled };
+    let login = if login { source } else { &user };
+    merged.method = login.method.clone();
+    merged.passwords = login.passwords.clone();
+    merged
+}
+
+/// The parts in which a line differs from an earlier one, or all if there is none.
+fn differing_parts(line: &Digest, earlier: Option<&Digest>) -> [bool; 3] {
+    std::array::from_fn(|part| earlier.is_none_or(|earlier| earlier[part] != line[part]))
 }
 
 impl UserLines {
@@ -50,7 +74,7 @@ impl UserLines {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let rules: BTreeMap<_, _> =
             users.iter().map(|user| (text(&user.name), text(&user.describe()))).collect();
-        let lines = rules.iter().map(|(name, rules)| (name.clone(), digest(rules))).collect();
+        let lines = users.iter().map(|user| (text(&user.name), digest(user))).collect();
         let owner = format!("{public_id:x}");
         let digests = Digests { owner, start, has_file: false, lines };
         UserLines { node, digests, rules, is_edit: true }
@@ -68,13 +92,22 @@ impl UserLines {
             && self.previous(records).is_some_and(|it| it.has_file)
     }
 
-    /// Marks lines that ACL SAVE has written or ACL LOAD has applied. They change no user.
+    /// Marks lines that ACL SAVE has written or ACL LOAD has applied. They change no user, and only
+    /// store those that have no record yet.
     pub fn already_applied(self) -> UserLines {
-        UserLines { rules: BTreeMap::new(), is_edit: false, ..self }
+        UserLines { is_edit: false, ..self }
     }
 
     pub fn is_empty(&self) -> bool {
         self.digests.lines.is_empty()
+    }
+
+    pub fn node(&self) -> u64 {
+        self.node
+    }
+
+    pub fn has_user(&self, name: &str) -> bool {
+        self.digests.lines.contains_key(name)
     }
 
     /// Whether the records have no lines of this node.
@@ -96,23 +129,34 @@ impl UserLines {
         let (edited, applied) = (self.edited_names(records), self.applied(records));
         let stored = |name: &str| records.get(Section::Users, name.as_bytes());
         let mut edits = Vec::new();
-        for (name, rules) in &self.rules {
-            let is_edited =
-                edited.contains(name) && applied.lines.get(name) != self.digests.lines.get(name);
-            if !is_edited && stored(name).is_some() {
-                continue;
-            }
+        let previous = self.previous(records).unwrap_or_default();
+        for ((name, rules), line) in self.rules.iter().zip(self.digests.lines.values()) {
+            let is_new_here = differing_parts(line, previous.lines.get(name));
+            let is_new_anywhere = differing_parts(line, applied.lines.get(name));
+            let parts: [bool; 3] = std::array::from_fn(|part| {
+                self.is_edit && edited.contains(name) && is_new_here[part] && is_new_anywhere[part]
+            });
+            let [_, edits_login, _] = parts;
             let (before, name) = (stored(name), name.as_bytes());
             let mut record = before.map(|it| Record::decode(name, it)).unwrap_or_default();
-            let user = Record::decode(name, format!("0 0 - {rules}").as_bytes()).user;
-            if name == DEFAULT {
-                let has_passwords = user.iter().any(|it| !it.passwords.hashes().is_empty());
+            let Some(line) = Record::decode(name, format!("0 0 - {rules}").as_bytes()).user else {
+                continue;
+            };
+            let user = match record.user.take() {
+                Some(user) if parts.contains(&true) => with_parts(user, &line, parts),
+                // A user that a command has deleted returns only with a new password.
+                None if before.is_none() || edits_login => line,
+                _ => continue,
+            };
+            if name == DEFAULT && (before.is_none() || edits_login) {
+                let is_of_start = self.is_edit && !edits_login;
                 let replaced =
-                    if is_edited { users.requirepass } else { users.requirepass_at_start };
-                record.replaced_requirepass = replaced.filter(|_| has_passwords);
-                record.password_changes += u64::from(is_edited);
+                    if is_of_start { users.requirepass_at_start } else { users.requirepass };
+                record.replaced_requirepass =
+                    replaced.filter(|_| !user.passwords.hashes().is_empty());
+                record.password_changes += u64::from(edits_login);
             }
-            edits.push(Record { user, ..record }.edit(name));
+            edits.push(Record { user: Some(user), ..record }.edit(name));
         }
         // Without its line, `default` would be open to everybody. So it stays as it is.
         let is_removed = |name: &&String| {
@@ -129,12 +173,20 @@ impl UserLines {
     /// The records of the settings section that remember these lines.
     pub fn digest_edits(&self, records: &Records) -> Vec<Edit> {
         let (own, mut applied) = (&self.digests.lines, self.applied(records));
+        let previous = self.previous(records).unwrap_or_default();
         for name in self.edited_names(records) {
             let stored = records.get(Section::Users, name.as_bytes());
             let user = stored.and_then(|it| Record::decode(name.as_bytes(), it).user);
-            let present = user.map(|it| digest(&String::from_utf8_lossy(&it.describe())));
+            let present = user.as_ref().map(digest);
             match own.get(&name) {
-                Some(digest) => applied.lines.insert(name, digest.clone()),
+                Some(line) => {
+                    let is_edited = differing_parts(line, previous.lines.get(&name));
+                    let kept = applied.lines.get(&name).unwrap_or(line);
+                    let merged = std::array::from_fn(|part| {
+                        if is_edited[part] { line[part].clone() } else { kept[part].clone() }
+                    });
+                    applied.lines.insert(name, merged)
+                }
                 // A command has overridden the removed line, which must not apply if it returns.
                 None if applied.lines.get(&name) != present.as_ref() => None,
                 None => applied.lines.remove(&name),

@@ -85,6 +85,11 @@ impl Selector {
         self.channels.as_ref().is_none_or(|channels| channels.iter().any(is_match))
     }
 
+    /// Whether the selector grants no key, and not all channels.
+    pub(super) fn has_only_named_channels(&self) -> bool {
+        self.keys.as_ref().is_some_and(Vec::is_empty) && self.channels.is_some()
+    }
+
     pub fn has_database(&self, db: u16) -> bool {
         self.databases.as_ref().is_none_or(|databases| databases.contains(&db.into()))
     }

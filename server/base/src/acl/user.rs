@@ -70,6 +70,13 @@ impl User {
         )
     }
 
+    /// Whether the user gets the keyspace notifications of this key on the channels that it may
+    /// use. A mere listener has no key patterns, and gets all on the channels that it has by name.
+    pub fn hears_of_key(&self, db: u16, key: &[u8]) -> bool {
+        self.all_selectors().any(|it| it.has_database(db) && it.has_key(key, 0))
+            || self.all_selectors().all(Selector::has_only_named_channels)
+    }
+
     /// Whether the user may read this key in every database or, with `None`, all keys. Logs do not
     /// say in which database a command ran.
     pub fn may_read_anywhere(&self, key: Option<&[u8]>) -> bool {

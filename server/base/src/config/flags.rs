@@ -96,6 +96,7 @@ impl Flags {
         default_cores: impl FnOnce(&Config) -> usize,
     ) -> Result<Config, ConfigError> {
         let mut config = Config { cores: 0, fits_segments: true, ..Config::default() };
+        check_variable_names()?;
         log_ignored_settings("command line", &self.ignored);
         let mut redis_files = RedisFiles::default();
         redis_files.take_from(&mut self.values);
@@ -223,6 +224,24 @@ fn variable_of(name: &str) -> Option<String> {
     let is_service = value.as_encoded_bytes().starts_with(b"tcp://") && name.ends_with("port");
     // QUORING_USER is the login of the tools.
     (!is_service && name != USER).then_some(variable)
+}
+
+/// Refuses a variable that differs from a setting's name only in its underscores. Ignoring
+/// `QUORING_REQUIRE_PASS` would start a server without a password.
+fn check_variable_names() -> Result<(), ConfigError> {
+    for (variable, value) in std::env::vars_os() {
+        let Some(given) = variable.to_str().and_then(|it| it.strip_prefix("QUORING_")) else {
+            continue;
+        };
+        let mut names = settings::rows().map(|row| row.name.to_uppercase().replace('-', "_"));
+        if let Some(name) = names.find(|name| name.replace('_', "") == given.replace('_', ""))
+            && name != given
+            && !value.is_empty()
+        {
+            return Err(ConfigError(format!("QUORING_{given} must be spelt QUORING_{name}")));
+        }
+    }
+    Ok(())
 }
 
 /// Whether there is such a flag, and how many words it takes.

@@ -8,6 +8,7 @@
 //! - [`fixed`]: Redis settings with a fixed value. [`totals`]: statistics that cores share.
 //! - [`redis_conf`], [`redis_flags`]: Redis's file format and command line.
 //! - `redis_files`: refuses a start beside Redis's data. [`unix_socket`]: its settings.
+//! - [`stored_tls`]: TLS settings that outlast a restart.
 //! - [`log_filter`]: log levels, set only by the environment.
 //! - [`rewrite`]: CONFIG REWRITE. [`nearest`]: suggestions for misspelled names.
 //! - [`memory_text`], [`output_limits`]: parsers for sizes and buffer limits.
@@ -37,6 +38,7 @@ mod redis_flags;
 pub mod rewrite;
 pub mod settings;
 pub mod shared;
+pub mod stored_tls;
 mod tiering;
 pub mod tls;
 pub mod totals;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base::config::rewrite::rewrite;
-use base::config::{Config, settings};
+use base::config::{Config, settings, stored_tls};
 use engine::args::Args;
 use engine::command::glob;
 use engine::reply::Reply;
@@ -16,6 +16,8 @@ use crate::mesh::routing::fan_out::CoreRequest;
 use crate::mesh::system::SettingsChange;
 use crate::replica::Replication;
 
+const LOCAL_SETTINGS: &str = "local-settings";
+
 pub(crate) fn config_command(
     context: &Context,
     replication: &Replication,
@@ -27,8 +29,15 @@ pub(crate) fn config_command(
 ) {
     let is_cluster_wide =
         replication.shares_settings(context) || !context.config.has_port_for_nodes();
+    let may_be_revoked = !replication.has_current_users(context)
+        && replication.outdated_users_error(context).is_some();
     match subcommand {
-        "get" => config_get(context, connection, args),
+        "get" => config_get(context, connection, args, may_be_revoked),
+        "set" if may_be_revoked && overrides_access(context, args) => {
+            let reason =
+                "this node has no leader to confirm its users. Restart it with that setting";
+            reply_set_error(connection, LOCAL_SETTINGS, reason)
+        }
         "set" => config_set(context, fan_outs, connection, args, (is_cluster_wide, in_exec)),
         "reset" => match config_reset(args, is_cluster_wide) {
             Ok(change) => {
@@ -48,9 +57,22 @@ pub(crate) fn config_command(
     }
 }
 
-fn config_get(context: &Context, connection: &mut Connection, args: Args<'_>) {
+/// Whether CONFIG SET would give this node its own password, or its own rule for stale reads.
+fn overrides_access(context: &Context, args: Args<'_>) -> bool {
+    let mut candidate = context.config.clone();
+    for index in (3..args.len()).step_by(2).filter(|index| args.is(index - 1, LOCAL_SETTINGS)) {
+        // `config_set` reports an invalid value.
+        let _ = candidate.set_bytes(LOCAL_SETTINGS, args.at(index));
+    }
+    [settings::PASSWORD, "replica-serve-stale-data"]
+        .into_iter()
+        .any(|name| candidate.is_local(name) && !context.config.is_local(name))
+}
+
+fn config_get(context: &Context, connection: &mut Connection, args: Args<'_>, hides_secrets: bool) {
     let patterns: Vec<Vec<u8>> = args.iter_from(2).map(<[u8]>::to_ascii_lowercase).collect();
     let mut found: Vec<(&str, Vec<u8>)> = settings::all(&context.config)
+        .filter(|(name, _)| !hides_secrets || !settings::is_secret(name))
         .filter(|(name, _)| patterns.iter().any(|p| glob::matches(p, name.as_bytes())))
         .collect();
     found.sort_unstable();
@@ -103,10 +125,9 @@ fn config_set(
         return reply_set_error(connection, name, &reason);
     }
     if let Some((name, _)) = changes.iter().find(|(name, _)| settings::is_of_tls(name))
-        && !change_tls(context, &changes)
+        && let Err(reason) = change_tls(context, &changes, &candidate)
     {
-        let reason = "Unable to update TLS configuration. Check server logs.";
-        return reply_set_error(connection, name, reason);
+        return reply_set_error(connection, name, &reason);
     }
     let mut change = SettingsChange::default();
     let is_standalone = !context.config.has_port_for_nodes();
@@ -152,8 +173,12 @@ fn config_reset(args: Args<'_>, is_cluster_wide: bool) -> Result<SettingsChange,
 }
 
 /// Applies the changes to the runtime's TLS settings, which another core may have just changed.
-fn change_tls(context: &Context, changes: &[(String, Vec<u8>)]) -> bool {
-    context.host.change_tls(&|current| {
+fn change_tls(
+    context: &Context,
+    changes: &[(String, Vec<u8>)],
+    candidate: &Config,
+) -> Result<(), String> {
+    let is_changed = context.host.change_tls(&|current| {
         let mut config = Config::default();
         config.tls.settings = current.clone();
         for (name, value) in changes.iter().filter(|(name, _)| settings::is_of_tls(name)) {
@@ -161,6 +186,12 @@ fn change_tls(context: &Context, changes: &[(String, Vec<u8>)]) -> bool {
             let _ = config.set_bytes(name, value);
         }
         *current = config.tls.settings;
+    });
+    if !is_changed {
+        return Err("Unable to update TLS configuration. Check server logs.".into());
+    }
+    stored_tls::store(&*context.host, &context.config, candidate).inspect_err(|_| {
+        context.host.change_tls(&|current| current.clone_from(&context.config.tls.settings));
     })
 }
 
@@ -172,6 +203,7 @@ fn config_rewrite(context: &Context) -> Result<(), String> {
     let failed = |why: String| format!("ERR Rewriting config file: {why}");
     let text = context.host.read_text(path).map_err(|e| failed(e.to_string()))?;
     let rewritten = rewrite(&text, &context.config).map_err(failed)?;
+    stored_tls::prepare_rewrite(&*context.host, &context.config).map_err(failed)?;
     context.host.replace_text(path, &rewritten).map_err(|e| failed(e.to_string()))
 }
 

@@ -6,7 +6,7 @@ use base::acl::check::{Reason, Request};
 use base::acl::log::Refusal;
 use base::acl::user::User;
 use base::limits::ACL_LOGGED_BYTES_MAX;
-use engine::args::{Args, OwnedArgs};
+use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
@@ -19,9 +19,7 @@ use engine::types::series;
 use super::client::client_line;
 use super::loading::{LOADING_ERROR, is_barred};
 use crate::connection::Connection;
-use crate::connection::listener::Mode;
 use crate::connection::session::SessionChange;
-use crate::connection::subscriptions::Kind;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::message::Message;
 use crate::mesh::routing::fan_out::CoreRequest;
@@ -248,30 +246,7 @@ pub(crate) fn refresh_login(context: &Context, connection: &mut Connection) -> b
         return true;
     }
     connection.change_session(SessionChange::Rights(Arc::clone(user)));
-    let may_track = |prefix: &[u8]| user.all_selectors().any(|it| it.has_prefix(prefix, 0));
-    let broadcast = connection.listening.tracking().filter(|it| it.mode == Mode::Broadcast);
-    if connection.listening.monitors() && !may_monitor(connection)
-        || broadcast.is_some_and(|it| !it.prefixes.iter().all(|prefix| may_track(prefix)))
-    {
-        return false;
-    }
-    let Some(subscriptions) = connection.subscriptions.as_ref().filter(|_| !connection.is_sentinel)
-    else {
-        return true;
-    };
-    let may_subscribe = |kind, name: &[u8]| {
-        user.all_selectors().any(|selector| selector.has_channel(name, kind == Kind::Pattern))
-    };
-    Kind::ALL
-        .into_iter()
-        .all(|kind| subscriptions.names(kind).iter().all(|name| may_subscribe(kind, name)))
-}
-
-fn may_monitor(connection: &Connection) -> bool {
-    let command = OwnedArgs::from_words([&b"monitor"[..]]);
-    let request = |spec| Request { spec, args: command.as_args(), db: connection.db };
-    let spec = engine::command::table::find(b"monitor");
-    spec.is_some_and(|spec| request(spec).check(connection.login.user()).is_ok())
+    connection.may_keep_listening()
 }
 
 /// Counts a denial and sends it to core 0, which keeps the ACL LOG. A wrong password goes to all

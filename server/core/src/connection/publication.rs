@@ -1,5 +1,7 @@
 //! A Pub/Sub message on its way from the publisher to the subscribers.
 
+use std::ops::Range;
+
 use engine::args::Args;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
@@ -13,19 +15,33 @@ pub struct Publication {
     channel_len: usize,
     /// The channel's name, then the message.
     bytes: Vec<u8>,
+    /// For a keyspace notification: the database, and the place of the key in `bytes`.
+    key: Option<(u16, Range<usize>)>,
 }
 
 impl Publication {
     pub(crate) fn from_command(spec: &CommandSpec, args: Args<'_>) -> Publication {
         let kind = if spec.is(Property::ShardChannels) { Kind::Shard } else { Kind::Channel };
         let (channel, payload) = (args.at(1), args.at(2));
-        Publication { kind, channel_len: channel.len(), bytes: [channel, payload].concat() }
+        Publication { kind, ..Publication::from_parts(&[channel, payload]) }
     }
 
     /// The last part is the message. Those before it make the channel's name.
     pub(crate) fn from_parts(parts: &[&[u8]]) -> Publication {
         let channel_len = parts.iter().rev().skip(1).map(|part| part.len()).sum();
-        Publication { kind: Kind::Channel, channel_len, bytes: parts.concat() }
+        Publication { kind: Kind::Channel, channel_len, bytes: parts.concat(), key: None }
+    }
+
+    /// A keyspace notification. The key is either the end of the channel's name, or the message.
+    pub(crate) fn of_key(mut self, db: u16, key_len: usize, is_in_channel: bool) -> Publication {
+        let end = if is_in_channel { self.channel_len } else { self.bytes.len() };
+        self.key = Some((db, end - key_len..end));
+        self
+    }
+
+    /// The database and the key of a keyspace notification.
+    pub(crate) fn key(&self) -> Option<(u16, &[u8])> {
+        self.key.clone().map(|(db, place)| (db, &self.bytes[place]))
     }
 
     pub fn channel(&self) -> &[u8] {

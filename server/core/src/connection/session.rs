@@ -5,13 +5,17 @@
 
 use std::sync::Arc;
 
+use base::acl::check::Request;
 use base::acl::user::User;
+use engine::args::OwnedArgs;
 use engine::classes::Classes;
 use engine::reply::Protocol;
 use replication::fault::ExtraFault;
 
 use super::Connection;
+use super::listener::Mode;
 use super::login::Login;
+use super::subscriptions::Kind;
 
 pub(crate) enum SessionChange {
     Database(u16),
@@ -59,6 +63,7 @@ impl Connection {
             Login(mut login) => {
                 login.set_barred(self.login.is_barred());
                 self.login = login;
+                self.closing |= !self.may_keep_listening();
             }
             Rights(user) => self.login.set_user(&user),
             Name(name) => self.name = name,
@@ -81,6 +86,34 @@ impl Connection {
         if let Some(tunnel) = &mut self.tunnel {
             tunnel.session_stale = true;
         }
+    }
+
+    /// Whether the user has the rights for the connection's subscriptions, MONITOR and tracking.
+    pub(crate) fn may_keep_listening(&self) -> bool {
+        let user = self.login.user();
+        let may_track = |prefix: &[u8]| user.all_selectors().any(|it| it.has_prefix(prefix, 0));
+        let broadcast = self.listening.tracking().filter(|it| it.mode == Mode::Broadcast);
+        if self.listening.monitors() && !self.may_monitor()
+            || broadcast.is_some_and(|it| !it.prefixes.iter().all(|prefix| may_track(prefix)))
+        {
+            return false;
+        }
+        let Some(subscriptions) = self.subscriptions.as_ref().filter(|_| !self.is_sentinel) else {
+            return true;
+        };
+        let may_subscribe = |kind, name: &[u8]| {
+            user.all_selectors().any(|selector| selector.has_channel(name, kind == Kind::Pattern))
+        };
+        Kind::ALL
+            .into_iter()
+            .all(|kind| subscriptions.names(kind).iter().all(|name| may_subscribe(kind, name)))
+    }
+
+    fn may_monitor(&self) -> bool {
+        let command = OwnedArgs::from_words([&b"monitor"[..]]);
+        let request = |spec| Request { spec, args: command.as_args(), db: self.db };
+        let spec = engine::command::table::find(b"monitor");
+        spec.is_some_and(|spec| request(spec).check(self.login.user()).is_ok())
     }
 
     fn flag_mut(&mut self, flag: SessionFlag) -> &mut bool {

@@ -74,7 +74,7 @@ fn remember_lines(core: &mut Core, loaded: Option<UserLines>) -> CommandResult {
     let unrecorded = core.context.auth.unrecorded_lines.as_ref();
     let empty = unrecorded.filter(|lines| lines.is_empty() && lines.are_first(records));
     let version = core.store.shards.get(SYSTEM_SHARD.into()).map(|shard| shard.cluster_version);
-    match loaded.as_ref().or(empty).filter(|_| version >= Some(Version::REVOCATIONS.0)) {
+    match loaded.as_ref().or(empty).filter(|_| version >= Some(Version::SETTINGS.0)) {
         Some(lines) => system::edit(core, Section::Settings, lines.digest_edits(records)),
         None => Ok(()),
     }

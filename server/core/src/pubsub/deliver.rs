@@ -182,6 +182,12 @@ impl Pubsub {
                 if *subscribed_at >= delivery.sequence || connection.closing {
                     continue;
                 }
+                if connection.login.is_limited()
+                    && let Some((db, key)) = delivery.publication.key()
+                    && !connection.login.user().hears_of_key(db, key)
+                {
+                    continue;
+                }
                 if !budget.allows(!connection.dirty) {
                     return false;
                 }

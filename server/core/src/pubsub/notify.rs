@@ -25,7 +25,7 @@ impl Pubsub {
     pub(super) fn queue_keyspace_event(&mut self, shard: &Shard, db: u16, key: &[u8], event: &str) {
         let index = shard.open_index() - u64::from(shard.effects.is_empty());
         let mut digits = itoa::Buffer::new();
-        let (db, event) = (digits.format(db).as_bytes(), event.as_bytes());
+        let (number, event) = (digits.format(db).as_bytes(), event.as_bytes());
         for (class, prefix, name, payload) in [
             (Classes::KEYSPACE, b"__keyspace@", key, event),
             (Classes::KEYEVENT, b"__keyevent@", event, key),
@@ -33,7 +33,9 @@ impl Pubsub {
             if !self.event_classes.has(class) {
                 continue;
             }
-            let publication = Publication::from_parts(&[prefix, db, b"__:", name, payload]);
+            let parts = [prefix, number, b"__:", name, payload];
+            let publication =
+                Publication::from_parts(&parts).of_key(db, key.len(), class == Classes::KEYSPACE);
             if self.directory.reach(publication.kind, publication.channel()).count > 0 {
                 self.unreleased_events.bytes += publication.bytes();
                 let queue = self.unreleased_events.queues.entry(shard.id()).or_default();

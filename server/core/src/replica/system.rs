@@ -90,21 +90,23 @@ fn shows_data(spec: &CommandSpec) -> bool {
 }
 
 impl Replication {
-    /// The error for a read that this node would answer with users that may have been revoked. The
-    /// grace after a lease lets reads continue through a failover. A start has none (ADR 116).
+    /// The error for a read that this node would answer with users that may have been revoked.
     pub(crate) fn unleased_read_error(
         &self,
         context: &Context,
         spec: &CommandSpec,
     ) -> Option<&'static str> {
-        let Freshness { leased_until_ns, led_at_ns, .. } = context.system.currency;
-        let now_ns = context.now.mono_ns;
-        if context.config.stale_reads == StaleReads::Yes
-            || !shows_data(spec)
-            || !self.lacks_system_lease(context)
-        {
+        shows_data(spec).then(|| self.outdated_users_error(context))?
+    }
+
+    /// Why this node does not trust its users with data or secrets. The grace after a lease lets
+    /// reads continue through a failover. A start has none (ADR 116).
+    pub(crate) fn outdated_users_error(&self, context: &Context) -> Option<&'static str> {
+        if context.config.stale_reads == StaleReads::Yes || !self.lacks_system_lease(context) {
             return None;
         }
+        let Freshness { leased_until_ns, led_at_ns, .. } = context.system.currency;
+        let now_ns = context.now.mono_ns;
         let grace_ns = SYSTEM_LEASE_GRACE_NS.max(2 * lease_duration_ns(context));
         match leased_until_ns.max(led_at_ns) {
             0 => Some("LOADING This node waits for a leader to confirm its users"),

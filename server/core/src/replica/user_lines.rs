@@ -40,7 +40,8 @@ impl Replication {
         let leader = self.leadership.leader(context).filter(|_| self.replicas.is_grouped());
         if let Some(leader) = leader.filter(|leader| leader.0 != context.node.node) {
             if let Some(lines) = own.cloned()
-                && self.roster().version >= Version::REVOCATIONS
+                && self.roster().version >= Version::SETTINGS
+                && self.links.applied_by(leader).is_some_and(|it| it.most >= Version::REVOCATIONS)
                 && self.has_current_users(context)
                 && now_ns >= self.settings.next_user_lines_ns
             {
@@ -85,8 +86,19 @@ impl Replication {
         }
         let mut edits = lines.user_edits(&context.auth.users, &records);
         edits.retain(|edit| !(shard.system.awaits_login_rules && Record::has_login_rule(edit)));
-        shard.edit_system(&context.settings, Section::Users, edits)?;
-        if shard.cluster_version < Version::REVOCATIONS.0 {
+        shard.edit_system(&context.settings, Section::Users, edits.clone())?;
+        for (name, _) in &edits {
+            let user = String::from_utf8_lossy(name);
+            match lines.has_user(&user) {
+                true => tracing::info!(node = lines.node(), %user, "applied a configured user"),
+                false => tracing::warn!(
+                    node = lines.node(),
+                    %user,
+                    "deleted a user, because its line was removed from the configuration"
+                ),
+            }
+        }
+        if shard.cluster_version < Version::SETTINGS.0 {
             return Ok(());
         }
         let is_member = |node| {

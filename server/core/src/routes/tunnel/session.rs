@@ -115,7 +115,7 @@ pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
         _ => None,
     };
     if result.is_none() {
-        // The command is unknown, perhaps from another version, or its user was deleted.
+        // The command is unknown, perhaps from another version, or its user lacks the rights.
         connection.closing = true;
     }
 }
@@ -173,5 +173,5 @@ fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -
     ];
     let flags = flags.map(|(flag, letter)| SessionChange::Flag(flag, letters.contains(&letter)));
     changes.into_iter().chain(flags).for_each(|change| connection.change_session(change));
-    Some(())
+    connection.may_keep_listening().then_some(())
 }
