@@ -40,7 +40,7 @@ pub fn path_of(directory: &Path) -> PathBuf {
 }
 
 fn marker_of(directory: &Path) -> PathBuf {
-    directory.join("core-0/journal.id")
+    directory.join("core-0").join(base::directory::JOURNAL_MARKER)
 }
 
 fn marker_text(header: &JournalHeader) -> String {

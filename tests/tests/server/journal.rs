@@ -184,6 +184,23 @@ fn removed_journal_is_no_longer_used_and_an_orderly_stop_loses_nothing() {
 }
 
 #[test]
+fn crash_after_the_removal_of_the_journal_needs_no_operator() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--cores 2").unwrap();
+    converse(&mut server.client().unwrap(), "MSET a 1 b 2 c 3 => OK");
+    fs::remove_file(site.path(&journal_name("data"))).unwrap();
+    let marker = site.path("data/core-0/journal.id");
+    let is_released = |_| {
+        server.await_line("are sound again", Duration::from_millis(100));
+        fs::read(&marker).unwrap().is_empty()
+    };
+    assert!((0..600).any(is_released), "a restart still needs the journal");
+    server.kill().unwrap();
+    let server = site.start("data", "").unwrap();
+    converse(&mut server.client().unwrap(), "MGET a b c => 1 2 3");
+}
+
+#[test]
 fn neither_a_start_nor_a_repair_copies_an_earlier_journal_over_later_records() {
     let site = Site::new().unwrap();
     let (name, _) = crash_with_unflushed_records(&site, FLAGS);

@@ -16,6 +16,9 @@ use sha2::{Digest, Sha256};
 
 /// The checkpoint subdirectory of a data directory.
 pub const CHECKPOINTS: &str = "checkpoints";
+
+/// The file in the folder of core 0 that names the journal while a restart needs it.
+pub const JOURNAL_MARKER: &str = "journal.id";
 pub const SEGMENT_SUFFIX: &str = ".log";
 
 /// A segment's path: sixteen hexadecimal digits, so that names sort as numbers.

@@ -49,6 +49,8 @@ pub struct CoreWatch {
     reach: AtomicU64,
     /// A restart would miss a file of this core, or find one damaged.
     pub has_damage: AtomicBool,
+    /// The journal was removed, and this core's log has all that the core has put there.
+    pub has_left_journal: AtomicBool,
     files: Mutex<Files>,
 }
 

@@ -17,6 +17,7 @@ use replication::ids::{Index, ShardId};
 use replication::log::{LogIdentity, LogWriter};
 
 use super::Checkpoints;
+use super::presence::awaits_journal_release;
 use super::soundness::checkpoint_path;
 use crate::context::Context;
 use crate::store::Store;
@@ -50,7 +51,9 @@ impl Checkpoints {
                 needed.extend(self.check_checkpoints(context));
             }
             watch.cores[usize::from(context.id)].files().needed = needed;
-            has_damage = self.rewrite_damaged(context, store) | self.check_retired(context, &watch);
+            has_damage = self.rewrite_damaged(context, store)
+                | self.check_retired(context, &watch)
+                | awaits_journal_release(context, store, &watch);
         }
         let shared = &watch.cores[usize::from(context.id)].has_damage;
         if shared.swap(has_damage, Ordering::Relaxed) && !has_damage {

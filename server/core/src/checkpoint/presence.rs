@@ -1,8 +1,12 @@
 //! Detects log files that are deleted or moved while open. Writes to them would still succeed, but
 //! recovery would not find them. Each core checks its own log.
 
-use base::directory::segment_path;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use base::directory::{JOURNAL_MARKER, segment_path};
 use base::limits::SEGMENT_RETRY_NS;
+use base::machine::file_watch::FileWatch;
 use replication::log::journal::JOURNAL_SEGMENT;
 
 use super::Checkpoints;
@@ -90,8 +94,29 @@ fn check_journal_exists(context: &Context) {
     if matches!(context.host.file_stamp(&path), Ok(None)) && device.lock().on_journal_failed() {
         tracing::error!(
             path = %path.display(),
-            "the journal was removed; each core now writes only its own log. Restart the server \
-             in an orderly way: after a crash, it would refuse this directory"
+            "the journal was removed. Until a restart, each core writes only its own log, which \
+             may be slower"
         );
     }
+}
+
+/// Tells a restart that it needs no removed journal, once every log has the journal's records.
+/// Returns whether this core has yet to do its part.
+pub(super) fn awaits_journal_release(context: &Context, store: &Store, watch: &FileWatch) -> bool {
+    let folder = context.config.dir.join("core-0");
+    let marker = folder.join(JOURNAL_MARKER);
+    let size_of = |path: &Path| context.host.file_stamp(path).map(|it| it.map(|it| it.size_bytes));
+    if context.host.log_device().is_none_or(|device| device.lock().has_journal())
+        || !matches!(size_of(&marker), Ok(Some(1..)))
+        || !matches!(size_of(&segment_path(&folder, JOURNAL_SEGMENT)), Ok(None))
+    {
+        return false;
+    }
+    let has_left = !store.scheduler.depends_on_journal();
+    watch.cores[usize::from(context.id)].has_left_journal.store(has_left, Ordering::Relaxed);
+    if !context.is_coordinator() {
+        return !has_left;
+    }
+    let have_all_left = watch.cores.iter().all(|it| it.has_left_journal.load(Ordering::Relaxed));
+    !have_all_left || context.host.replace_text(&marker, "").is_err()
 }

@@ -91,6 +91,11 @@ impl LogScheduler {
         self.journal_due_ns = Some(0);
     }
 
+    /// Whether the journal has records that the own log lacks.
+    pub fn depends_on_journal(&self) -> bool {
+        self.last_journaled.is_some()
+    }
+
     /// Makes this turn write the journaled records to the own log, for a reader of that.
     pub fn request_flush(&mut self) {
         self.flush_at_ns = 0;
