@@ -94,7 +94,8 @@ fn kill_and_outage_leave_no_gap_and_damage_is_found() {
     *bytes.iter_mut().nth_back(20).unwrap() ^= 1;
     std::fs::write(largest, bytes).unwrap();
     for words in ["archive rehearse", "restore @archive --latest --dir @new"] {
-        assert!(site.run(&server, words, false).contains("corrupt at offset"));
+        let said = site.run(&server, words, false);
+        assert!(said.contains("corrupt at offset"), "{said}");
     }
     site.ctl("archive verify @archive", false);
     assert!(Server::refuses(&site.path("new"), &[]).unwrap().contains("interrupted"));

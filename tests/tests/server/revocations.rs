@@ -299,3 +299,28 @@ fn edited_requirepass_replaces_the_one_that_acl_save_has_written() {
         }
     }
 }
+
+#[test]
+fn delayed_standby_finds_a_revocation_that_the_archive_has_only_in_a_base() {
+    let site = Site::new().unwrap();
+    let primary = site.start("east", "--archive @a").unwrap();
+    talk(&primary, "SET k 1; ACL SETUSER gone on >p => OK");
+    site.run(&primary, "archive mark @a before", true);
+    let standby = site.start("west", "--standby-of @a").unwrap();
+    standby.client().unwrap().await_reply("GET k", "1").unwrap();
+    talk(&standby, "CONFIG SET standby-delay 1h => OK");
+    standby.stop().unwrap();
+    let earlier = site.files("a/log");
+    talk(&primary, "SET k 2; ACL DELUSER gone => 1; ACL SETUSER later => OK");
+    site.run(&primary, "archive mark @a after", true);
+    let lost = site.files("a/log").into_keys().filter(|path| !earlier.contains_key(path));
+    let lost = Vec::from_iter(lost);
+    talk(&primary, "ARCHIVE BASE");
+    primary.client().unwrap().await_reply("INFO archive", "archive_bases:2").unwrap();
+    site.run(&primary, "archive mark @a based", true);
+    primary.stop().unwrap();
+    lost.iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    let standby = site.start("west", "").unwrap();
+    standby.client().unwrap().await_reply("ACL USERS", "later").unwrap();
+    talk(&standby, "AUTH gone p => WRONG; GET k => 1");
+}

@@ -10,7 +10,7 @@ use super::lane::Lane;
 use super::progress::Progress;
 use super::role::PASSWORD_RECORD;
 use crate::Result;
-use crate::catalogue::{Catalogue, log_name};
+use crate::catalogue::{Catalogue, Range, log_name};
 use crate::logins::Logins;
 use crate::object;
 use crate::plan::{Plan, Target};
@@ -30,24 +30,34 @@ impl Lookahead {
         Lookahead { logins, cut: progress.cursor.cut, next_object: progress.cursor.entry_object }
     }
 
-    /// Reads up to the newest cut. After a gap it begins again at the newest base.
+    /// Reads up to the newest cut. After a gap or an unreadable object, it begins again at the
+    /// newest base.
     pub fn advance(&mut self, store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<()> {
-        let Some(range) = catalogue.restorable().pop() else { return Ok(()) };
-        let read = |logins: &mut Logins, name: String| {
-            logins.read(&object::body(&name, &store.require(&name)?)?)
-        };
-        if range.first.number > self.cut {
-            let plan = Plan::find(store, catalogue, &Target::Cut(range.last.number))?;
+        let Some(Range { first, last, .. }) = catalogue.restorable().pop() else { return Ok(()) };
+        let needs_base = first.number > self.cut
+            || match self.read_log(store, last.object) {
+                Ok(()) => false,
+                Err(_) if catalogue.bases.iter().any(|it| it.first_object > self.next_object) => {
+                    true
+                }
+                Err(error) => return Err(error),
+            };
+        if needs_base {
+            let plan = Plan::find(store, catalogue, &Target::Cut(last.number))?;
             let plan = plan.ok_or("the newest cut is not restorable")?;
             let mut logins = Logins::new(Records::default(), 0);
-            Logins::objects(&plan).try_for_each(|name| read(&mut logins, name))?;
+            Logins::objects(&plan).try_for_each(|name| logins.read(&fetch(store, &name)?))?;
             (self.logins, self.next_object) = (logins, plan.cut.point.object + 1);
         }
-        while self.next_object <= range.last.object {
-            read(&mut self.logins, log_name(self.next_object))?;
+        self.cut = self.cut.max(last.number);
+        Ok(())
+    }
+
+    fn read_log(&mut self, store: &dyn ObjectStore, last_object: u64) -> Result<()> {
+        while self.next_object <= last_object {
+            self.logins.read(&fetch(store, &log_name(self.next_object))?)?;
             self.next_object += 1;
         }
-        self.cut = self.cut.max(range.last.number);
         Ok(())
     }
 
@@ -70,4 +80,8 @@ impl Lookahead {
         lane.logins_cut = self.cut;
         has_edits
     }
+}
+
+fn fetch(store: &dyn ObjectStore, name: &str) -> Result<Vec<u8>> {
+    object::body(name, &store.require(name)?)
 }
