@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use tests::harness::ports::Port;
+use tests::harness::server::ctl;
 use tests::harness::site::Site;
 use tests::harness::{Client, Server, Value};
 
@@ -88,16 +89,22 @@ fn kill_and_outage_leave_no_gap_and_damage_is_found() {
     site.run(&server, "archive rehearse", true);
     assert!(!site.ctl("archive verify @archive", true).contains("gap"));
 
-    let objects = std::fs::read_dir(archive.join("log")).unwrap().map(|it| it.unwrap().path());
+    // The server replaces a damaged base by itself, so the tools get a copy that it does not know.
+    site.copy("archive", "damaged");
+    let objects = std::fs::read_dir(site.path("damaged/log")).unwrap().map(|it| it.unwrap().path());
     let largest = objects.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
     let mut bytes = std::fs::read(&largest).unwrap();
     *bytes.iter_mut().nth_back(20).unwrap() ^= 1;
-    std::fs::write(largest, bytes).unwrap();
-    for words in ["archive rehearse", "restore @archive --latest --dir @new"] {
-        let said = site.run(&server, words, false);
-        assert!(said.contains("corrupt at offset"), "{said}");
-    }
-    site.ctl("archive verify @archive", false);
+    std::fs::write(&largest, &bytes).unwrap();
+    let said = site.ctl("restore @damaged --latest --dir @new", false);
+    assert!(said.contains("corrupt at offset"), "{said}");
+    site.ctl("archive verify @damaged", false);
+
+    std::fs::write(archive.join("log").join(largest.file_name().unwrap()), bytes).unwrap();
+    let at = server.address().to_string();
+    let (_, said) = ctl(&["archive", "rehearse", "--at", &at].map(AsRef::as_ref)).unwrap();
+    let was_inspected = || server.await_line("is_replaced", Duration::from_secs(5)).is_some();
+    assert!(said.contains("corrupt at offset") || was_inspected(), "{said}");
     assert!(Server::refuses(&site.path("new"), &[]).unwrap().contains("interrupted"));
     ask(&server, "ARCHIVE BASE");
     server.client().unwrap().await_reply("INFO archive", "archive_bases:2").unwrap();
