@@ -8,165 +8,119 @@
 //! Compiled in with the test-only feature `planted-faults`, and in this crate's own tests;
 //! otherwise every check is a constant.
 
-use crate::open_list::open_list;
-
-/// A branch with a rare path. This list is released, so new branches go into [`ExtraPoint`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Point {
-    // Log.
-    /// A write waits until all before it have ended.
-    LogWriteWaits,
-    /// A segment ends before it is full.
-    LogSegmentShort,
-    /// A batch takes no more records.
-    LogBatchShort,
-    /// A record is cut into fragments.
-    LogFragments,
-    /// The next segment is asked for long before it is needed.
-    LogSegmentEarly,
-    // Raft groups.
-    /// The election timeout has no jitter, so several nodes campaign at once.
-    ElectionSoon,
-    /// A follower campaigns as soon as its lease promise allows.
-    StandsUncalled,
-    /// A lease renewal is skipped.
-    LeaseAskedLate,
-    /// A message is not sent.
-    MessageLost,
-    /// A message is sent twice.
-    MessageTwice,
-    /// The messages of a round go out in another order.
-    MessagesTurned,
-    /// A leader refuses a proposal.
-    ProposalRefused,
-    /// Entries are evicted from memory as early as possible.
-    EntriesForgotten,
-    /// A completed write is reported to its group late.
-    DurableToldLate,
-    /// A group is not polled in a turn.
-    GroupPolledLate,
-    /// The commit index is sent only with other messages.
-    CommittedToldLate,
-    // Replicas.
-    /// Little is applied in a turn.
-    AppliesLittle,
-    /// Clients wait as if too much was not committed.
-    UncommittedFull,
-    /// The log entry that records the outcome of an idle shard's last transaction is delayed.
-    MarkerLate,
-    /// Core 0 delays a step that all cores wait for.
-    CoordinatorLate,
-    /// A lease is not reported to the other cores.
-    LeaseToldLate,
-    /// A hand-over is given up while it drains.
-    HandoverGivenUp,
-    /// A hand-over is taken back as if nobody took the lead.
-    HandoverTakenBack,
-    /// An outgoing checkpoint transfer is aborted.
-    SendingGivenUp,
-    /// An incoming checkpoint transfer is aborted.
-    ReceivingGivenUp,
-    /// A piece of a checkpoint is lost.
-    PieceLost,
-    /// A bit flips in a piece of a checkpoint.
-    PieceRotten,
-    /// The membership is gossiped again at once.
-    GossipSoon,
-    // Links.
-    /// A link has no room for a message.
-    LinkFull,
-    /// A link breaks.
-    LinkBreaks,
-    // Checkpoints.
-    /// A checkpoint is due though little was logged, or idle shards get an empty entry for one.
-    CheckpointSoon,
-    /// A checkpoint is given up.
-    CheckpointGivenUp,
-    // Cores.
-    /// A turn runs few commands.
-    TurnShort,
-    /// The queues to other cores appear full.
-    MeshFull,
-    /// A client appears to have many unread replies.
-    ClientSlow,
-    /// A turn delivers few published messages.
-    DeliversLittle,
-    /// A gathering of shards serves only one operation.
-    GatheringSmall,
-    /// A turn frees little deleted data.
-    FreesLittle,
-    /// Few keys expire in a turn.
-    ExpiresLittle,
-    // Tunnels (commands forwarded to the leader).
-    /// A client appears to have reached its forwarding limit.
-    TunnelFull,
-    /// Commands are forwarded in small sends.
-    TunnelSendsLittle,
-    // Scripts.
-    /// A slice ends at its first chance.
-    ScriptSliceShort,
-    /// All cores learn at once that a script holds shards.
-    ScriptAnnouncedSoon,
-    /// The undo log saves parts of small values too.
-    UndoInParts,
-    /// A core refuses its part of a multi-key read, which is then retried with its shards reserved.
-    ScatterRefused,
-    /// An operation borrows its shards although it could run on the cores that own them.
-    TripPreferred,
-    /// Operations are routed as if many clients were waiting.
-    NodeCrowded,
-}
-
-impl Point {
-    pub const ALL: [Point; 47] = [
-        Point::LogWriteWaits,
-        Point::LogSegmentShort,
-        Point::LogBatchShort,
-        Point::LogFragments,
-        Point::LogSegmentEarly,
-        Point::ElectionSoon,
-        Point::StandsUncalled,
-        Point::LeaseAskedLate,
-        Point::MessageLost,
-        Point::MessageTwice,
-        Point::MessagesTurned,
-        Point::ProposalRefused,
-        Point::EntriesForgotten,
-        Point::DurableToldLate,
-        Point::GroupPolledLate,
-        Point::CommittedToldLate,
-        Point::AppliesLittle,
-        Point::UncommittedFull,
-        Point::MarkerLate,
-        Point::CoordinatorLate,
-        Point::LeaseToldLate,
-        Point::HandoverGivenUp,
-        Point::HandoverTakenBack,
-        Point::SendingGivenUp,
-        Point::ReceivingGivenUp,
-        Point::PieceLost,
-        Point::PieceRotten,
-        Point::GossipSoon,
-        Point::LinkFull,
-        Point::LinkBreaks,
-        Point::CheckpointSoon,
-        Point::CheckpointGivenUp,
-        Point::TurnShort,
-        Point::MeshFull,
-        Point::ClientSlow,
-        Point::DeliversLittle,
-        Point::GatheringSmall,
-        Point::FreesLittle,
-        Point::ExpiresLittle,
-        Point::TunnelFull,
-        Point::TunnelSendsLittle,
-        Point::ScriptSliceShort,
-        Point::ScriptAnnouncedSoon,
-        Point::UndoInParts,
-        Point::ScatterRefused,
-        Point::TripPreferred,
-        Point::NodeCrowded,
-    ];
+faults::listed_enum! {
+    /// A branch with a rare path. Add a new one at the end, since its place decides in which runs
+    /// it fires.
+    pub enum Point {
+        // Log.
+        /// A write waits until all before it have ended.
+        LogWriteWaits,
+        /// A segment ends before it is full.
+        LogSegmentShort,
+        /// A batch takes no more records.
+        LogBatchShort,
+        /// A record is cut into fragments.
+        LogFragments,
+        /// The next segment is asked for long before it is needed.
+        LogSegmentEarly,
+        // Raft groups.
+        /// The election timeout has no jitter, so several nodes campaign at once.
+        ElectionSoon,
+        /// A follower campaigns as soon as its lease promise allows.
+        StandsUncalled,
+        /// A lease renewal is skipped.
+        LeaseAskedLate,
+        /// A message is not sent.
+        MessageLost,
+        /// A message is sent twice.
+        MessageTwice,
+        /// The messages of a round go out in another order.
+        MessagesTurned,
+        /// A leader refuses a proposal.
+        ProposalRefused,
+        /// Entries are evicted from memory as early as possible.
+        EntriesForgotten,
+        /// A completed write is reported to its group late.
+        DurableToldLate,
+        /// A group is not polled in a turn.
+        GroupPolledLate,
+        /// The commit index is sent only with other messages.
+        CommittedToldLate,
+        // Replicas.
+        /// Little is applied in a turn.
+        AppliesLittle,
+        /// Clients wait as if too much was not committed.
+        UncommittedFull,
+        /// The log entry that records the outcome of an idle shard's last transaction is delayed.
+        MarkerLate,
+        /// Core 0 delays a step that all cores wait for.
+        CoordinatorLate,
+        /// A lease is not reported to the other cores.
+        LeaseToldLate,
+        /// A hand-over is given up while it drains.
+        HandoverGivenUp,
+        /// A hand-over is taken back as if nobody took the lead.
+        HandoverTakenBack,
+        /// An outgoing checkpoint transfer is aborted.
+        SendingGivenUp,
+        /// An incoming checkpoint transfer is aborted.
+        ReceivingGivenUp,
+        /// A piece of a checkpoint is lost.
+        PieceLost,
+        /// A bit flips in a piece of a checkpoint.
+        PieceRotten,
+        /// The membership is gossiped again at once.
+        GossipSoon,
+        // Links.
+        /// A link has no room for a message.
+        LinkFull,
+        /// A link breaks.
+        LinkBreaks,
+        // Checkpoints.
+        /// A checkpoint is due though little was logged, or idle shards get an empty entry for one.
+        CheckpointSoon,
+        /// A checkpoint is given up.
+        CheckpointGivenUp,
+        // Cores.
+        /// A turn runs few commands.
+        TurnShort,
+        /// The queues to other cores appear full.
+        MeshFull,
+        /// A client appears to have many unread replies.
+        ClientSlow,
+        /// A turn delivers few published messages.
+        DeliversLittle,
+        /// A gathering of shards serves only one operation.
+        GatheringSmall,
+        /// A turn frees little deleted data.
+        FreesLittle,
+        /// Few keys expire in a turn.
+        ExpiresLittle,
+        // Tunnels (commands forwarded to the leader).
+        /// A client appears to have reached its forwarding limit.
+        TunnelFull,
+        /// Commands are forwarded in small sends.
+        TunnelSendsLittle,
+        // Scripts.
+        /// A slice ends at its first chance.
+        ScriptSliceShort,
+        /// All cores learn at once that a script holds shards.
+        ScriptAnnouncedSoon,
+        /// The undo log saves parts of small values too.
+        UndoInParts,
+        /// A core refuses its part of a multi-key read, which is then retried with its shards
+        /// reserved.
+        ScatterRefused,
+        /// An operation borrows its shards although it could run on the cores that own them.
+        TripPreferred,
+        /// Operations are routed as if many clients were waiting.
+        NodeCrowded,
+        // Failovers.
+        /// A follower doubts its leader for one tick, although it has just heard that leader.
+        LeaderDoubted,
+        /// A new leader of shard 0 gives way before its time to gather the others has run out.
+        GivesWayEarly,
+    }
 }
 
 #[cfg(any(test, feature = "planted-faults"))]
@@ -182,44 +136,10 @@ impl Point {
             | Point::HandoverTakenBack
             | Point::LinkFull
             | Point::LinkBreaks
-            | Point::CheckpointGivenUp => 10,
+            | Point::CheckpointGivenUp
+            | Point::LeaderDoubted
+            | Point::GivesWayEarly => 10,
             _ => 1,
-        }
-    }
-}
-
-open_list! {
-    /// A further branch with a rare path.
-    pub enum ExtraPoint {
-        /// A follower doubts its leader for one tick, although it has just heard that leader.
-        LeaderDoubted,
-        /// A new leader of shard 0 gives way before its time to gather the others has run out.
-        GivesWayEarly,
-    }
-}
-
-impl ExtraPoint {
-    /// Whether to take the rare path now.
-    #[inline(always)]
-    pub fn fires(self) -> bool {
-        #[cfg(any(test, feature = "planted-faults"))]
-        if run::fires(Point::ALL.len() + self as usize, self.rarity()) {
-            return true;
-        }
-        false
-    }
-
-    /// How often the point fired in the last run that has ended on this thread.
-    #[cfg(any(test, feature = "planted-faults"))]
-    pub fn count_of_last_run(self) -> u64 {
-        run::LAST_COUNTS.get()[Point::ALL.len() + self as usize]
-    }
-
-    /// See [`Point::rarity`].
-    #[cfg(any(test, feature = "planted-faults"))]
-    const fn rarity(self) -> u64 {
-        match self {
-            ExtraPoint::LeaderDoubted | ExtraPoint::GivesWayEarly => 10,
         }
     }
 }
@@ -242,11 +162,11 @@ pub use run::{begin, end, takes_rare_path};
 
 #[cfg(any(test, feature = "planted-faults"))]
 mod run {
-    use std::cell::{Cell, RefCell};
+    use std::cell::RefCell;
 
-    use super::{ExtraPoint, Point};
+    use super::Point;
 
-    const COUNT: usize = Point::ALL.len() + ExtraPoint::ALL.len();
+    const COUNT: usize = Point::ALL.len();
     /// A run enables one in this many points.
     const ENABLED_ONE_IN: u64 = 3;
     /// An enabled point fires once in this many visits.
@@ -260,7 +180,6 @@ mod run {
 
     thread_local! {
         static RUN: RefCell<Option<Run>> = const { RefCell::new(None) };
-        pub(super) static LAST_COUNTS: Cell<[u64; COUNT]> = const { Cell::new([0; COUNT]) };
     }
 
     /// Enables buggify on this thread.
@@ -272,16 +191,12 @@ mod run {
     pub fn end() -> Vec<(Point, u64)> {
         let run = RUN.take();
         let taken = run.map_or([0; COUNT], |run| run.taken);
-        LAST_COUNTS.set(taken);
-        Point::ALL.into_iter().zip(taken).collect()
+        Point::ALL.iter().copied().zip(taken).collect()
     }
 
     /// Whether to take the rare path now.
     pub fn takes_rare_path(point: Point) -> bool {
-        fires(point as usize, point.rarity())
-    }
-
-    pub(super) fn fires(index: usize, rarity: u64) -> bool {
+        let index = point as usize;
         RUN.with_borrow_mut(|run| {
             let Some(run) = run else { return false };
             let point_seed = mix(run.seed ^ mix(index as u64 + 1));
@@ -289,7 +204,7 @@ mod run {
                 return false;
             }
             run.reached[index] += 1;
-            let rate = RATES[(point_seed / ENABLED_ONE_IN) as usize % RATES.len()] * rarity;
+            let rate = RATES[(point_seed / ENABLED_ONE_IN) as usize % RATES.len()] * point.rarity();
             let taken = mix(point_seed ^ run.reached[index]).is_multiple_of(rate);
             run.taken[index] += u64::from(taken);
             taken
@@ -310,19 +225,12 @@ mod run {
 
         fn taken_with(seed: u64, times: u64) -> Vec<(Point, u64)> {
             begin(seed);
-            for point in Point::ALL {
+            for &point in Point::ALL {
                 for _ in 0..times {
                     takes_rare_path(point);
                 }
             }
             end()
-        }
-
-        #[test]
-        fn points_are_named_in_their_order() {
-            for (index, point) in Point::ALL.into_iter().enumerate() {
-                assert_eq!(point as usize, index, "{point:?}");
-            }
         }
 
         #[test]
@@ -342,7 +250,7 @@ mod run {
         fn points_do_not_depend_on_each_other() {
             let alone = taken_with(7, 50);
             begin(7);
-            for point in Point::ALL.into_iter().rev() {
+            for point in Point::ALL.iter().copied().rev() {
                 for _ in 0..50 {
                     takes_rare_path(point);
                 }

@@ -19,7 +19,7 @@ macro_rules! invariant {
 #[track_caller]
 pub fn report(violation: std::fmt::Arguments<'_>) {
     #[cfg(any(test, feature = "planted-faults"))]
-    if crate::fault::is_any_planted() && !IS_ENFORCED.get() {
+    if faults::is_any_planted() && !IS_ENFORCED.get() {
         return;
     }
     panic!("an invariant is broken: {violation}");

@@ -2,7 +2,7 @@
 //! (payloads are bytes) and does no I/O of its own.
 //!
 //! # Layout
-//! - [`fault`]: deliberate bugs for tests. [`buggify`]: rare paths that the simulator takes.
+//! - [`buggify`]: rare paths that the simulator takes.
 //! - [`mod@invariant`]: assertions that stay in release builds.
 //! - `checksum`: CRC-32C of short inputs.
 //! - [`ids`]: the ids and positions used throughout.
@@ -21,12 +21,10 @@ pub mod buggify;
 pub mod checkpoint;
 mod checksum;
 pub mod cipher;
-pub mod fault;
 pub mod group;
 pub mod ids;
 pub mod invariant;
 pub mod link;
 pub mod log;
-mod open_list;
 pub mod release;
 pub mod version;

@@ -3,6 +3,8 @@
 //! Invariant: an event is in the log entry of its change, and is undone with it.
 //! Invariant: an event that a consumer group can no longer receive is counted as lost.
 
+use faults::Fault;
+
 use std::collections::BTreeSet;
 
 use super::entry::{Entry, Value, ValueMut, ValueRef};
@@ -23,31 +25,6 @@ pub const TOOL_PREFIX: &str = "quoring-ctl:";
 const TRIMMED_MAX: usize = 1000;
 /// A key's events take up to this many times the log bytes that its name is counted with.
 pub const LOG_BYTES_FACTOR: usize = 8;
-
-#[cfg(feature = "testing")]
-thread_local! {
-    /// A deliberate bug for the simulator: events are not logged.
-    pub static SKIPS_LOG: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
-    pub static PLANTED: std::cell::Cell<Option<EventFault>> = const { std::cell::Cell::new(None) };
-}
-
-/// Deliberate bugs for the simulator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EventFault {
-    TrimsEarly,
-    LossUncounted,
-    StreamUnguarded,
-}
-
-impl EventFault {
-    pub(crate) fn is_planted(self) -> bool {
-        #[cfg(feature = "testing")]
-        if PLANTED.get() == Some(self) {
-            return true;
-        }
-        false
-    }
-}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventCounts {
@@ -99,7 +76,7 @@ impl EventStreams {
     /// The entries to remove from a stream of this length. Trimming is cheaper in batches.
     fn excess(&self, len: usize) -> usize {
         let excess =
-            len.saturating_sub(self.len_max - usize::from(EventFault::TrimsEarly.is_planted()));
+            len.saturating_sub(self.len_max - usize::from(Fault::EventsTrimmedEarly.is_injected()));
         if excess > (self.len_max / 100).min(100) { excess } else { 0 }
     }
 }
@@ -289,14 +266,13 @@ impl Shard {
         let before = stream.memory_bytes() as isize;
         for edit in edits(stream)? {
             if let Edit::Trim { count } = edit
-                && !EventFault::LossUncounted.is_planted()
+                && !Fault::EventLossUncounted.is_injected()
             {
                 self.event_counts.trimmed += count;
                 self.event_counts.lost += stream.unconsumed_of_oldest(count as usize) as u64;
             }
             stream.apply(edit, &EncodingLimits::default()).expect("the edit fits the stream");
-            #[cfg(feature = "testing")]
-            if SKIPS_LOG.get() {
+            if Fault::EventUnlogged.is_injected() {
                 continue;
             }
             self.effects.begin(Kind::Stream, db, key).edit(edit);

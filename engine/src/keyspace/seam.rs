@@ -19,6 +19,4 @@ pub(super) use crate::checkpoint::record::Head;
 pub(super) use crate::checkpoint::walker::{Left, Walker};
 pub(super) use crate::search::Indexes;
 pub(super) use crate::system::System;
-#[cfg(any(test, feature = "testing"))]
-pub(super) use crate::tier::KEEPS_REFERENCES;
 pub(super) use crate::tier::{COLD, Flag, Slot, Tier};

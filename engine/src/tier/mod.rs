@@ -59,12 +59,6 @@ pub(crate) const REFERENCES_VERSION: u16 = 9;
 /// Enough for the files of a shard's first 64 GiB.
 const SPARE_DESCRIPTORS_PER_SHARD: usize = 256;
 
-#[cfg(any(test, feature = "testing"))]
-thread_local! {
-    /// A deliberate bug for the simulator: a value that changes in place keeps its reference.
-    pub static KEEPS_REFERENCES: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
-}
-
 /// The setting `tiering`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {

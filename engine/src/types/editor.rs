@@ -1,18 +1,14 @@
 //! Reads and changes extension values (JSON documents, Bloom filters) in the keyspace. An edit is a
 //! change as bytes, which is both applied and logged.
 
+use faults::Fault;
+
 use super::{Extension, ValueType, series};
 use crate::effect::Kind;
 use crate::error::{CommandError, CommandResult, WRONG_TYPE};
 use crate::keyspace::entry::ValueMut;
 use crate::keyspace::update::Collection;
 use crate::keyspace::{Entry, Missing, Space, Update, Value, ValueRef};
-
-#[cfg(feature = "testing")]
-thread_local! {
-    /// A deliberate bug for the simulator: edits of existing values with this id are not logged.
-    pub static UNLOGGED_TYPE: std::cell::Cell<Option<u8>> = const { std::cell::Cell::new(None) };
-}
 
 /// A value being changed. Dereferences to the value, which is blank if the key is new. Nothing is
 /// rolled back, so a command makes all its checks before its first edit.
@@ -44,8 +40,7 @@ impl Editor<'_, '_> {
         apply: impl FnOnce(&mut Extension, &mut Vec<Extension>) -> R,
     ) -> R {
         let id = self.kind.id;
-        #[cfg(feature = "testing")]
-        if UNLOGGED_TYPE.get() == Some(id) && !self.is_blank() {
+        if is_unlogged_by_fault(self.kind.category) && !self.is_blank() {
             return apply(self.update.value, self.removed);
         }
         self.update.emit(Kind::Extension, |arguments| arguments.byte(id).joined(edit));
@@ -170,4 +165,17 @@ impl Collection for Extension {
     fn memory_bytes(&self) -> usize {
         Extension::memory_bytes(self)
     }
+}
+
+/// Whether a deliberate bug keeps the edits of a type out of the log.
+fn is_unlogged_by_fault(category: &str) -> bool {
+    [
+        (Fault::JsonEditUnlogged, "json"),
+        (Fault::BloomEditUnlogged, "bloom"),
+        (Fault::SuggestionEditUnlogged, "search"),
+        (Fault::SketchEditUnlogged, "cms"),
+        (Fault::SeriesEditUnlogged, "timeseries"),
+    ]
+    .into_iter()
+    .any(|(fault, affected)| fault.is_injected() && affected == category)
 }

@@ -22,8 +22,6 @@ mod tests;
 
 pub use commands::may_take_long;
 pub use editor::Editor;
-#[cfg(feature = "testing")]
-pub use editor::UNLOGGED_TYPE;
 pub use extension::{Extension, Object};
 
 use crate::classes::Classes;

@@ -1,13 +1,14 @@
 //! Reads and verifies a checkpoint file sequentially. Memory use: one stored block, one
 //! decompressed block, and the read-ahead.
 
+use faults::Fault;
+
 use super::encrypted::PlainFile;
 use super::file::{
     BLOCK_HEADER_BYTES, BlockHeader, FileError, GroupMetadata, PAGE_BYTES, Summary, block_crc,
     decode_summary, start_crc,
 };
 use crate::cipher::Keyring;
-use crate::fault::{Fault, is_injected};
 
 /// Bytes asked for at once: what a disk gives in about a millisecond.
 const READ_BYTES: usize = 1 << 20;
@@ -187,7 +188,7 @@ impl Chain {
         let (fixed, rest) = bytes.split_at(BLOCK_HEADER_BYTES);
         let stored = &rest[..header.stored_bytes];
         let damaged = |what| Err(FileError::Damaged { offset, what });
-        let verifies_crc = !is_injected(Fault::BlocksUnchecked);
+        let verifies_crc = !Fault::BlocksUnchecked.is_injected();
         if verifies_crc && block_crc(self.start_crc, fixed, stored) != header.crc {
             return damaged("block checksum mismatch");
         }
@@ -214,7 +215,7 @@ impl Chain {
     pub fn check_totals(&self, summary: &Summary) -> Result<(), FileError> {
         let Summary { blocks, payload_bytes, digest, last_crc, end, .. } = *summary;
         let counts_match = (self.blocks, self.payload_bytes) == (blocks, payload_bytes);
-        let digest_matches = self.digest == digest || is_injected(Fault::BlocksUnchecked);
+        let digest_matches = self.digest == digest || Fault::BlocksUnchecked.is_injected();
         if !counts_match || self.previous_crc != last_crc || !digest_matches {
             return Err(FileError::Damaged {
                 offset: end,

@@ -8,11 +8,12 @@
 //! A failure loses only this checkpoint, since the log still has all data. A failed sync is never
 //! retried; the next checkpoint uses a new file.
 
+use faults::Fault;
+
 use super::catalogue::{file_name, temporary_name};
 use super::encrypted::FileEncryptor;
 use super::file::{CheckpointIdentity, Encoder, GroupMetadata};
 use crate::cipher::Keyring;
-use crate::fault::{Fault, is_injected};
 use crate::log::{BlockBuffer, Shortage};
 
 /// The size of one write, a multiple of 4096: efficient for the device, yet short enough not to
@@ -261,7 +262,11 @@ impl CheckpointWriter {
             },
             Step::Create => Step::Write,
             Step::Write if self.ended && self.encoded.is_empty() => {
-                if is_injected(Fault::CheckpointUnsynced) { Step::AwaitRelease } else { Step::Sync }
+                if Fault::CheckpointUnsynced.is_injected() {
+                    Step::AwaitRelease
+                } else {
+                    Step::Sync
+                }
             }
             Step::Write => Step::Write,
             Step::Sync => Step::AwaitRelease,

@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
+use faults::Fault;
 use sha2::{Digest, Sha256};
 
 use super::{Cipher, CipherError, Label};
-use crate::fault::{Fault, is_injected};
 
 /// The random name of a data key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,7 +49,7 @@ impl Keyring {
 
     /// `seed` is random, and no other keyring ever has it. The last key encrypts.
     pub fn new(seed: [u8; 32], keys: impl IntoIterator<Item = DataKey>) -> Keyring {
-        let seed = if is_injected(Fault::SaltsRepeated) { [0; 32] } else { seed };
+        let seed = if Fault::SaltsRepeated.is_injected() { [0; 32] } else { seed };
         let (salt_count, newest, none) = Default::default();
         let shared = Shared { seed, salt_count, newest, keys: none };
         let keyring = Keyring { shared: Some(Arc::new(shared)), accepts_plaintext: false };

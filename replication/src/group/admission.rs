@@ -5,10 +5,10 @@
 //! unused. A follower with a shorter log has lost durable state: it must neither vote nor count
 //! towards a quorum (`docs/adr/0024`).
 
+use faults::Fault;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Group, GroupError, NodeId, Role};
-use crate::fault::{Fault, is_injected};
 use crate::ids::Index;
 
 /// This replica has lost entries that it had acknowledged.
@@ -109,7 +109,7 @@ impl Group {
         let acked = message.index.max(message.commit);
         // A follower persists a term before it acknowledges entries in that term.
         let forgot_term = message.index > 0 && message.term > raft.term;
-        if acked <= last && !forgot_term || is_injected(Fault::LossUnnoticed) {
+        if acked <= last && !forgot_term || Fault::LossUnnoticed.is_injected() {
             return true;
         }
         let (acked, last_index) = (Index(acked), Index(last));

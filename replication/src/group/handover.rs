@@ -4,10 +4,10 @@
 //! election started by `MsgTimeoutNow`. So the leader gives up its lease for the rest of the term
 //! before that message can be sent.
 
+use faults::Fault;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Group, NodeId, Role};
-use crate::fault::{Fault, is_injected};
 
 impl Group {
     /// How many entries a voter lacks; `None` for a non-voter or an inactive node.
@@ -22,7 +22,7 @@ impl Group {
         if self.role() != Role::Leader || to.0 == self.raft.raft.id {
             return;
         }
-        if !is_injected(Fault::LeaseKept) {
+        if !Fault::LeaseKept.is_injected() {
             self.lease.give_up();
         }
         self.raft.transfer_leader(to.0);

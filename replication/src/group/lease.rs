@@ -11,9 +11,9 @@
 //! While rounds begin on time and are confirmed quickly, they ask for a short lease. Followers that
 //! lose their link with the leader then vote sooner (`docs/adr/0051`).
 
-use std::collections::VecDeque;
+use faults::Fault;
 
-use crate::fault::ExtraFault;
+use std::collections::VecDeque;
 
 /// The tolerated difference between two nodes' clock rates.
 pub const DRIFT_PER_MILLE: u64 = 50;
@@ -81,7 +81,7 @@ impl Lease {
         let length = if self.full_rounds_left > 0 { LeaseLength::Full } else { LeaseLength::Short };
         let round = LeaseRound { number: self.last_round, length };
         if self.in_flight.len() == ROUNDS_IN_FLIGHT_MAX
-            || ExtraFault::LateLeaseAnswerIgnored.is_injected()
+            || Fault::LateLeaseAnswerIgnored.is_injected()
         {
             self.in_flight.pop_front();
         }

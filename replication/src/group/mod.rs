@@ -53,6 +53,7 @@ use std::collections::VecDeque;
 pub use admission::LogLoss;
 use bytes::Bytes;
 pub use entry::{Entry, EntryKind, Members, SnapshotMeta, Vote};
+use faults::Fault;
 pub use lease::DRIFT_PER_MILLE;
 use lease::Lease;
 use promise::Promise;
@@ -65,7 +66,6 @@ use storage::EntryStore;
 pub use work::{Envelope, GroupConfig, GroupError, GroupStart, Refusal, Role, Work};
 
 use crate::buggify::{self, Point, takes_rare_path};
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, Term};
 use crate::version::Version;
 
@@ -318,7 +318,7 @@ impl Group {
         }
         self.record_readers(&message);
         self.round_trip.on_message(&message);
-        if is_injected(Fault::LearnerCounted) {
+        if Fault::LearnerCounted.is_injected() {
             self.count_learner_as_voter(&message);
         }
         let timeout_now = (message.get_msg_type() == MessageType::MsgTimeoutNow)
@@ -344,14 +344,14 @@ impl Group {
     /// This node leads, has committed an entry of its term, and no other can lead at this time: no
     /// client can have seen more than its committed entries.
     pub fn holds_lease(&self, now_ns: u64) -> bool {
-        let is_valid = self.lease.holds(now_ns) || is_injected(Fault::LeaseForEver);
+        let is_valid = self.lease.holds(now_ns) || Fault::LeaseForEver.is_injected();
         is_valid && self.is_established_leader()
     }
 
     /// The lease's current expiry, or 0 without a lease.
     pub fn leased_until_ns(&self) -> u64 {
         match self.is_established_leader() {
-            true if is_injected(Fault::LeaseForEver) => u64::MAX,
+            true if Fault::LeaseForEver.is_injected() => u64::MAX,
             true => self.lease.until_ns(),
             false => 0,
         }
@@ -450,7 +450,7 @@ fn raft_config(node: NodeId, config: &GroupConfig, applied: Index) -> raft::Conf
         check_quorum: true,
         pre_vote: true,
         // See `outgoing`.
-        batch_append: is_injected(Fault::MessagesJoined),
+        batch_append: Fault::MessagesJoined.is_injected(),
         // See `commit_propagation`.
         skip_bcast_commit: true,
         ..raft::Config::default()

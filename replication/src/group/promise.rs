@@ -9,11 +9,11 @@
 //! Only part of the promise backs a lease. The rest protects a slow leader, and ends when the link
 //! to it closes.
 
+use faults::Fault;
 use raft::eraftpb::{Message, MessageType};
 
 use super::SHORT_LEASE_ROUND;
 use super::lease::LeaseLength;
-use crate::fault::{Fault, is_injected};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Promise {
@@ -27,7 +27,7 @@ pub struct Promise {
 impl Promise {
     /// The promise assumed at startup. A sole voter cannot have made one.
     pub fn at_startup(election_ticks: usize, is_sole_voter: bool) -> Promise {
-        let has_no_promise = is_sole_voter || is_injected(Fault::VoteAtOnce);
+        let has_no_promise = is_sole_voter || Fault::VoteAtOnce.is_injected();
         let ticks_left = if has_no_promise { 0 } else { election_ticks };
         Promise { ticks_left, leased_ticks: ticks_left, election_ticks }
     }
@@ -50,7 +50,7 @@ impl Promise {
 
     /// Renews the promise on a leader's message, whose reply may confirm `lease`.
     pub fn renew(&mut self, lease: Option<LeaseLength>) {
-        if !is_injected(Fault::PromiseForgotten) {
+        if !Fault::PromiseForgotten.is_injected() {
             self.ticks_left = self.election_ticks;
             let ticks = lease.map_or(0, |length| length.ticks(self.election_ticks));
             self.leased_ticks = self.leased_ticks.max(ticks);
@@ -90,7 +90,7 @@ pub fn is_leader_message(message: &Message) -> bool {
 /// and older binaries know only full leases.
 pub fn requested_lease(message: &Message) -> Option<LeaseLength> {
     let kind = message.context.first()?;
-    let is_short = *kind == SHORT_LEASE_ROUND || is_injected(Fault::FullLeaseCutShort);
+    let is_short = *kind == SHORT_LEASE_ROUND || Fault::FullLeaseCutShort.is_injected();
     let length = if is_short { LeaseLength::Short } else { LeaseLength::Full };
     (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(length)
 }

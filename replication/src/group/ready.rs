@@ -1,5 +1,6 @@
 //! Turns the `raft` crate's `Ready` into [`Work`], and holds messages that wait for a write.
 
+use faults::Fault;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, EntryType, Message, MessageType};
 
@@ -8,7 +9,6 @@ use super::outgoing::{drop_superseded, to_envelope};
 use super::{
     Entry, Group, LEASE_ROUND, NodeId, SHORT_LEASE_ROUND, SnapshotMeta, Vote, Work, payload,
 };
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, Term};
 use crate::version::Version;
 
@@ -116,7 +116,7 @@ impl Group {
         self.release_heartbeat_acks(&mut after_sync, work.number);
         self.raft.advance_append_async(ready);
         self.handle_committed(&committed, work);
-        if is_injected(Fault::GroupAnswersBeforeSync) {
+        if Fault::GroupAnswersBeforeSync.is_injected() {
             self.outbox.extend(after_sync);
         } else {
             self.messages_awaiting_sync.push_back((work.number, after_sync));
@@ -136,7 +136,7 @@ impl Group {
         if after_sync.iter().any(is_ack)
             && self.last_vote_write < self.unsynced_writes.front().copied().unwrap_or(number)
             && self.early_heartbeat_acks < EARLY_HEARTBEAT_ACKS_MAX
-            && !is_injected(Fault::HeartbeatAwaitsDisk)
+            && !Fault::HeartbeatAwaitsDisk.is_injected()
         {
             self.early_heartbeat_acks += 1;
             self.outbox.extend(after_sync.extract_if(.., |it| is_ack(it)));

@@ -8,12 +8,13 @@
 //! An entry is decided once it is committed and the outcome of its cross-shard transaction, if any,
 //! is known. A void is an entry that aborts a range of earlier ones.
 
+use faults::Fault;
+
 use std::collections::VecDeque;
 use std::ops::Deref;
 
 use super::payload::{from_record, version_of_change};
 use super::{Entry, GroupStart, Members, SnapshotMeta};
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, ShardId, Term};
 use crate::release::resolve::{Content, PositionedRecord};
 use crate::version::{UnsupportedVersion, Version, Versions};
@@ -240,7 +241,7 @@ impl<P: Deref<Target = [u8]>> ShardRecovery<P> {
             match front.content {
                 Content::Void { from } => self.record_ended(from),
                 _ if front.content.shows_serving_leader() => self.ended = None,
-                _ if front.content.begins_term() && !is_injected(Fault::FirstEntryIgnored) => {
+                _ if front.content.begins_term() && !Fault::FirstEntryIgnored.is_injected() => {
                     self.record_ended(front.index);
                 }
                 _ => {}

@@ -1,9 +1,10 @@
 //! Run-length encoded terms of consecutive entries. Runs are few, so they stay in memory even when
 //! the entries do not.
 
+use faults::Fault;
+
 use std::collections::VecDeque;
 
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, Term};
 
 /// Invariant: the runs' first indexes ascend, neighbours differ in their terms, and `last` is at or
@@ -32,14 +33,14 @@ impl TermRuns {
         if !is_contiguous {
             self.runs.clear();
         }
-        if !is_injected(Fault::ReplacedTermsKept) {
+        if !Fault::ReplacedTermsKept.is_injected() {
             self.cut_behind(Index(index.0.saturating_sub(1)));
         }
         if self.runs.back().is_none_or(|(_, last)| *last != term) {
             self.runs.push_back((index, term));
         }
         self.last = self.last.max(index);
-        if !is_injected(Fault::ReplacedTermsKept) {
+        if !Fault::ReplacedTermsKept.is_injected() {
             self.last = index;
         }
     }

@@ -7,11 +7,23 @@ mod notices;
 mod promise;
 mod world;
 
+use faults::plant;
 use world::{CONFIG, NODES, Node, TICK_NS, World};
 
 use super::*;
-use crate::fault::plant;
 use crate::group::lease::LeaseLength;
+
+/// The faults of Raft groups.
+const OF_GROUPS: [Fault; 8] = [
+    Fault::GroupAnswersBeforeSync,
+    Fault::LearnerCounted,
+    Fault::VoteAtOnce,
+    Fault::PromiseForgotten,
+    Fault::FullLeaseCutShort,
+    Fault::LeaseKept,
+    Fault::LeaseForEver,
+    Fault::MessagesJoined,
+];
 
 fn run(seed: u64) -> Result<World, String> {
     let mut world = World::new(seed);
@@ -208,7 +220,7 @@ fn a_leader_that_stood_still_has_no_lease_beside_another() {
 
 #[test]
 fn planted_faults_are_found() {
-    for fault in Fault::OF_GROUPS {
+    for fault in OF_GROUPS {
         let (scenario, expected): (Scenario, _) = match fault {
             Fault::VoteAtOnce => (run_restarts, "holds a lease"),
             Fault::LeaseKept => (run_hand_overs, "holds a lease"),

@@ -7,8 +7,9 @@
 //! Invariant: a vacant replica accepts no entry until it has received a checkpoint. That checkpoint
 //! must lie beyond its position, because the replica's own file at that index is empty.
 
+use faults::Fault;
+
 use super::{Group, GroupStart, Members, NodeId, SnapshotMeta};
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, Term};
 
 impl Group {
@@ -70,7 +71,7 @@ impl Group {
     }
 
     pub(super) fn await_checkpoint_if_vacant(&mut self) {
-        if self.is_vacant() && !is_injected(Fault::VacantTakesEntries) {
+        if self.is_vacant() && !Fault::VacantTakesEntries.is_injected() {
             self.raft.raft.pending_request_snapshot = self.last().0 + 1;
         }
     }

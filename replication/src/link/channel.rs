@@ -1,9 +1,8 @@
 //! The properties of a connection's TLS session (`docs/adr/0048`). Plain data: the runtime
 //! implements TLS.
 
+use faults::Fault;
 use sha2::{Digest, Sha256};
-
-use crate::fault::{Fault, is_injected};
 
 /// The SHA-256 of a node's public key, in the form of a SubjectPublicKeyInfo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +46,7 @@ impl Credential {
     /// Whether a node with this pin has shown another key. Certificates are not pinned.
     pub fn contradicts(self, pin: Option<Fingerprint>) -> bool {
         self.key().zip(pin).is_some_and(|(key, pin)| key != pin)
-            && !is_injected(Fault::PinsUnchecked)
+            && !Fault::PinsUnchecked.is_injected()
     }
 
     /// The protection of a link, as INFO and NODES name it.

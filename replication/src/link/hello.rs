@@ -32,12 +32,13 @@
 //!
 //! Protocol version 2 sends only the first 100 bytes, and reads only those of a newer hello.
 
+use faults::Fault;
+
 use std::ops::Range;
 
 use super::channel::Fingerprint;
 use super::start::{KnownStart, StartId};
 use super::{CORES_MAX, LinkError, VERSIONS};
-use crate::fault::{Fault, is_injected};
 use crate::version::{UnsupportedVersion, Version, Versions};
 
 pub const HELLO_BYTES: usize = 128;
@@ -361,7 +362,7 @@ impl Hello {
             return Err(LinkError::OtherEpoch { node, epoch, own: local });
         }
         if peer.known_by.is_some_and(|known| known != self.directory)
-            && !is_injected(Fault::DirectoriesUnchecked)
+            && !Fault::DirectoriesUnchecked.is_injected()
         {
             return Err(LinkError::KnownByOther { node: peer.node });
         }
@@ -369,7 +370,7 @@ impl Hello {
         let knows_local_directory = peer.known_by.is_none_or(|known| known == self.directory);
         if knows_local_directory
             && peer.known_start.passes(self.start)
-            && !is_injected(Fault::StartsUnchecked)
+            && !Fault::StartsUnchecked.is_injected()
         {
             return Err(LinkError::StartedSince { node: peer.node });
         }
@@ -417,7 +418,7 @@ impl Hello {
     /// versions match, so that both can read each other's entries.
     pub fn check_versions(&self, peer: &Hello) -> Result<(), LinkError> {
         let node = peer.node;
-        if is_injected(Fault::VersionsUnchecked) {
+        if Fault::VersionsUnchecked.is_injected() {
             return Ok(());
         }
         UnsupportedVersion::check(peer.applied, self.version)

@@ -4,12 +4,13 @@
 //! Invariant: a piece equals the bytes of its place in the log, so replaying it is always harmless.
 //! A write is overwritten only after a durable write has said that the logs have its pieces.
 
+use faults::Fault;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use super::buffer::BlockBuffer;
 use super::limits::{BLOCK_BYTES, JOURNAL_WRITE_PARTS};
 use super::segment::field;
-use crate::fault::{Fault, is_injected};
 use crate::ids::Lsn;
 
 /// The journal is this segment of core 0. Releases that do not know it refuse its format version.
@@ -130,7 +131,7 @@ fn write_at<'a>(header: &JournalHeader, bytes: &'a [u8]) -> Option<&'a [u8]> {
     let start = bytes.get(..WRITE_HEADER_BYTES).filter(|it| it.starts_with(WRITE_MAGIC))?;
     let [checksum, len] = [4, 8].map(|at| u32::from_le_bytes(field(start, at)));
     let write = bytes.get(..len as usize).filter(|it| it.len() >= WRITE_HEADER_BYTES)?;
-    (header.checksum(write) == checksum || is_injected(Fault::JournalUnchecked)).then_some(write)
+    (header.checksum(write) == checksum || Fault::JournalUnchecked.is_injected()).then_some(write)
 }
 
 fn take_piece<'a>(rest: &mut &'a [u8]) -> Option<Piece<'a>> {
@@ -172,7 +173,7 @@ impl JournalWriter {
         // The other half takes the writes that follow before one of them is durable.
         let oldest = self.needed.front().map_or(self.position, |write| write.position);
         let is_file_full = self.position - oldest > self.header.size_bytes / 2
-            && !is_injected(Fault::JournalOverwritten);
+            && !Fault::JournalOverwritten.is_injected();
         let bytes = WRITE_HEADER_BYTES + PIECE_HEADER_BYTES + piece.bytes.len();
         if is_file_full || bytes > self.open.room() {
             return false;

@@ -4,13 +4,14 @@
 //! Reading stops at a record that breaks the checksum chain. Overwritten entries are skipped: an
 //! entry's term must match the group's current term for that index.
 
+use faults::Fault;
+
 use super::envelope::Decryptor;
 use super::limits::BLOCK_BYTES;
 use super::record::{HEADER_BYTES, NoRecord, RecordHeader};
 use super::runs::LogPosition;
 use super::segment::{LogIdentity, file_name};
 use crate::cipher::Keyring;
-use crate::fault::{Fault, is_injected};
 use crate::group::Entry;
 use crate::group::payload::from_record;
 use crate::ids::{Index, Lsn, ShardId, Term};
@@ -154,7 +155,7 @@ impl LogReader {
         }
         if fragment.first {
             let is_current =
-                term_of(index) == Some(term) || is_injected(Fault::ReplacedEntriesRead);
+                term_of(index) == Some(term) || Fault::ReplacedEntriesRead.is_injected();
             self.partial =
                 (index == self.next && is_current).then(|| Partial { term, payload: Vec::new() });
         }

@@ -4,11 +4,12 @@
 //! An entry is decided once it is committed and the outcome of its cross-shard transaction, if any,
 //! is known.
 
+use faults::Fault;
+
 use super::buffer::BlockBuffer;
 use super::limits::RECORD_BYTES_MAX;
 use super::segment::field;
 use crate::checksum;
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
 pub const HEADER_BYTES: usize = 72;
@@ -193,7 +194,7 @@ impl RecordHeader {
         };
         let crc = u32::from_le_bytes(field(header, 68));
         let computed = checksum::append(checksum::append(crc_seed, &header[..68]), payload);
-        if computed != crc && !is_injected(Fault::RecordsUnchecked) {
+        if computed != crc && !Fault::RecordsUnchecked.is_injected() {
             return Err(NoRecord::Invalid);
         }
         if !FORMAT_VERSIONS.contains(&header[4]) {

@@ -2,6 +2,8 @@
 //! form a chain, each with the checksum of the one before. [`decide`] classifies the end of the
 //! chain as clean, torn or corrupt; `FORMAT.md` has the rules.
 
+use faults::Fault;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,7 +19,6 @@ use super::uses::{self, SegmentUse};
 use super::walk::walk_segment;
 use super::window::Window;
 use crate::cipher::Keyring;
-use crate::fault::{ExtraFault, Fault, is_injected};
 use crate::group::{NodeId, Vote};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 use crate::release::resolve::Content;
@@ -132,7 +133,7 @@ pub enum Verdict {
 pub fn decide(next: Lsn, past_end: RecordsPastEnd) -> Verdict {
     match past_end.records {
         0 => Verdict::CleanEnd,
-        _ if is_injected(Fault::CorruptionCut) => Verdict::TornTail,
+        _ if Fault::CorruptionCut.is_injected() => Verdict::TornTail,
         _ if past_end.durable >= next || past_end.contradicts => Verdict::Corrupt,
         _ => Verdict::TornTail,
     }
@@ -243,7 +244,7 @@ fn usable_segments<S: SegmentSource>(
                 // Up to release 0.6.0, the new header could be durable before the rename.
                 let is_half_recycled =
                     last.is_some_and(|it| number < it && it + 1 == header.number);
-                if is_half_recycled && !ExtraFault::RecycledNameUnsynced.is_injected() {
+                if is_half_recycled && !Fault::RecycledNameUnsynced.is_injected() {
                     leftovers.push(number);
                     continue;
                 }
@@ -459,7 +460,7 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
             self.tail.last_lsn.0 == 0 && self.assembler.is_late() && self.chain_ends.is_empty();
         let chained = starts_chain
             || header.lsn.0 == self.tail.last_lsn.0 + 1
-                && (is_injected(Fault::ChainUnchecked)
+                && (Fault::ChainUnchecked.is_injected()
                     || header.previous_crc == self.tail.last_crc
                         && header.incarnation >= self.tail.incarnation);
         let end = offset + (HEADER_BYTES + header.payload_len as usize) as u64;

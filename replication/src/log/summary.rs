@@ -4,6 +4,8 @@
 //! A summary is a cache. A start ignores one that is damaged, that belongs to another history, or
 //! that the loaded checkpoints do not cover, and then reads the whole log.
 
+use faults::Fault;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use super::buffer::BlockBuffer;
@@ -12,7 +14,6 @@ use super::limits::BLOCK_BYTES;
 use super::record::RecordHeader;
 use super::runs::{LogPosition, SparseIndex};
 use super::uses::SegmentUse;
-use crate::fault::ExtraFault;
 use crate::group::{NodeId, Vote};
 use crate::ids::{Index, Lsn, ShardId, Term};
 
@@ -99,7 +100,7 @@ impl LogSummary {
     }
 
     pub(super) fn is_covered(&self, is_covered: IsCovered<'_>) -> bool {
-        ExtraFault::UncoveredLogSkipped.is_injected()
+        Fault::UncoveredLogSkipped.is_injected()
             || self.uses.iter().all(|segment| are_covered(&segment.lasts, is_covered))
                 && self.runs.resume.memberships.iter().all(|it| is_superseded(it, is_covered))
     }

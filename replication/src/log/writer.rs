@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use faults::Fault;
 pub use operation::{LogFailed, LogOperation, Shortage};
 use planned::Planned;
 pub use reading::{FollowerRetention, Readable};
@@ -32,7 +33,6 @@ use super::segment::{LogIdentity, SegmentHeader};
 use super::uses::SegmentUse;
 use crate::buggify::{Point, takes_rare_path};
 use crate::cipher::Keyring;
-use crate::fault::{Fault, is_injected};
 use crate::group::{Members, Vote};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
@@ -477,8 +477,11 @@ impl LogWriter {
         let write = self.in_flight.iter_mut().find(|write| write.id == id);
         let write = write.expect("a write completes once");
         let is_out_of_space = Shortage::from_result(result) == Some(Shortage::Space);
-        let result =
-            if is_out_of_space && is_injected(Fault::UnwrittenForgotten) { Ok(()) } else { result };
+        let result = if is_out_of_space && Fault::UnwrittenForgotten.is_injected() {
+            Ok(())
+        } else {
+            result
+        };
         self.shortage.on_write_result(&mut write.is_out_of_space, result);
         if write.is_out_of_space && self.failed.is_none() {
             self.shortage.queue_retry(id, buffer);
@@ -486,7 +489,7 @@ impl LogWriter {
         }
         write.done = true;
         if let Err(errno) = result
-            && !is_injected(Fault::FailedWriteTaken)
+            && !Fault::FailedWriteTaken.is_injected()
         {
             let (segment, offset) = (write.segment, write.offset);
             self.failed.get_or_insert(LogFailed::Write { segment, offset, errno });
@@ -499,7 +502,7 @@ impl LogWriter {
             return Err(failed.clone());
         }
         let was_durable = self.durable;
-        if is_injected(Fault::DurableOutOfOrder) {
+        if Fault::DurableOutOfOrder.is_injected() {
             let ended = self.in_flight.iter().filter(|write| write.done);
             self.durable = ended.map(|write| write.last_lsn).max().unwrap_or(self.durable);
         }

@@ -27,12 +27,13 @@ pub mod takeover;
 mod tests;
 pub mod transaction;
 
+use faults::Fault;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 pub use transaction::{Participant, Transaction};
 
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, ShardId, TransactionId};
 
 /// A larger transaction has a collector. That costs the delay of one more message between cores.
@@ -319,7 +320,7 @@ impl ReleaseTracker {
             if pending.index > state.committed {
                 break;
             }
-            if !pending.is_collector || is_injected(Fault::CollectorReportsEarly) {
+            if !pending.is_collector || Fault::CollectorReportsEarly.is_injected() {
                 pending.send_reports(shard, predecessor, &mut self.outgoing_reports);
             }
             predecessor = Some(&pending.transaction);
@@ -334,7 +335,7 @@ impl ReleaseTracker {
             if pending.index > state.committed {
                 break;
             }
-            let is_complete = pending.awaited.is_empty() || is_injected(Fault::DecidedEarly);
+            let is_complete = pending.awaited.is_empty() || Fault::DecidedEarly.is_injected();
             // A part may be reported to all once its predecessor is decided.
             let may_report = if pending.is_collector { is_complete } else { decided };
             if may_report {
@@ -377,7 +378,7 @@ impl Undecided {
         unreported.retain(|to| {
             let must_wait = predecessor
                 .is_some_and(|predecessor| predecessor.index_in(*to).is_none())
-                && !is_injected(Fault::PredecessorIgnored);
+                && !Fault::PredecessorIgnored.is_injected();
             if !must_wait && let Some(to_index) = transaction.index_in(*to) {
                 let transaction = transaction.id;
                 reports.push_back(CommitReport { transaction, from: shard, to: *to, to_index });

@@ -7,10 +7,11 @@
 //! is known. Entries are applied as soon as a later record marks them decided, so little of a log
 //! is in memory.
 
+use faults::Fault;
+
 use std::collections::{HashMap, VecDeque};
 
 use super::Transaction;
-use crate::fault::{ExtraFault, Fault, is_injected};
 use crate::group::Members;
 use crate::ids::{Incarnation, Index, ShardId, Term, TransactionId};
 use crate::log::record::RecordKind;
@@ -76,9 +77,7 @@ impl<P> Content<P> {
     /// Whether only a serving leader logs this, so that all earlier transactions are resolved.
     pub fn shows_serving_leader(&self) -> bool {
         match self {
-            Content::Entry { transaction: Some(_), .. } => {
-                !ExtraFault::EmptyEntryEnds.is_injected()
-            }
+            Content::Entry { transaction: Some(_), .. } => !Fault::EmptyEntryEnds.is_injected(),
             other => matches!(other, Content::Marker),
         }
     }
@@ -283,7 +282,7 @@ impl<P> Resolver<P> {
             let Some(front) = shard.pending.front() else { return Ok(()) };
             let is_transaction =
                 matches!(&front.content, Content::Entry { transaction: Some(_), .. });
-            if is_transaction && front.index > shard.decided && !is_injected(Fault::HalvesTaken) {
+            if is_transaction && front.index > shard.decided && !Fault::HalvesTaken.is_injected() {
                 return Ok(());
             }
             self.apply_front(id, apply)?;
@@ -346,7 +345,7 @@ impl<P> Resolver<P> {
         }
         match self.partly_applied.values().next() {
             None => Ok(endings),
-            Some(_) if is_injected(Fault::HalvesTaken) => Ok(endings),
+            Some(_) if Fault::HalvesTaken.is_injected() => Ok(endings),
             Some(partial) => Err(self.partial_transaction_error(partial).into()),
         }
     }
@@ -361,7 +360,7 @@ impl<P> Resolver<P> {
                 changed |= abort_from != abort_points[shard_index];
                 abort_points[shard_index] = abort_from;
             }
-            if !changed || is_injected(Fault::CutOnce) {
+            if !changed || Fault::CutOnce.is_injected() {
                 return abort_points;
             }
         }

@@ -16,10 +16,11 @@
 //! A part is a transaction's entry in one shard. To void entries is to abort them by a later entry.
 //! The release point is the index up to which entries are visible to clients.
 
+use faults::Fault;
+
 use std::sync::Arc;
 
 use super::{Participant, ReleaseTracker, Transaction};
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, ShardId, TransactionId};
 
 /// A shard's log as its new leader has it, all of it committed.
@@ -49,7 +50,7 @@ impl ReleaseTracker {
 /// all shards.
 pub fn find_cuts(logs: &[TakeoverLog]) -> Vec<Option<Index>> {
     let mut abort_points: Vec<Option<Index>> = vec![None; logs.len()];
-    while !is_injected(Fault::OpenTaken) {
+    while !Fault::OpenTaken.is_injected() {
         let mut changed = false;
         for shard_index in 0..logs.len() {
             let abort_from = first_aborted_index(logs, shard_index, &abort_points);
@@ -89,11 +90,11 @@ fn has_part(
 ) -> bool {
     let shard_index = usize::from(part.shard.0);
     let Some(log) = logs.get(shard_index) else { return false };
-    if is_injected(Fault::PartAssumed) {
+    if Fault::PartAssumed.is_injected() {
         return part.index <= log.last;
     }
     if part.index <= log.point {
-        let ended = log.ended.filter(|_| !is_injected(Fault::EndForgotten));
+        let ended = log.ended.filter(|_| !Fault::EndForgotten.is_injected());
         return ended.is_none_or(|ended| part.index < ended);
     }
     let Ok(position) = log.open.binary_search_by_key(&part.index, |(index, _)| *index) else {

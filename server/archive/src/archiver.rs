@@ -6,7 +6,7 @@
 //! The catalogue, in each log object's header, lists the bases and the restorable ranges. The draft
 //! is the next log object. A sweep deletes expired objects.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use crate::backfill::{Donor, Peers};
 pub use crate::base::Need;
@@ -226,7 +226,7 @@ impl Archiver {
     pub(crate) fn maintain(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<bool> {
         let Some(stored) = &self.stored else { return Ok(false) };
         store.maintain(self.inspection.is_due)?;
-        let inspects = self.inspection.is_due && !is_injected(Fault::ArchiveUninspected);
+        let inspects = self.inspection.is_due && !Fault::ArchiveUninspected.is_injected();
         // A step does one or the other, so that the next upload waits for few requests.
         if inspects {
             return self.inspection.run(store, stored);

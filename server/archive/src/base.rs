@@ -5,7 +5,7 @@
 //!
 //! An image is one shard's snapshot in a base. A cut is a restore point: one log index per shard.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Cut, Image, Point};
@@ -66,7 +66,7 @@ impl Bases {
             let reached =
                 upload.images.iter().zip(&cut.indexes).all(|(image, index)| image.index <= *index);
             upload.has_manifest && upload.unsent.is_none() && reached
-                || is_injected(Fault::BaseTooEarly)
+                || Fault::BaseTooEarly.is_injected()
         })?;
         Some(upload.base)
     }

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 
 use engine::effect::cut::CutEffect;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
@@ -284,7 +284,7 @@ impl Catalogue {
             return Err("the archive belongs to other data. Give --archive a new prefix".into());
         }
         let is_of_original = !owner.copy_id.is_empty() && owner.copy_id != self.copy_id;
-        if is_of_original && !is_injected(Fault::CopyContinuesArchive) {
+        if is_of_original && !Fault::CopyContinuesArchive.is_injected() {
             return Err("the data directory is a copy, and the archive belongs to its original. \
                         Give --archive a new prefix. If the original is gone for good, stop this \
                         server and run quoring-ctl moved"
@@ -342,7 +342,7 @@ impl Catalogue {
         self.bases.extend(base.map(|base| Base { from: point, ..base }));
         let clock_went_back =
             self.ranges.last().is_some_and(|range| point.time_ms < range.last.time_ms);
-        if clock_went_back && !is_injected(Fault::TimeGoesBack) {
+        if clock_went_back && !Fault::TimeGoesBack.is_injected() {
             self.end_range(End::Clock);
         }
         let is_in_gap = self.is_in_gap();

@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 use replication::ids::Term;
 use replication::log::record::{RecordHeader, RecordKind};
 use replication::release::resolve::Content;
@@ -58,7 +58,7 @@ impl Entries {
         {
             self.on_hole();
         }
-        if ExtraFault::SilentStartDropsEntries.is_injected() && self.incarnation > before + 1 {
+        if Fault::SilentStartDropsEntries.is_injected() && self.incarnation > before + 1 {
             self.undecided.clear();
         }
         if kind == RecordKind::Vote {
@@ -89,7 +89,11 @@ impl Entries {
         }
         self.has_entry_of_term = self.term == Some(header.term);
         self.undecided.push_back(UndecidedEntry { index: index.0, effects, voids_from });
-        self.decide(if is_injected(Fault::ArchivesUndecided) { index.0 } else { header.decided.0 });
+        self.decide(if Fault::ArchivesUndecided.is_injected() {
+            index.0
+        } else {
+            header.decided.0
+        });
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crc32c::crc32c;
 use engine::effect::cut::CutEffect;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use crate::Result;
 use crate::backfill::{Answer, Backfill, Peers};
@@ -335,7 +335,7 @@ impl Draft {
             let queued = self.entries[shard].decided.front().map_or(0, |(index, _)| index - 1);
             position.index = position.index.max(decided_index).max(queued);
         }
-        if !is_injected(Fault::GapUnrecorded) {
+        if !Fault::GapUnrecorded.is_injected() {
             self.head.catalogue.end_range(End::Gap);
             self.has_gap = true;
         }

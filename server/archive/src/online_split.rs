@@ -5,7 +5,7 @@
 //! between, so a restore can divide its shards at that cut, and so can a standby.
 
 use engine::effect::cut::CutEffect;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::log::record::RecordHeader;
 use serde::{Deserialize, Serialize};
 
@@ -153,7 +153,7 @@ impl Archiver {
         files: &mut dyn NodeFiles,
         input: &StepInput,
     ) -> Result<(Need, bool)> {
-        let is_skipped = is_injected(Fault::SplitTailUnarchived);
+        let is_skipped = Fault::SplitTailUnarchived.is_injected();
         let has_more = !is_skipped && self.step_current_shards(store, files, input)?.1;
         let next = match (&self.draft, input.share) {
             (Some(draft), None) => Some(draft.head.catalogue.clone()),

@@ -3,7 +3,7 @@
 //! A cut is a point in time at which all shards are consistent, and a mark is a named cut.
 //! A base is a full backup with one image per shard. A restore replays the log on top of one.
 
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Cut, Head, Image, Point, Range, log_name};
@@ -78,7 +78,7 @@ pub fn cuts_at(store: &dyn ObjectStore, catalogue: &Catalogue, time_ms: i64) -> 
     let went_back =
         |pair: &[Range]| (pair[1].first.time_ms..=pair[0].last.time_ms).contains(&time_ms);
     let is_disputed =
-        catalogue.ranges.windows(2).any(went_back) && !ExtraFault::LeapClaimsTimes.is_injected();
+        catalogue.ranges.windows(2).any(went_back) && !Fault::LeapClaimsTimes.is_injected();
     let mut cuts = Vec::new();
     for range in catalogue.ranges.iter().filter(|range| range.has_time(time_ms)) {
         let find = |target| search(store, catalogue, (range.first, range.last), &target);

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{Base, Catalogue, Cut, End, Head, log_name};
@@ -127,7 +127,7 @@ impl Reader {
             }
             let Some(Head { mut cuts, catalogue }) = self.read_next_head(store)? else { break };
             let ended = catalogue.ranges.last().filter(|range| range.end == End::Gap);
-            if let Some(range) = ended.filter(|_| !is_injected(Fault::ReaderSkipsGap)) {
+            if let Some(range) = ended.filter(|_| !Fault::ReaderSkipsGap.is_injected()) {
                 cuts.retain(|cut| cut.point.number <= range.last.number);
                 self.has_gap = true;
             }

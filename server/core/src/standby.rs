@@ -16,7 +16,7 @@ use base::config::Config;
 use base::directory::orders::{StandbyStep, StorageOperation};
 use base::machine::io::Output;
 use engine::system::Records;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use crate::context::Context;
 use crate::mesh::standby::Report;
@@ -56,7 +56,7 @@ pub struct Standby {
 impl Standby {
     pub(crate) fn new(config: &Config) -> Standby {
         let is_sealed =
-            config.archive.standby.sealed_archive.is_some() && !is_injected(Fault::SealUnchecked);
+            config.archive.standby.sealed_archive.is_some() && !Fault::SealUnchecked.is_injected();
         Standby { is_sealed, ..Standby::default() }
     }
 

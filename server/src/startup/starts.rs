@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base::machine::file_watch::{NeededSegment, RetiredLog};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::{GroupStart, NodeId, Vote};
 use replication::ids::{Incarnation, Index, ShardId, Term};
 use replication::log::limits::TRANSACTION_BYTES_MAX;
@@ -224,7 +224,7 @@ fn set_vote(group: &mut GroupStart, vote: Option<&Vote>) {
 /// Logs a void record before any new entry, so that entries dropped by recovery stay dropped.
 fn log_discarded_entries(log: &mut LogWriter, shard: ShardId, ending: Option<&ShardLogEnd>) {
     if let Some(ShardLogEnd { used, void_from: Some(from), .. }) = ending
-        && !is_injected(Fault::VoidForgotten)
+        && !Fault::VoidForgotten.is_injected()
     {
         log.append_void(shard, Term(1), Index(used.0 + 1), *from);
     }

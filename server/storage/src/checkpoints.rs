@@ -5,12 +5,12 @@ use engine::checkpoint::{Contents, Loader};
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::settings::Settings;
+use faults::Fault;
 use replication::checkpoint::catalogue::{check_identity, file_name, is_temporary, parse_name};
 use replication::checkpoint::{
     CheckpointIdentity, CheckpointReader, CheckpointSource, Decision, FileError, Found,
     GroupMetadata, decide,
 };
-use replication::fault::{Fault, is_injected};
 use replication::group::SnapshotMeta;
 use replication::ids::{Index, ShardId, Term};
 use replication::version::{UnsupportedVersion, Versions};
@@ -78,7 +78,7 @@ impl LoadPlan<'_> {
             if result.is_ok() {
                 valid_files.push((index, bytes));
             }
-            if is_injected(Fault::NoFallback)
+            if Fault::NoFallback.is_injected()
                 && let Err(error) = &result
             {
                 return Err(format!("{name}: {error}").into());

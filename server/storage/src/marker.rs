@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use base::config::Config;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::identity::Identity;
 use super::origin::write_whole;
@@ -21,7 +21,7 @@ const MEMBER: &str = "a node of a Quoring cluster";
 /// asking all members. `configured` are the nodes of its `--nodes`.
 pub fn needs_marker(configured: &[u64], mut known_nodes: impl Iterator<Item = u64>) -> bool {
     (configured.is_empty() || known_nodes.any(|node| !configured.contains(&node)))
-        && !is_injected(Fault::MembershipUnmarked)
+        && !Fault::MembershipUnmarked.is_injected()
 }
 
 #[derive(Clone)]

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
+use faults::Fault;
 use replication::checkpoint::catalogue::file_name as file_name_of;
-use replication::fault::{Fault, is_injected};
 use replication::ids::{Incarnation, Index, Lsn, ShardId};
 use replication::log::Tail;
 use replication::log::segment::file_name;
@@ -84,7 +84,7 @@ impl Newest {
 
     /// Checks recovered logs for missing segments and records.
     pub fn check(&self, tails: &[Tail]) -> Result<(), String> {
-        if is_injected(Fault::SegmentsUnmissed) {
+        if Fault::SegmentsUnmissed.is_injected() {
             return Ok(());
         }
         if !self.lost(tails).is_empty() {
@@ -111,7 +111,7 @@ impl Newest {
         let is_short = |(core, record): &&(u16, Lsn)| {
             tails.get(usize::from(*core)).is_some_and(|tail| tail.last_lsn < *record)
         };
-        match latest > self.incarnation || is_injected(Fault::ReachForgotten) {
+        match latest > self.incarnation || Fault::ReachForgotten.is_injected() {
             true => Vec::new(),
             false => self.reached.iter().filter(is_short).copied().collect(),
         }
@@ -144,7 +144,7 @@ impl Newest {
         let Some(ends) = self.ends.as_ref().filter(|_| latest <= self.incarnation) else {
             return Vec::new();
         };
-        if is_injected(Fault::TimesUnchecked) {
+        if Fault::TimesUnchecked.is_injected() {
             return Vec::new();
         }
         let beyond = beyond_logs(tails, covered).into_iter();
@@ -224,6 +224,6 @@ fn marker_error(what: &str, directory: &Path, error: &std::io::Error) -> StartEr
 /// The incarnation (startup number) that follows these logs.
 pub fn next_incarnation(tails: &[Tail]) -> Incarnation {
     let highest = tails.iter().map(|tail| tail.incarnation).max().unwrap_or_default();
-    let kept = highest.0 > 0 && is_injected(Fault::IncarnationKept);
+    let kept = highest.0 > 0 && Fault::IncarnationKept.is_injected();
     Incarnation(highest.0 + u64::from(!kept))
 }

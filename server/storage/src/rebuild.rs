@@ -6,8 +6,8 @@
 
 use engine::keyspace::{Shard, Shards};
 use engine::shared::SharedBytes;
+use faults::Fault;
 use replication::checkpoint::catalogue::parse_name;
-use replication::fault::{Fault, is_injected};
 use replication::group::SnapshotMeta;
 use replication::group::restart::Restart;
 use replication::ids::Index;
@@ -39,7 +39,7 @@ pub fn load_or_inherit<D: CheckpointDirectory>(
     // Skip a checkpoint received from a peer that Raft has not installed yet.
     let reached = |(name, _): &&(String, u64)| {
         parse_name(name).is_some_and(|(_, index)| index <= *through)
-            || is_injected(Fault::UnheardRead)
+            || Fault::UnheardRead.is_injected()
     };
     let names: Vec<_> = names.iter().filter(reached).cloned().collect();
     let names = &names;

@@ -1,7 +1,7 @@
 //! Shows that the server's own assertions stop planted bugs before a client sees wrong data. The
 //! simulators check each reply, so a run that ends at an assertion has had no wrong one before.
 
-use replication::fault::Fault;
+use faults::Fault;
 use replication::invariant::enforce_in;
 
 use crate::planted::{configured_for, failure_with};

@@ -2,22 +2,28 @@
 //! row with the violation that it must cause, and the seed that last did so. That seed is a hint: a
 //! change of timing makes it miss, and the search then goes on from there.
 
-mod any_fault;
 #[cfg(test)]
 mod searches;
 
 use std::fmt::Debug;
-use std::panic::resume_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use replication::fault::{ExtraFault, Fault};
+use faults::Fault;
 
-pub(crate) use self::any_fault::AnyFault;
 use crate::features::{Feature, Features};
+
+/// The faults that need clients with caches and keyspace notifications.
+pub(crate) const OF_CACHES: [Fault; 4] = [
+    Fault::NotifiedUnreleased,
+    Fault::UntrackedSilently,
+    Fault::NoticesLeftAbroad,
+    Fault::CacheOutlivesLeader,
+];
 
 /// A seed that fails with a planted bug, and only then.
 #[derive(Debug)]
@@ -119,9 +125,7 @@ pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce() -> T) -> T {
     };
     match fault {
         // Either of these two safeguards keeps a standalone server's last transactions.
-        Fault::GrowsUndecided => {
-            AnyFault::Extra(ExtraFault::EmptyEntryEnds).plant_in(|| features.select(run).0)
-        }
+        Fault::GrowsUndecided => Fault::EmptyEntryEnds.plant_in(|| features.select(run).0),
         _ => features.select(run).0,
     }
 }
@@ -164,7 +168,15 @@ pub(crate) fn failure_with<O>(
     fault: Fault,
     run: impl FnOnce() -> Result<O, String>,
 ) -> Option<String> {
-    AnyFault::Released(fault).failure_of(run)
+    let failure = match fault.plant_in(|| catch_unwind(AssertUnwindSafe(run))) {
+        Ok(result) => result.err()?,
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or(panic.downcast_ref::<&str>().copied());
+            format!("panic: {}", text.unwrap_or_default())
+        }
+    };
+    Some(failure.lines().next().unwrap_or_default().to_owned())
 }
 
 /// Asserts that a scripted run fails as expected with `fault` planted.
@@ -187,7 +199,7 @@ mod tests {
     #[test]
     fn only_the_expected_failure_is_a_finding() {
         fn run(message: &str) -> Result<(), String> {
-            assert!(!replication::fault::is_injected(Fault::CutOnce), "{message}");
+            assert!(!Fault::CutOnce.is_injected(), "{message}");
             Ok(())
         }
         let finds = |it: &'static str| {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, ensure};
 use clap::Parser;
-use replication::fault::Fault;
+use faults::Fault;
 use server::config::log_filter::log_targets;
 use simulator::features::Features;
 use simulator::swarm::{Coverage, Swarm};

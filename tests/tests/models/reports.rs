@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use replication::fault::{Fault, plant};
+use faults::{Fault, plant};
 use replication::ids::{CoreId, Incarnation, Index, ShardId, TransactionId};
 use replication::release::{CommitReport, Participant, ReleaseTracker, Transaction};
 use stateright::{Checker, Model, Property};

@@ -3,6 +3,8 @@
 //! A command that would replace, move or expire a stream is refused. One that asks for a deletion
 //! runs, and the events that it takes from consumer groups are counted.
 
+use faults::Fault;
+
 use super::Observed;
 use crate::args::Args;
 use crate::command::keys::{key_positions, keys_with_flags};
@@ -12,7 +14,7 @@ use crate::command::spec::flag::WRITE;
 use crate::effect::{EFFECT_BYTES, bytes_of_words};
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Shards;
-use crate::keyspace::event_stream::{EventFault, LOG_BYTES_FACTOR, PREFIX};
+use crate::keyspace::event_stream::{LOG_BYTES_FACTOR, PREFIX};
 use crate::rdb;
 use crate::settings::EntryLimits;
 use crate::value::stream::Id;
@@ -40,7 +42,7 @@ pub fn check(shards: &Shards, limits: &EntryLimits, command: &Observed<'_>) -> C
     if !spec.has(WRITE) {
         return Ok(());
     }
-    if names_stream(spec, args) && !EventFault::StreamUnguarded.is_planted() {
+    if names_stream(spec, args) && !Fault::EventStreamUnguarded.is_injected() {
         let flags = keys_with_flags(spec, args);
         let is_written = |at| flags.iter().any(|it| it.0 == at && !it.1.contains(&"RO"));
         let mut keys = command.keys().into_iter();

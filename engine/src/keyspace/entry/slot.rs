@@ -5,6 +5,8 @@
 //!
 //! JUSTIFICATION: see the parent module. Keys without a record pay no byte for it.
 
+use faults::Fault;
+
 use std::alloc::dealloc;
 use std::mem::ManuallyDrop;
 
@@ -87,8 +89,7 @@ impl Entry {
     /// Makes a clean value dirty.
     #[inline(always)]
     pub(crate) fn clear_slot(&mut self) {
-        #[cfg(any(test, feature = "testing"))]
-        if self.has_slot() && crate::keyspace::seam::KEEPS_REFERENCES.get() {
+        if self.has_slot() && Fault::ReferenceKept.is_injected() {
             return;
         }
         if self.has_slot() && !self.is_cold() {

@@ -69,7 +69,7 @@ fn space_is_reused_only_after_the_logs_have_its_pieces() {
 #[test]
 fn early_reuse_of_space_is_reported_as_corruption() {
     let mut journal = Fixture::new();
-    crate::fault::plant(Some(Fault::JournalOverwritten));
+    faults::plant(Some(Fault::JournalOverwritten));
     for _ in 0..FILE_BYTES / BLOCK_BYTES {
         assert!(journal.offer(0));
         journal.write();

@@ -1,10 +1,11 @@
 //! Tests that the log reader returns the latest version of each entry.
 
+use faults::plant;
+
 use std::collections::BTreeMap;
 
 use super::*;
 use crate::cipher::Keyring;
-use crate::fault::plant;
 use crate::group::payload::{encode_entry, to_record};
 use crate::group::{EntryKind, Vote};
 use crate::ids::Incarnation;

@@ -3,9 +3,9 @@
 //! appends queue after them.
 
 use bytes::Bytes;
+use faults::Fault;
 
 use super::LogWriter;
-use crate::fault::{Fault, is_injected};
 use crate::ids::Lsn;
 use crate::log::entries::{EntryRef, GroupEntryRef, RecordMeta};
 use crate::log::limits::READY_BUFFERS;
@@ -64,7 +64,7 @@ impl LogWriter {
             self.exempt_bytes += if is_exempt { bytes } else { 0 };
             self.planned.push_back(Planned { meta, fragment, lsn, payload, is_exempt });
             if fragment.last {
-                return if is_injected(Fault::LongEntryDurableEarly) { before } else { lsn };
+                return if Fault::LongEntryDurableEarly.is_injected() { before } else { lsn };
             }
             first = false;
         }

@@ -1,7 +1,8 @@
 //! The readable part of a live log: the durable records of unreleased segments.
 
+use faults::Fault;
+
 use super::LogWriter;
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, ShardId};
 use crate::log::runs::LogPosition;
 
@@ -78,7 +79,7 @@ impl LogWriter {
     ) -> bool {
         let Some(oldest) = self.segments.front() else { return false };
         if self.pinned_segment.is_some_and(|pinned| oldest.number >= pinned)
-            && !is_injected(Fault::ReadSegmentsReleased)
+            && !Fault::ReadSegmentsReleased.is_injected()
         {
             return true;
         }

@@ -3,8 +3,9 @@
 //!
 //! Invariant: a batch with a piece in the journal is written at the place that the piece names.
 
+use faults::Fault;
+
 use super::LogWriter;
-use crate::fault::{Fault, is_injected};
 use crate::ids::Lsn;
 use crate::log::journal::{Piece, RecordRange};
 use crate::log::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
@@ -53,7 +54,7 @@ impl LogWriter {
         if is_taken {
             (batch.journaled_bytes, batch.first_unsent) =
                 (batch.buffer.len(), Lsn(range.last.0 + 1));
-            if !is_injected(Fault::JournaledBatchMoves) {
+            if !Fault::JournaledBatchMoves.is_injected() {
                 batch.bytes_max = batch.bytes_max.min(room);
             }
         }
@@ -73,7 +74,7 @@ impl LogWriter {
     pub(super) fn advance_durable(&mut self) {
         self.durable = self.durable.max(self.written);
         while let Some(range) = self.journaled.front()
-            && (range.first.0 <= self.durable.0 + 1 || is_injected(Fault::JournaledOutOfOrder))
+            && (range.first.0 <= self.durable.0 + 1 || Fault::JournaledOutOfOrder.is_injected())
             && self.failed.is_none()
         {
             self.durable = self.durable.max(range.last);

@@ -11,12 +11,13 @@
 //! the current one, and not while a checkpoint needs the space ([`LogWriter::await_checkpoint`]): a
 //! deletion may use more log space than it frees.
 
+use faults::Fault;
+
 use std::collections::VecDeque;
 
 use super::super::buffer::BlockBuffer;
 use super::super::limits::WRITE_BUFFER_BYTES;
 use super::{LogOperation, LogWriter, NextSegment, Shortage};
-use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, ShardId};
 
 const EIO: i32 = 5;
@@ -50,14 +51,14 @@ pub(super) struct ShortageState {
 impl ShortageState {
     /// Whether writes may be blocked on the requested segment.
     pub(super) fn is_urgent(&self) -> bool {
-        self.cause.is_some() && !is_injected(Fault::ZerosAwaitWrites)
+        self.cause.is_some() && !Fault::ZerosAwaitWrites.is_injected()
     }
 
     /// Whether a failed request must be repeated, due or not: only its success ends the shortage.
     pub(super) fn awaits_segment(&self) -> bool {
         self.cause.is_some()
             && !self.reserves_free_space
-            && !is_injected(Fault::SegmentRetryAwaitsDue)
+            && !Fault::SegmentRetryAwaitsDue.is_injected()
     }
 
     /// Records the result of preparing a segment. Returns the missing resource, if any.

@@ -1,10 +1,11 @@
 //! Bounds of the writer itself; what it writes is tested with recovery.
 
+use faults::{Fault, plant};
+
 use super::super::limits::TRANSACTION_BYTES_MAX;
 use super::*;
 use crate::buggify;
 use crate::cipher::Keyring;
-use crate::fault::{Fault, plant};
 
 fn writer() -> LogWriter {
     let identity = LogIdentity { cluster: 1, node: 1, core: 0 };

@@ -12,7 +12,7 @@
 use engine::effect::relay::required_version;
 use engine::settings::EntryLimits;
 use engine::system::Records;
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 
 use super::lane::{Batch, Lane, SOURCE_IS_STANDBY, UPGRADE};
 use super::load::Load;
@@ -546,14 +546,14 @@ fn log_handover_token(lanes: &mut [Lane], Input { role, shard_count, .. }: &Inpu
 
 /// Until a planned switch has ended, a shard with its token may have the only copy of the data.
 fn is_switching(progress: Progress) -> bool {
-    progress.token.is_some() && !progress.is_loading() && !ExtraFault::DemotedReloads.is_injected()
+    progress.token.is_some() && !progress.is_loading() && !Fault::DemotedReloads.is_injected()
 }
 
 fn new_reader(catalogue: &Catalogue, lanes: &[Lane], shard_count: usize) -> Option<Reader> {
     let cursors = lanes.iter().map(|lane| lane.progress.cursor);
     let entry_object = cursors.clone().map(|it| it.entry_object).min()?;
     let mut indexes = vec![u64::MAX; shard_count];
-    let repeated = u64::from(is_injected(Fault::StandbyRepeats));
+    let repeated = u64::from(Fault::StandbyRepeats.is_injected());
     for lane in lanes {
         indexes[usize::from(lane.shard)] = lane.progress.index.saturating_sub(repeated);
     }

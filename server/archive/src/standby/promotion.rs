@@ -8,7 +8,7 @@
 //! the token has all writes. A forced promotion instead stops at a cut (restore point), and leaves
 //! a seal in the source archive, which makes the old primary read-only.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use serde::{Deserialize, Serialize};
 
 use super::progress::Progress;
@@ -72,7 +72,7 @@ impl MemoryUse {
         // A cache is always at its limit, and loses no more at a standby with the same one.
         let has_room = self.limit_bytes == 0
             || (1..=self.limit_bytes).contains(&primary.limit_bytes)
-            || is_injected(Fault::SwitchIgnoresMemory);
+            || Fault::SwitchIgnoresMemory.is_injected();
         // A delayed standby does not have all of the data yet.
         let needed = self.used_bytes.max(primary.used_bytes);
         (!has_room && needed > self.limit_bytes).then_some(needed)
@@ -172,7 +172,7 @@ pub fn planned(candidate: &Status, primary: &Status) -> Result<Step> {
     };
     let has_token = |it: &Progress| it.token.is_some_and(|token| token.id == id);
     Ok(match candidate.archive_object {
-        _ if is_demoted && (positions.all(has_token) || is_injected(Fault::PromotesEarly)) => {
+        _ if is_demoted && (positions.all(has_token) || Fault::PromotesEarly.is_injected()) => {
             candidate.request_mode(Mode::Primary)
         }
         _ if is_demoted => candidate.wait("the primary's last writes"),
@@ -236,7 +236,7 @@ pub fn forced(candidate: &Status, force: Force) -> Result<Step> {
         |it: &Progress| it.epoch >= standby.since && Some(it.history) == first.map(|it| it.history);
     let reach = positions.clone().map(|it| it.reach).max().unwrap_or(0);
     let is_aligned =
-        positions.clone().all(|it| it.is_at(reach)) || is_injected(Fault::PromotesUnaligned);
+        positions.clone().all(|it| it.is_at(reach)) || Fault::PromotesUnaligned.is_injected();
     if positions.clone().any(|it| it.time_ms > until_ms) {
         return Err("the standby is past that time. quoring-ctl restore can go back".into());
     }

@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::checkpoint::references::referenced_files;
 use engine::tier::ValueStore;
+use faults::Fault;
 use replication::checkpoint::catalogue::parse_name;
 use replication::checkpoint::{CheckpointReader, CheckpointSource};
 use replication::cipher::Keyring;
-use replication::fault::{Fault, is_injected};
 
 use crate::Result;
 
@@ -36,10 +36,9 @@ impl Collector {
         let presence = store.find_missing();
         let (mut unneeded, names) = (store.unheld_files(), list()?);
         self.known.retain(|(known, _), _| names.iter().any(|(name, _)| name == known));
-        for (name, _) in names
-            .iter()
-            .filter(|it| parse_name(&it.0).is_some() && !is_injected(Fault::ValueFilesRemovedEarly))
-        {
+        for (name, _) in names.iter().filter(|it| {
+            parse_name(&it.0).is_some() && !Fault::ValueFilesRemovedEarly.is_injected()
+        }) {
             if unneeded.is_empty() {
                 break;
             }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use engine::tier::Mode;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use serde::{Deserialize, Serialize};
 
 use super::Config;
@@ -275,10 +275,10 @@ impl ClusterSettings {
             if let Some(agreed) = self.agreed_value(name, electorate) {
                 let is_by_membership = agreed == *default
                     && !edited.contains(name)
-                    && !is_injected(Fault::MembershipResetsSettings);
+                    && !Fault::MembershipResetsSettings.is_injected();
                 let is_protected = agreed == *default
                     && is_protection(name, &entry.value)
-                    && !is_injected(Fault::MembershipResetsSettings);
+                    && !Fault::MembershipResetsSettings.is_injected();
                 let is_kept = entry.known.contains(&agreed) || is_by_membership;
                 if entry.value != agreed && (is_protected || is_kept && entry.revokes(name)) {
                     // A flag that is forgotten and then returns is no edit.

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use faults::Fault;
 use file::{hex, parse_directory_id};
 use replication::cipher::Keyring;
-use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Keys;
@@ -75,7 +75,7 @@ pub struct Identity {
 /// hold a lease based on this node's promise under the old timeout, which the new timeout would end
 /// too early (`docs/adr/0017`).
 pub fn owed_ms(old_timeout_ms: u64, new_timeout_ms: u64) -> u64 {
-    let must_wait = old_timeout_ms > new_timeout_ms && !is_injected(Fault::ShorterAtOnce);
+    let must_wait = old_timeout_ms > new_timeout_ms && !Fault::ShorterAtOnce.is_injected();
     if must_wait { old_timeout_ms } else { 0 }
 }
 

@@ -9,7 +9,7 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ADMIN, LOADING};
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use crate::connection::Connection;
 use crate::context::Context;
@@ -19,7 +19,7 @@ pub(crate) const LOADING_ERROR: &str = "LOADING Redis is loading the dataset in 
 /// The restore or copy that has not ended, as of the committed records.
 pub(crate) fn unfinished(context: &Context) -> Option<&[u8]> {
     unfinished_work(&context.system.released, context.config.options().awaits_restore)
-        .filter(|_| !ExtraFault::IncompleteDatabaseServes.is_injected())
+        .filter(|_| !Fault::IncompleteDatabaseServes.is_injected())
 }
 
 /// Whether this client gets LOADING for a command. Redis's commands that run during loading are

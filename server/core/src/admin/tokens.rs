@@ -6,7 +6,7 @@ use base::acl::token::{Rejection, iam, reject};
 use base::acl::user::User;
 use base::limits::{KEYS_POLL_NS, KEYS_WAIT_NS, LOGIN_EXPIRY_STEP_NS};
 use base::machine::io::ConnId;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use crate::clients::Clients;
 use crate::connection::Connection;
@@ -104,7 +104,7 @@ pub(crate) fn expired_logins(context: &mut Context, clients: &Clients, now_ns: u
     for connection in clients.connections.iter() {
         if connection.login.expires_ns > now_ns {
             next_ns = next_ns.min(connection.login.expires_ns);
-        } else if !is_injected(Fault::TokenOutlivesExpiry) {
+        } else if !Fault::TokenOutlivesExpiry.is_injected() {
             context.audit_client("token-expired", connection, |line| line);
             log_token_failure(
                 context,

@@ -22,7 +22,7 @@ use base::config::archive::{S3Settings, duration_text};
 use base::directory::orders::{ArchiveStep, StorageOperation};
 use base::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
 use base::machine::io::Output;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
@@ -173,7 +173,7 @@ impl Archiving {
         } = std::mem::take(self);
         let ArchiveStats { rehearses, errors, .. } = stats;
         let is_sealed = context.config.archive.standby.sealed_archive.as_ref() == Some(location)
-            && !is_injected(Fault::SealUnchecked);
+            && !Fault::SealUnchecked.is_injected();
         *self = Archiving {
             location: location.clone(),
             figures: ArchiveStats { rehearses, errors, is_sealed, ..ArchiveStats::default() },
@@ -275,7 +275,7 @@ impl Archiving {
     /// Uploads the cuts so far, and the next one. Forces none, since a follower that has just
     /// caught up would fall behind by its entries.
     pub(crate) fn upload_soon(&mut self) {
-        if !is_injected(Fault::VotesUnarchived) {
+        if !Fault::VotesUnarchived.is_injected() {
             (self.next_step_ns, self.due_ns, self.uploads_next_cut) = (0, 0, true);
         }
     }
@@ -369,7 +369,7 @@ impl Archiving {
     }
 
     fn describe_node(&mut self, context: &Context, archiver: &mut Archiver) {
-        if !is_injected(Fault::EarlierLogsUnread) {
+        if !Fault::EarlierLogsUnread.is_injected() {
             archiver.incarnation = self.incarnation;
         }
         // A raised concurrency asks for large objects.
@@ -380,7 +380,7 @@ impl Archiving {
             config.tiered_memory_bytes().filter(|_| !is_raised).map(tiered_object_bytes);
         let peers = &mut archiver.peers;
         peers.local_node = context.node.node;
-        if !is_injected(Fault::VotesUnarchived) {
+        if !Fault::VotesUnarchived.is_injected() {
             peers.other_nodes.clone_from(&self.other_nodes);
         }
         peers.now_ms = context.now.mono_ns / 1_000_000;

@@ -6,9 +6,9 @@ use base::directory::catalogue::Files;
 use base::directory::orders::StorageOperation;
 use base::limits::{CHECKPOINT_AT_STOP_BYTES_MIN, CHECKPOINT_LOOK_NS, CHECKPOINT_RETRY_NS};
 use base::machine::io::{OsError, Output};
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
 use replication::checkpoint::{FileOperation, GroupMetadata, Outcome};
-use replication::fault::{Fault, is_injected};
 use replication::group::{Group, SnapshotMeta};
 use replication::ids::{Index, ShardId, Term};
 use replication::log::LogWriter;
@@ -96,7 +96,7 @@ impl Checkpoints {
 
     /// Whether a checkpoint is blocked by an operation whose completion will wake the core.
     fn is_checkpoint_blocked(&self, is_receiving: bool) -> bool {
-        self.cores_starting > 0 && !is_injected(Fault::StartUnawaited)
+        self.cores_starting > 0 && !Fault::StartUnawaited.is_injected()
             || self.is_removing
             || self.summary.is_being_written
             || self.space.is_verifying()
@@ -162,7 +162,7 @@ impl Checkpoints {
             return false;
         }
         let ended = store.release.ended(ShardId(shard));
-        let ended = ended.filter(|_| !is_injected(Fault::EndUnsaid));
+        let ended = ended.filter(|_| !Fault::EndUnsaid.is_injected());
         let group =
             group.map(|group| GroupMetadata { members: group.members_at(index).clone(), ended });
         self.covered_changes = data.stats.changes;
@@ -218,7 +218,7 @@ impl Checkpoints {
             active.writer.abandon(MEMBERS_CHANGED);
         } else if takes_rare_path(Point::CheckpointGivenUp) {
             active.writer.abandon("injected fault");
-        } else if is_released || is_injected(Fault::CheckpointUnreleased) {
+        } else if is_released || Fault::CheckpointUnreleased.is_injected() {
             active.writer.on_released();
         } else if groups.commits_no_more {
             active.writer.abandon("shutting down with uncommitted entries");

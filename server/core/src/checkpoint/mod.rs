@@ -32,8 +32,8 @@ use archiving::Archiving;
 use base::directory::catalogue::Files;
 use base::limits::CHECKPOINT_HURRY;
 use engine::keyspace::ShardBits;
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 use replication::ids::{Incarnation, Index, ShardId};
 use space::DiskSpace;
 
@@ -205,7 +205,7 @@ impl Checkpoints {
     /// is corrupt. When space is short, a verified newest checkpoint is trusted. A damaged log is
     /// no fallback, so the newest checkpoint is trusted then too.
     pub(crate) fn covered_index(&self, shard: ShardId) -> Index {
-        if is_injected(Fault::SegmentsReleasedEarly) {
+        if Fault::SegmentsReleasedEarly.is_injected() {
             return Index(u64::MAX);
         }
         if let Some(index) = self.log_growth.covered_elsewhere.get(&shard) {

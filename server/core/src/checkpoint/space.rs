@@ -15,7 +15,7 @@ use base::limits::{
     SEGMENTS_LEAST, SEGMENTS_PER_VOLUME, SPACE_WAIT_NS_MAX,
 };
 use engine::keyspace::ShardBits;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::ids::{Index, ShardId};
 use replication::log::{LogWriter, Shortage};
 
@@ -206,7 +206,7 @@ impl Checkpoints {
 
     /// Checks free space, updates the limits, and starts cleanup if space is short.
     pub(crate) fn check_space(&mut self, context: &mut Context, store: &mut Store) {
-        if is_injected(Fault::VolumeIgnored) {
+        if Fault::VolumeIgnored.is_injected() {
             return;
         }
         let Ok(available_bytes) = context.host.available_bytes(&context.config.dir) else { return };

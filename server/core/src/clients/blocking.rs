@@ -7,7 +7,7 @@ use engine::command::property::Property;
 use engine::command::spec::category::{SORTEDSET, STREAM};
 use engine::command::table::find_command;
 use engine::keyspace::waiters::{Awaited, Reading, Waiter};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::waiting_room::{QueuedWork, WaitingRoom};
 use crate::connection::Connection;
@@ -30,11 +30,11 @@ impl WaitingRoom {
     ) {
         let Ok(spec) = find_command(command.as_args()) else { return };
 
-        if connection.ended && !is_injected(Fault::WaitsAfterEnd) {
+        if connection.ended && !Fault::WaitsAfterEnd.is_injected() {
             // The client disconnected while the command was in flight.
             return connection.closing = true;
         }
-        let resolved = block.resolved.filter(|_| !is_injected(Fault::LastIdUnresolved));
+        let resolved = block.resolved.filter(|_| !Fault::LastIdUnresolved.is_injected());
         let deadline_ns = context.deadline_after(block.timeout_ms);
         connection.keep_trace(|| Trace::Blocked { resolved: resolved.clone(), deadline_ns });
         let command = resolved.unwrap_or(command);

@@ -30,11 +30,11 @@ use base::resp::parser::Parser;
 use engine::command::spec::CommandSpec;
 use engine::reply::{Protocol, Reply};
 use engine::table::alloc_size;
+use faults::Fault;
 use listener::ObserverState;
 use login::Login;
 use pieces::SplitCommand;
 use query::QueryBuffer;
-use replication::fault::ExtraFault;
 use replication::group::NodeId;
 use replies::Replies;
 use reply_check::ReplyCheck;
@@ -341,7 +341,7 @@ impl Connection {
         self.awaits_shards()
             && !self.replies.is_ready_plenty()
             && (!self.replies.has_overlapping_requests
-                || ExtraFault::RepliesAwaitLaterRequests.is_injected())
+                || Fault::RepliesAwaitLaterRequests.is_injected())
     }
 
     /// CLIENT REPLY OFF or SKIP: what its commands answer is not sent.
@@ -535,8 +535,7 @@ impl Connection {
                 | Waiting::Publishing(_)
                 | Waiting::Answer
         );
-        self.replies.has_held()
-            || is_running && !replication::fault::ExtraFault::RunningJobDenied.is_injected()
+        self.replies.has_held() || is_running && !faults::Fault::RunningJobDenied.is_injected()
     }
 
     /// Whether each of its commands has been answered, or else has not begun.

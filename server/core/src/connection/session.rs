@@ -10,7 +10,7 @@ use base::acl::user::User;
 use engine::args::OwnedArgs;
 use engine::classes::Classes;
 use engine::reply::Protocol;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use super::Connection;
 use super::listener::Mode;
@@ -54,7 +54,7 @@ impl Connection {
         debug_assert!(
             !matches!(change, Database(_) | Protocol(_) | Login(_))
                 || !self.is_tunnel_busy()
-                || ExtraFault::SessionChangedEarly.is_injected(),
+                || Fault::SessionChangedEarly.is_injected(),
             "the session changes before the leader has answered the earlier commands"
         );
         match change {

@@ -35,9 +35,9 @@ use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::rng::Rng;
 use engine::settings::Settings;
+use faults::Fault;
 use lifecycle::Lifecycle;
 use pause::Pause;
-use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
@@ -121,7 +121,7 @@ impl Context {
 
     /// The nodes that were busy with a long turn within the last election timeout.
     pub(crate) fn recently_busy_nodes(&self) -> Vec<u64> {
-        match replication::fault::ExtraFault::BusyNoticesIgnored.is_injected() {
+        match faults::Fault::BusyNoticesIgnored.is_injected() {
             true => Vec::new(),
             false => {
                 self.busy_nodes.recently_busy(self.now.mono_ns, self.config.election_timeout_ns())
@@ -243,7 +243,7 @@ impl Context {
 
     /// The time of this turn, by the clock that leases are measured by.
     pub(super) fn lease_now_ns(&self) -> u64 {
-        match is_injected(Fault::LeaseByWallClock) {
+        match Fault::LeaseByWallClock.is_injected() {
             true => self.now.unix_us as u64 * 1000,
             false => self.now.mono_ns,
         }

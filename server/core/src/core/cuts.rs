@@ -12,7 +12,7 @@ use archive::spread::MadeCut;
 use base::refusal::RefusalKind;
 use engine::effect::cut::CutEffect;
 use engine::system::SYSTEM_SHARD;
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::version::Version;
@@ -158,7 +158,7 @@ fn on_hold(core: &mut Core, requester: NodeId, id: u64, max_hold_ms: u8) {
         () if jobs.has_occupations() => Some(DeclineReason::Occupied),
         () => None,
     };
-    let max_hold_ms = if is_injected(Fault::CutUnheld) { u8::MAX } else { max_hold_ms };
+    let max_hold_ms = if Fault::CutUnheld.is_injected() { u8::MAX } else { max_hold_ms };
     let held_until_ns = Some(context.now.mono_ns + u64::from(max_hold_ms) * 1_000_000);
     // Leave any earlier cut first, so that replies are not withheld through two in a row.
     decline(core, DeclineReason::LeadEnds);
@@ -166,7 +166,7 @@ fn on_hold(core: &mut Core, requester: NodeId, id: u64, max_hold_ms: u8) {
         Some(CutParticipation { id, asker: requester, held_until_ns, notes: Vec::new() });
     match blocker {
         Some(reason) => decline(core, reason),
-        None if is_injected(Fault::CutUnheld) => {}
+        None if Fault::CutUnheld.is_injected() => {}
         None => core.replication.spread.pause_replies(),
     }
 }
@@ -247,7 +247,7 @@ fn finish(core: &mut Core) {
     let enough = (0..doublings).find(|it| u64::from(hold_ms(*it)) > took_ms);
     (archiving.cutting.late_count, archiving.due_ns) = (enough.unwrap_or(doublings), 0);
     let is_logged = core.replication.replicas.get(SYSTEM_SHARD).is_some_and(|it| {
-        it.group.version() >= Version::LOGGED_CUTS && !ExtraFault::CutsUnlogged.is_injected()
+        it.group.version() >= Version::LOGGED_CUTS && !Fault::CutsUnlogged.is_injected()
     });
     let changes = notes.iter().fold(0, |sum, note| match is_logged && note.shard == SYSTEM_SHARD {
         true => archiving.unlogged.noted_changes.wrapping_add(sum),

@@ -7,7 +7,7 @@
 //! archive.
 
 use archive::limits::{FAILED_STEPS_MAX, FINAL_CUT_LEASE_NS, FINAL_CUT_NS_MAX, FINAL_CUT_TICK_NS};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::version::Version;
 
@@ -157,7 +157,7 @@ fn drive_final_cut(core: &mut Core, cluster_survives: bool, can_cut: bool) -> bo
     let error =
         archiving.figures.error.as_deref().filter(|_| archiving.figures.errors >= errors_max);
     let is_done = is_complete || error.or(blocker).map(warn_archive_incomplete).is_some();
-    if now_ns < until_ns && !is_injected(Fault::StopUnpaused) {
+    if now_ns < until_ns && !Fault::StopUnpaused.is_injected() {
         broadcast(core, &ArchiveMessage::PauseWrites(now_ns + FINAL_CUT_LEASE_NS));
     }
     is_done
@@ -181,7 +181,7 @@ pub(super) fn drive_for_split(core: &mut Core) {
         tracing::info!("pausing writes to complete the archive before the split");
         archiving.force_cut();
     }
-    if archiving.expedite() || is_injected(Fault::SplitUnarchived) {
+    if archiving.expedite() || Fault::SplitUnarchived.is_injected() {
         cut.result = Some(Ok(()));
     }
     archiving.due_ns = 0;

@@ -4,7 +4,7 @@
 //! transaction are durable too). The Raft groups then start after those entries.
 
 use base::machine::founding::Prepared;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::ids::ShardId;
 
 use super::Core;
@@ -40,7 +40,7 @@ pub(super) fn on_step(core: &mut Core, step: GrowthStep) {
 pub(super) fn end_turn(core: &mut Core) {
     let mut is_idle = is_all_released(core) && core.is_drained();
     let has_last_entries = core.replication.growth.has_final_entries(&core.store);
-    if is_idle && !has_last_entries && !is_injected(Fault::GrowsUndecided) {
+    if is_idle && !has_last_entries && !Fault::GrowsUndecided.is_injected() {
         is_idle = append_last_entries(core) && is_all_released(core);
     }
     if let Some(outcome) = core.replication.drive_growth(&mut core.context, is_idle) {

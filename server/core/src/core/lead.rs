@@ -9,7 +9,7 @@
 use base::limits::UNREAD_DRAIN_NS_MAX;
 use base::machine::io::{ConnId, Output};
 use base::refusal::RefusalKind;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::{Core, spread, subscribers, system};
 use crate::admin::sentinel::publish_switch_master;
@@ -142,7 +142,7 @@ impl Core {
         self.cancel_wait(&mut connection);
         self.unwatch_all(&mut connection);
         let error =
-            if is_injected(Fault::DoubtDenied) { "CLUSTERDOWN Try again" } else { IN_DOUBT };
+            if Fault::DoubtDenied.is_injected() { "CLUSTERDOWN Try again" } else { IN_DOUBT };
         for _ in 0..connection.replies.replace_all(error) {
             self.context.count_error(error.as_bytes());
         }

@@ -17,7 +17,7 @@ use engine::command::spec::flag::{ADMIN, READONLY, WRITE};
 use engine::error::{CommandError, CommandResult};
 use engine::reply::Reply;
 use engine::system::{SYSTEM_SHARD, Section};
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 use replication::version::Version;
 
 use super::{Core, standby, system};
@@ -48,7 +48,7 @@ pub(super) fn refresh(core: &mut Core) {
     let standby_of = &context.config.archive.standby.location;
     let initial = || (!standby_of.is_empty()).then(|| Role::initial(standby_of));
     let role = Role::of(&context.system.released).or_else(initial).unwrap_or_default();
-    let is_too_early = role.awaits_nodes() && !ExtraFault::PromotedWritesEarly.is_injected();
+    let is_too_early = role.awaits_nodes() && !Fault::PromotedWritesEarly.is_injected();
     context.pause.set_read_only(role.mode != Mode::Primary || is_too_early || standby.is_sealed);
     context.system.is_sealed =
         role.mode == Mode::Sealed || role.mode == Mode::Primary && standby.is_sealed;
@@ -82,7 +82,7 @@ fn describe(role: &Role) -> String {
 /// Notifies all cores if the archiver found that the seal appeared or disappeared.
 pub(super) fn broadcast_seal_change(core: &mut Core) {
     let is_sealed =
-        core.checkpoints.archiving.figures.is_sealed && !is_injected(Fault::SealIgnored);
+        core.checkpoints.archiving.figures.is_sealed && !Fault::SealIgnored.is_injected();
     if is_sealed != core.standby.is_sealed {
         let cores = 0..core.context.config.cores as u16;
         cores.for_each(|to| standby::send_to_core(core, to, StandbyMessage::Sealed(is_sealed)));

@@ -8,8 +8,8 @@ use base::limits::{EXPIRED_PER_TURN_MAX, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS}
 use base::placement::ShardSet;
 use bytes::Bytes;
 use engine::limits::DATABASE_COUNT;
+use faults::Fault;
 use replication::buggify::{self, Point};
-use replication::fault::{Fault, is_injected};
 use replication::ids::{Index, Lsn, ShardId, Term};
 use replication::log::device::Device;
 use replication::log::journal::RecordRange;
@@ -115,8 +115,8 @@ impl Core {
             term: Term(1),
             index,
             decided: match store.release.point(id) {
-                _ if is_injected(Fault::MarkedEarly) => Index(index.0 - 1),
-                _ if is_injected(Fault::MarkerForgotten) => Index(0),
+                _ if Fault::MarkedEarly.is_injected() => Index(index.0 - 1),
+                _ if Fault::MarkerForgotten.is_injected() => Index(0),
                 point => point,
             },
             transaction: transaction.as_deref(),
@@ -362,7 +362,7 @@ impl Core {
             self.close_large_touched();
         }
         let is_due = self.context.now.mono_ns >= self.context.housekeeping.due_ns();
-        let should_expire = may_write || is_injected(Fault::FollowerExpires);
+        let should_expire = may_write || Fault::FollowerExpires.is_injected();
         if should_expire && (is_due || self.context.budget.more_expired) {
             self.run_expire_cycle();
             has_backlog |= self.context.budget.more_expired;
@@ -443,7 +443,7 @@ impl Core {
             || self.pubsub.holds_clients
             || self.store.log.as_ref().is_some_and(|log| log.queued_bytes() > LOG_QUEUED_BYTES_MAX);
         let may_write = self.replication.may_expire_and_evict(&self.context)
-            || is_injected(Fault::FollowerExpires);
+            || Fault::FollowerExpires.is_injected();
         may_write
             && self.context.settings.active_expire
             && !self.context.pause.is_data_frozen()
@@ -455,7 +455,7 @@ impl Core {
         let is_frozen = self.store.is_frozen(shard);
         let shard_data = self.store.shards.get_mut(usize::from(shard)).filter(|_| !is_frozen);
         let Some(shard_data) = shard_data else { return budget };
-        let skips_log = is_injected(Fault::ExpiryUnlogged) && shard_data.effects.is_empty();
+        let skips_log = Fault::ExpiryUnlogged.is_injected() && shard_data.effects.is_empty();
         for db in 0..DATABASE_COUNT as u16 {
             budget -= shard_data.expire_slice(db, self.context.now.unix_ms, budget).min(budget);
         }

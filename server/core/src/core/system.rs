@@ -7,7 +7,7 @@
 use base::config::cluster::NODES_MAX;
 use engine::error::{CommandError, CommandResult};
 use engine::system::{Edit, SYSTEM_SHARD, Section};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::version::Version;
@@ -122,7 +122,7 @@ fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool 
             scripts.on_sharing_message(context, from, &body).map(|receipt| (from, receipt)),
         );
     }
-    if !replication.replicas.is_grouped() || is_injected(Fault::ScriptsUnshared) {
+    if !replication.replicas.is_grouped() || Fault::ScriptsUnshared.is_injected() {
         return false;
     }
     let peers = replication.links.peers_supporting(Version::SETTINGS);
@@ -187,7 +187,7 @@ pub(super) fn on_update(
     if were_tunnels_paused {
         core.replication.spread.mark_leaders_changed();
     }
-    let ignores_update = is_injected(Fault::RevokedOnOneCore) && !core.context.is_coordinator();
+    let ignores_update = Fault::RevokedOnOneCore.is_injected() && !core.context.is_coordinator();
     let system = &mut core.context.system;
     system.currency = freshness;
     if records.revision() > system.released.revision() && !ignores_update {

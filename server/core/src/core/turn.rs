@@ -8,8 +8,8 @@ use base::directory::orders::StorageOperation;
 use base::limits::MESH_WAITING_MAX;
 use base::machine::io::{ConnId, Input, Machine, Now, Output, Port};
 use engine::system::Records;
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 use replication::link::channel::Channel;
 
 use super::{Core, archive, light, split, spread, standby, system};
@@ -282,7 +282,7 @@ impl Core {
         if context.auth.tokens.next_expiry_ns == u64::MAX {
             return;
         }
-        let now_ns = match is_injected(Fault::TokenExpiryByStaleClock) {
+        let now_ns = match Fault::TokenExpiryByStaleClock.is_injected() {
             true => context.now.mono_ns,
             false => context.now.mono_ns.max(context.host.monotonic_ns()),
         };

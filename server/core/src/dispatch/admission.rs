@@ -18,7 +18,7 @@ use engine::command::spec::flag::{
 use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::CommandError;
 use engine::reply::Protocol;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use self::checks::{Obstacle, Operation, check};
 use super::order::may_write;
@@ -95,7 +95,7 @@ impl Core {
                 // An internal proxy command. Its output must follow the replies to any replayed
                 // commands that are already queued for the next leader.
                 let context = &self.context;
-                if is_injected(Fault::ReplayOvertaken) {
+                if Fault::ReplayOvertaken.is_injected() {
                     return session::obey(context, connection, args);
                 }
                 return connection.behind_tunnel(|c| session::obey(context, c, args));

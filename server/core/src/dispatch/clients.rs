@@ -12,8 +12,8 @@ use base::machine::io::{ConnId, Output};
 use base::placement::ShardSet;
 use base::resp::parser::ProtocolError;
 use engine::reply::Reply;
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 use replication::log::LogWriter;
 
 use super::oversized::{EARLY_REFUSAL_BYTES_MIN, skip_refused};
@@ -161,7 +161,7 @@ impl Core {
 
     /// Handles end of input: runs the remaining commands, and closes after the last reply.
     fn handle_end_of_input(&mut self, connection: &mut Connection, has_commands: bool) {
-        if connection.may_run() && (!has_commands || is_injected(Fault::DropsAtEnd)) {
+        if connection.may_run() && (!has_commands || Fault::DropsAtEnd.is_injected()) {
             match connection.is_tunnel_busy() {
                 true => self.waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty)),
                 false => connection.closing = true,

@@ -5,7 +5,7 @@
 
 use base::machine::io::ConnId;
 use engine::shared::SharedBytes;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use crate::connection::Connection;
 use crate::connection::replies::{Hold, Part};
@@ -111,7 +111,7 @@ impl Core {
         self.store.link_entries(shards);
         for &shard in shards {
             if let Some((index, _)) = self.store.fence_of(&self.context, shard)
-                && !is_injected(Fault::PooledUnfenced)
+                && !Fault::PooledUnfenced.is_injected()
             {
                 self.trips.note_foreign(shard, index);
             }

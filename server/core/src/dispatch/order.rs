@@ -16,7 +16,7 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{READONLY, SYSTEM, WRITE};
 use engine::keyspace::Shard;
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
@@ -73,7 +73,7 @@ impl Core {
         if !may_use_keys
             || queues_behind
             || connection.pieces.is_some()
-            || ExtraFault::ForwardedCommandOvertaken.is_injected()
+            || Fault::ForwardedCommandOvertaken.is_injected()
         {
             return false;
         }
@@ -89,7 +89,7 @@ impl Core {
     pub(crate) fn on_order_check(&mut self, check: OrderCheck) {
         let is_idle =
             self.store.shards.holds(check.shard.into()) && !self.waiting.has_line(check.shard);
-        if is_idle || ExtraFault::OrderConfirmedEarly.is_injected() {
+        if is_idle || Fault::OrderConfirmedEarly.is_injected() {
             self.confirm_order(check);
         } else {
             self.waiting.park(check.shard, QueuedWork::OrderCheck(check));
@@ -181,7 +181,7 @@ impl Core {
             if linked.len() < 2 || self.earlier_writes(connection).is_empty() {
                 connection.replies.order.record_write(&written);
             } else if !self.is_refused_by_log(connection, spec) {
-                if !is_injected(Fault::CommandUnordered) {
+                if !Fault::CommandUnordered.is_injected() {
                     self.close_sealed_entries(&linked);
                     self.link_open_entries(&linked);
                 }
@@ -196,7 +196,7 @@ impl Core {
         if touched.len() < 2 || self.earlier_writes(connection).is_empty() {
             return connection.replies.order.record_write(touched);
         }
-        if !is_injected(Fault::ScriptUnordered) {
+        if !Fault::ScriptUnordered.is_injected() {
             self.link_open_entries(touched);
         }
         // Any shard of the transaction stands for all. The next job is likeliest to use this one.

@@ -11,7 +11,7 @@ use engine::command::table::find_command;
 use engine::error::CommandError;
 use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX};
 use engine::reply::Reply;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use super::caller::{Caller, Outcome, Recipient};
 use super::completion::HeldReply;
@@ -38,8 +38,7 @@ impl Core {
             return connection.reply(|reply| match &transaction.unseen_error {
                 // As in Redis Cluster, EXEC gets the redirect itself, so that clients follow it.
                 Some(error)
-                    if error.starts_with(b"MOVED ")
-                        && !ExtraFault::RedirectHidden.is_injected() =>
+                    if error.starts_with(b"MOVED ") && !Fault::RedirectHidden.is_injected() =>
                 {
                     reply.error(error)
                 }

@@ -15,7 +15,7 @@ use base::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
 
 use crate::mesh::message::MemoryReport;
 use engine::keyspace::eviction::Rank;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 mod offload;
 
@@ -104,7 +104,7 @@ impl MemoryAccount {
 
     /// Call when this node gains or loses the lead of a shard.
     pub(crate) fn on_shard_moved(&mut self) {
-        let is_tolerant = self.is_spread() && !ExtraFault::MovedShardEvicts.is_injected();
+        let is_tolerant = self.is_spread() && !Fault::MovedShardEvicts.is_injected();
         self.tolerated_bytes = if is_tolerant { u64::MAX } else { 0 };
     }
 
@@ -247,7 +247,7 @@ impl MemoryAccount {
 
     /// The part of `used_bytes` that counts against the limit.
     pub fn own_bytes(&self) -> u64 {
-        if ExtraFault::BuffersEvict.is_injected() {
+        if Fault::BuffersEvict.is_injected() {
             return self.shard_totals.0 + self.client_bytes;
         }
         self.shard_totals.0
@@ -353,7 +353,7 @@ impl MemoryAccount {
             rank: self.rank,
             uncounted_bytes: self.uncounted_bytes(),
             is_offload_exhausted: self.offload.is_exhausted
-                && !ExtraFault::ExhaustionUnreported.is_injected(),
+                && !Fault::ExhaustionUnreported.is_injected(),
             is_offload_blocked: self.offload.is_blocked,
         };
         let step = self.report_step_bytes();

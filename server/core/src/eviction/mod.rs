@@ -18,7 +18,7 @@ use engine::tier::Mode;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::store::Store;
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 
 /// Cores compare candidates once less than this part of the limit is free, and at this interval.
 const RANKING_FREE_DIVISOR: u64 = 8;
@@ -124,7 +124,7 @@ impl Memory {
         // A shard that is lent to another core keeps its last recorded size.
         // A followed one does not count, even after a READONLY client has read it.
         if context.owns_shard(index)
-            && (!store.shards.is_hidden(index) || ExtraFault::FollowedShardCounted.is_injected())
+            && (!store.shards.is_hidden(index) || Fault::FollowedShardCounted.is_injected())
             && let Some(shard_data) = store.shards.get(index)
         {
             let movable_bytes = shard_data.movable_bytes(&context.settings);
@@ -188,7 +188,7 @@ impl Memory {
         let before = self.account.own_bytes() - self.account.own_garbage_bytes();
         let target = before.saturating_sub(bytes);
         let mut evicted = 0;
-        if !is_injected(Fault::EvictsLocally) {
+        if !Fault::EvictsLocally.is_injected() {
             self.evictor
                 .set_peer_ranks(context.settings.eviction.policy, self.account.other_core_ranks());
         }

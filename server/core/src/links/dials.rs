@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use base::limits::LINK_HELLO_NS_MAX;
 use base::machine::io::{ConnId, OsError, Output};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 
 use super::Links;
@@ -276,7 +276,7 @@ impl Links {
 
     /// Handles a call from a peer that this node should dial: it lacks a link, or has just started.
     pub(super) fn on_reverse_dial(&mut self, conn: ConnId, node: NodeId) {
-        if is_injected(Fault::AskersUnseen) {
+        if Fault::AskersUnseen.is_injected() {
             return;
         }
         let from = self.connections.get_mut(conn).map(|connection| connection.address.ip());

@@ -41,10 +41,10 @@ use base::machine::known_peers::KnownPeers;
 use connection::{AuthState, Connection, ConnectionTable, Flush, Stage};
 use dials::Dial;
 use engine::rng::Rng;
+use faults::Fault;
 pub use identity::LocalIdentity;
 use peer::{Peer, Route};
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::Incarnation;
 use replication::link::LinkError;
@@ -541,7 +541,7 @@ impl Links {
             return Err(LinkError::UnknownNode { node });
         }
         let is_unknown = self.known_peers.known(node) != Some(peer_hello.directory);
-        if is_unknown && !is_injected(Fault::DirectoriesUnchecked) {
+        if is_unknown && !Fault::DirectoriesUnchecked.is_injected() {
             return Err(LinkError::OtherDirectory { node });
         }
         self.check_client_start(peer_hello)?;

@@ -5,7 +5,7 @@
 //! cluster version admits such binaries.
 
 use base::machine::io::ConnId;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::group::roster::Roster;
 use replication::link::LinkError;
@@ -128,7 +128,7 @@ impl Links {
         match self.known_peers.known(node).is_none_or(|directory| directory == peer_hello.directory)
         {
             true => Err(LinkError::OtherKey { node }),
-            false if is_injected(Fault::DirectoriesUnchecked) => Ok(()),
+            false if Fault::DirectoriesUnchecked.is_injected() => Ok(()),
             false => Err(LinkError::OtherDirectory { node }),
         }
     }

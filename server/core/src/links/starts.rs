@@ -6,7 +6,7 @@
 
 use base::limits::LINK_SILENCE_NS_MAX;
 use base::machine::io::ConnId;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::hello::{DirectoryId, Hello};
@@ -44,13 +44,13 @@ impl Links {
             peer_hello.known_by.is_none_or(|recorded| recorded == self.known_peers.own());
         let is_local_outdated =
             knows_local_directory && self.known_peers.lacks_start(peer_hello.known_start);
-        if is_local_outdated && !is_injected(Fault::StartsUnchecked) {
+        if is_local_outdated && !Fault::StartsUnchecked.is_injected() {
             return Err(LinkError::StartedSince { node: peer_hello.node });
         }
         let Hello { node, directory, start, .. } = *peer_hello;
         let is_same_directory =
             self.known_peers.known(node).is_none_or(|recorded| recorded == directory);
-        if !is_same_directory && !is_injected(Fault::DirectoriesUnchecked) {
+        if !is_same_directory && !Fault::DirectoriesUnchecked.is_injected() {
             return Err(LinkError::OtherDirectory { node });
         }
         // Starts of another directory say nothing of this one.
@@ -83,7 +83,7 @@ impl Links {
         start: StartId,
     ) -> Result<(), LinkError> {
         match self.known_peers.meet(node, directory, start) {
-            Ok(recorded) if recorded == directory || is_injected(Fault::DirectoriesUnchecked) => {
+            Ok(recorded) if recorded == directory || Fault::DirectoriesUnchecked.is_injected() => {
                 Ok(())
             }
             Ok(_) => Err(LinkError::OtherDirectory { node }),
@@ -97,10 +97,10 @@ impl Links {
     fn check_start(&mut self, peer_hello: &Hello) -> Result<(), LinkError> {
         let Hello { node, start, .. } = *peer_hello;
         let recorded = self.known_peers.known_start(node);
-        if start.is_behind(recorded) && !is_injected(Fault::StartsUnchecked) {
+        if start.is_behind(recorded) && !Fault::StartsUnchecked.is_injected() {
             return Err(LinkError::EarlierStart { node });
         }
-        if start == recorded || is_injected(Fault::TwinsTaken) {
+        if start == recorded || Fault::TwinsTaken.is_injected() {
             return Ok(());
         }
         // The coordinator gets traffic from every live peer, so it decides for all cores.
@@ -150,7 +150,7 @@ impl Links {
         match !is_same_directory
             || is_latest
             || !start.is_said()
-            || is_injected(Fault::StartsUnchecked)
+            || Fault::StartsUnchecked.is_injected()
         {
             true => Ok(()),
             false if start.is_behind(recorded) => Err(LinkError::EarlierStart { node }),

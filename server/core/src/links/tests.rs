@@ -521,6 +521,6 @@ fn a_process_that_takes_no_part_says_of_nobody_that_he_was_removed() {
 #[test]
 #[should_panic(expected = "the second process is refused")]
 fn planted_acceptance_of_a_second_process_is_found() {
-    replication::fault::plant(Some(replication::fault::Fault::TwinsTaken));
+    faults::plant(Some(faults::Fault::TwinsTaken));
     a_second_process_of_a_node_is_refused_while_the_first_one_is_heard();
 }

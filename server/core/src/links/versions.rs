@@ -2,7 +2,7 @@
 //! this core's groups. Links to peers that do not support it are closed before any message of that
 //! version is sent.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::start::StartId;
@@ -18,7 +18,7 @@ impl Links {
             return;
         }
         self.required_version = version;
-        if is_injected(Fault::VersionsUnchecked) {
+        if Fault::VersionsUnchecked.is_injected() {
             return;
         }
         let incompatible = self.peers.iter().filter(|(_, peer)| !peer.applied.contains(version));

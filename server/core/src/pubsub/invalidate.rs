@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base::limits::{TRACKED_BYTES_MAX, UNTRACKED_PER_TURN_MAX};
 use engine::hash::Hasher64;
 use engine::keyspace::notices::Client;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::Pubsub;
 use super::tracked::{Readers, TrackingTable, TrackingTables};
@@ -110,7 +110,7 @@ impl Pubsub {
             }
         }
         let has_more = removed.len() == budget || !discarded.is_empty();
-        if !is_injected(Fault::UntrackedSilently) {
+        if !Fault::UntrackedSilently.is_injected() {
             removed.into_iter().for_each(|readers| self.invalidate(readers, None));
         }
         has_more

@@ -4,7 +4,7 @@
 
 use engine::classes::Classes;
 use engine::keyspace::Shard;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::Pubsub;
 use super::queues::UnreleasedEvents;
@@ -49,7 +49,7 @@ impl Pubsub {
         let mut queues = std::mem::take(&mut self.unreleased_events.queues);
         queues.retain(|shard, queue| {
             let count = queue.partition_point(|(index, _)| {
-                *index <= released[usize::from(*shard)] || is_injected(Fault::NotifiedUnreleased)
+                *index <= released[usize::from(*shard)] || Fault::NotifiedUnreleased.is_injected()
             });
             for (_, publication) in queue.drain(..count) {
                 self.unreleased_events.bytes -= publication.bytes();

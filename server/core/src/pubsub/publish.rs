@@ -6,7 +6,7 @@ use std::sync::Arc;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::reply::Reply;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::Pubsub;
 use crate::clients::waiting_room::WaitingRoom;
@@ -171,5 +171,5 @@ impl Pubsub {
 }
 
 fn must_await_commit(store: &Store, connection: &mut Connection) -> bool {
-    connection.has_unreleased(&store.released) && !is_injected(Fault::HeardUnreleased)
+    connection.has_unreleased(&store.released) && !Fault::HeardUnreleased.is_injected()
 }

@@ -1,7 +1,7 @@
 //! Consistent multi-shard reads at a follower (ADR 65): each shard's applied index, and its floor,
 //! which is the leader's commit index as queried after a checkpoint was loaded.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::version::Version;
@@ -66,7 +66,7 @@ impl Replicas {
         let (dependencies, applied) = (&replica.dependencies, replica.applied);
         // A read point has the transactions of checkpoints whole, and may lie before the floors.
         let needs_no_floors =
-            replica.limit.is_consistent || is_injected(Fault::CheckpointUnaligned);
+            replica.limit.is_consistent || Fault::CheckpointUnaligned.is_injected();
         let loaded_ns = if needs_no_floors { 0 } else { dependencies.loaded_ns };
         alignment
             .set_position(ShardPosition { shard, applied, floor: dependencies.floor }, loaded_ns);

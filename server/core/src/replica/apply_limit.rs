@@ -1,6 +1,6 @@
 //! Limits the entries that a follower applies, so that its shards stay at a read point (ADR 91).
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::Role;
 use replication::ids::{Index, ShardId};
 
@@ -36,7 +36,7 @@ impl Replicas {
         let mut include = |shard: usize, index: Index| indexes[shard] = indexes[shard].max(index);
         for (shard, replica) in self.local(context) {
             include(shard.into(), replica.applied);
-            if !is_injected(Fault::ReadPointIncomplete) {
+            if !Fault::ReadPointIncomplete.is_injected() {
                 replica.dependencies.for_each_required(replica.applied, &mut include);
             }
         }
@@ -74,7 +74,7 @@ impl Replicas {
         self.by_shard.iter_mut().flatten().for_each(|replica| replica.limit.is_pinned = true);
         self.local(context).any(|(shard, replica)| {
             replica.applied.max(replica.limit.published) > point[usize::from(shard)]
-                && !is_injected(Fault::ReadPointIgnored)
+                && !Fault::ReadPointIgnored.is_injected()
         })
     }
 
@@ -99,7 +99,8 @@ impl Replicas {
         is_claimed: bool,
     ) -> bool {
         let Some(mut replica) = self.take(shard) else { return true };
-        replica.limit.current = if is_injected(Fault::ReadPointIgnored) { NO_LIMIT } else { index };
+        replica.limit.current =
+            if Fault::ReadPointIgnored.is_injected() { NO_LIMIT } else { index };
         replica.limit.is_pinned &= index != NO_LIMIT;
         let through = if self.awaits_offload && !is_claimed { Index(0) } else { index };
         self.apply_committed(context, store, (ShardId(shard), through), &mut replica);

@@ -2,8 +2,8 @@
 //! messages, reports durable writes, ticks the groups and processes their output.
 
 use base::limits::GROUP_HEARTBEAT_TICKS;
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::{Entry, NodeId, Role};
 use replication::ids::{Index, Lsn, ShardId};
 use replication::link::frame::Received;
@@ -101,12 +101,12 @@ impl Replication {
             // Delay only if the backlog can be applied now. If it waits for the outcome of a
             // cross-shard transaction, the leader must be able to send the entry that has it.
             // So it must for a shard that is set aside until its last entry is decided.
-            let is_aside = replica.aside.is_some() && !ExtraFault::AsideDelaysLeader.is_injected();
+            let is_aside = replica.aside.is_some() && !Fault::AsideDelaysLeader.is_injected();
             let can_apply = |next: &Entry| next.index <= store.release.point(shard) && !is_aside;
             let has_backlog = replica.pending_bytes > pending_max;
             if has_backlog
                 && (replica.pending.front().is_some_and(can_apply)
-                    || is_injected(Fault::FullAwaitsMarker))
+                    || Fault::FullAwaitsMarker.is_injected())
                 || takes_rare_path(Point::DurableToldLate)
             {
                 return true;

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::Lsn;
 use replication::log::LogWriter;
@@ -134,7 +134,7 @@ impl Watch {
     /// Whether a node with these match indexes satisfies the watch.
     fn is_satisfied_by(&self, matched: &[u64]) -> bool {
         let mut shards = self.released.iter().zip(matched);
-        shards.all(|(released, matched)| released <= matched) || is_injected(Fault::HoldersAssumed)
+        shards.all(|(released, matched)| released <= matched) || Fault::HoldersAssumed.is_injected()
     }
 }
 

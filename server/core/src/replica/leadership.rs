@@ -5,7 +5,7 @@
 //! Other code uses these predicates instead of testing the mode. `lead/serving.rs` has those that
 //! also depend on leases.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 
 use super::lead::{Coordinator, LastReport, LeaderContact, Serving, Settling};
@@ -161,7 +161,9 @@ impl Leadership {
     /// applies each shard's log independently.
     #[inline]
     pub(crate) fn needs_read_alignment(&self) -> bool {
-        self.mode == Mode::Single && !self.epoch.is_primary() && !is_injected(Fault::ReadsUnaligned)
+        self.mode == Mode::Single
+            && !self.epoch.is_primary()
+            && !Fault::ReadsUnaligned.is_injected()
     }
 
     /// Names the set of shards whose leadership is lost together with this one's.

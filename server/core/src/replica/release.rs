@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::payload::{encode_in_place, encode_parts};
 use replication::ids::{Index, Lsn, ShardId};
 use replication::release::{CommitReport, Transaction};
@@ -26,11 +26,11 @@ impl Replication {
             // In a cluster, the Raft groups determine what is committed.
             let release = &mut store.release;
             store.gate.on_durable(Lsn(0), |shard, index| {
-                if is_injected(Fault::AnswersUncommitted) {
+                if Fault::AnswersUncommitted.is_injected() {
                     release.commit(ShardId(shard), Index(index));
                 }
             });
-            if is_injected(Fault::AnswersUncommitted) {
+            if Fault::AnswersUncommitted.is_injected() {
                 self.release_decided(context, store);
             }
             return;

@@ -15,7 +15,7 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::READONLY;
 use engine::system::{Records, SYSTEM_SHARD};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::group::lease::lease_ns;
 use replication::ids::{ShardId, Term};
@@ -210,7 +210,7 @@ impl Replication {
         // The thread may have been paused since this turn read the clock. A lease runs from the
         // time of its report, and only a node that still leads may grant it.
         let now_ns = context.now.mono_ns;
-        let is_stale = is_injected(Fault::SystemLeaseByStaleClock);
+        let is_stale = Fault::SystemLeaseByStaleClock.is_injected();
         let from_ns = if is_stale { now_ns } else { now_ns.max(context.host.monotonic_ns()) };
         let until_ns = from_ns + lease_duration_ns(context);
         let is_leader = is_stale || self.holds_lease(context, SYSTEM_SHARD);
@@ -255,7 +255,7 @@ impl Replication {
             let peers = self.membership.other_nodes().map(|(node, _)| node);
             let expiry_ns = self.system.last_outdated_lease_ns(peers);
             let leases = &mut self.system;
-            if now_ns < expiry_ns && !is_injected(Fault::RevokedUnconfirmed) {
+            if now_ns < expiry_ns && !Fault::RevokedUnconfirmed.is_injected() {
                 leases.due_ns = leases.due_ns.min(expiry_ns);
                 return;
             }

@@ -14,8 +14,8 @@ use engine::effect::apply::implied_elements;
 use engine::effect::outcome::for_each_outcome;
 use engine::keyspace::Shard;
 use engine::tier::Residency;
+use faults::Fault;
 use replication::buggify::{self, Point};
-use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::payload::{content, decided, to_record};
 use replication::group::{Entry, Envelope, Work};
 use replication::ids::{Index, ShardId};
@@ -65,7 +65,7 @@ impl Replication {
                 log.append_members(shard, (*term, *index), members, false);
             }
         }
-        if is_injected(Fault::AppliesUncommitted) {
+        if Fault::AppliesUncommitted.is_injected() {
             self.handle_committed(context, store, shard, replica, &mut work.entries);
         }
         self.handle_committed(context, store, shard, replica, &mut work.committed);
@@ -86,7 +86,7 @@ impl Replication {
         }
         let decided = store.release.point(shard);
         for entry in &work.entries {
-            let decided = match is_injected(Fault::DecidedAhead) {
+            let decided = match Fault::DecidedAhead.is_injected() {
                 false => decided,
                 true => Index(entry.index.0 - 1),
             };
@@ -239,7 +239,7 @@ impl Replicas {
         index: Index,
     ) {
         // If a checkpoint arrived meanwhile, this copy of the shard is discarded.
-        if self.is_unloaded(shard.id()) || is_injected(Fault::LargeEntryRepeated) {
+        if self.is_unloaded(shard.id()) || Fault::LargeEntryRepeated.is_injected() {
             return;
         }
         let Some(replica) = self.get_mut(shard.id()) else { return };
@@ -331,7 +331,7 @@ fn queue_for_apply(store: &mut Store, shard: ShardId, replica: &mut Replica, ent
             store.release.void(shard, from, entry.index);
             replica.dependencies.truncate(from);
             replica.abort_count += 1;
-            if !ExtraFault::AbortedEntriesSurvive.is_injected() {
+            if !Fault::AbortedEntriesSurvive.is_injected() {
                 replica.lose_entries_from(from);
             }
             replica.aside.iter_mut().for_each(|aside| aside.void(from));
@@ -384,7 +384,7 @@ pub(crate) fn track_epoch_boundary(release: &mut ReleaseTracker, shard: ShardId,
     match content(entry, shard) {
         Some(decoded) if decoded.shows_serving_leader() => release.note_served(shard),
         Some(Content::Void { from }) => release.note_ended(shard, from),
-        Some(decoded) if decoded.begins_term() && !is_injected(Fault::FirstEntryIgnored) => {
+        Some(decoded) if decoded.begins_term() && !Fault::FirstEntryIgnored.is_injected() => {
             release.note_ended(shard, entry.index);
         }
         _ => {}

@@ -20,8 +20,8 @@ use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ADMIN, BLOCKING};
 use engine::command::table::find_command;
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 
 use crate::admin::permissions::needs_user;
 use crate::clients::read_ahead::ReadAhead;
@@ -238,7 +238,7 @@ fn add_batch(
     let has_several_shards =
         parts.iter().any(|it| it.key_location.shard != parts[0].key_location.shard);
     builder.scatter.follows_commands |= connection.replies.awaited_of_cores() > 0;
-    if is_ordered && !is_injected(Fault::RoundUnordered) {
+    if is_ordered && !Fault::RoundUnordered.is_injected() {
         earlier.iter().for_each(|shard| add_shard(&mut builder.scatter.shards, *shard));
     }
     // Without room for further replies of unknown size, the next command waits for these.

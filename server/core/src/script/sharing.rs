@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::group::NodeId;
 use replication::group::roster::take;
 use replication::link::start::StartId;
@@ -52,7 +52,7 @@ impl Peer {
     /// command may run elsewhere, so the old leader needs those scripts after all.
     fn rewind_to_skipped(&mut self) {
         if let Some((first, last)) = self.skipped.take()
-            && !ExtraFault::SkippedScriptsUnsent.is_injected()
+            && !Fault::SkippedScriptsUnsent.is_injected()
         {
             self.acked = self.acked.min(first - 1);
             self.in_flight = None;
@@ -81,7 +81,7 @@ impl Scripts {
         let leader_target = self.sharing.leader_target;
         let is_tunnelled = |position| {
             leader_target.is_some_and(|(leader, since)| {
-                leader == node && (position > since || ExtraFault::OldScriptsSkipped.is_injected())
+                leader == node && (position > since || Fault::OldScriptsSkipped.is_injected())
             })
         };
         let send_all_until = cache.position();

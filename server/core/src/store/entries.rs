@@ -9,7 +9,7 @@ use std::sync::Arc;
 use base::config::Durability;
 use base::placement::{ShardSet, add_shard};
 use engine::keyspace::Shard;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::ids::{Index, Lsn, ShardId};
 use replication::release::{Participant, Transaction};
 
@@ -40,7 +40,7 @@ impl Store {
         if changed && context.owns_shard(usize::from(shard)) {
             self.mark_touched(shard);
         }
-        let observed = if is_injected(Fault::ReadUnreleased) { 0 } else { observed };
+        let observed = if Fault::ReadUnreleased.is_injected() { 0 } else { observed };
         let index = if wrote { open_index } else { observed };
         (index > 0).then_some((index, index == open_index))
     }
@@ -89,7 +89,7 @@ impl Store {
 
     /// Makes a multi-shard operation's writes atomic with each other and with its unreleased reads.
     pub(crate) fn link_entries(&mut self, shards: &[u16]) {
-        if self.log.is_none() || self.shards.are_spread() || is_injected(Fault::LinkForgotten) {
+        if self.log.is_none() || self.shards.are_spread() || Fault::LinkForgotten.is_injected() {
             return;
         }
         let mut wrote = false;
@@ -100,7 +100,7 @@ impl Store {
             let Some(shard_data) = self.shards.get(usize::from(shard)) else { continue };
             wrote |= shard_data.wrote();
             if shard_data.wrote()
-                || shard_data.observed() > 0 && !is_injected(Fault::WitnessForgotten)
+                || shard_data.observed() > 0 && !Fault::WitnessForgotten.is_injected()
             {
                 participants.push(shard);
             }
@@ -142,7 +142,7 @@ impl Store {
     pub(crate) fn waits_for_log(&self, context: &Context) -> bool {
         self.log.is_some()
             && context.config.durability == Durability::Sync
-            && !is_injected(Fault::ReplyBeforeSync)
+            && !Fault::ReplyBeforeSync.is_injected()
     }
 
     pub(crate) fn commit_durable(&mut self, durable: Lsn) {

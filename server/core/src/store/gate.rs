@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use base::machine::io::ConnId;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::ids::Lsn;
 
 use crate::mesh::routing::forward::AnswerRef;
@@ -208,7 +208,7 @@ impl Gate {
             }
             batch.entries.retain(|entry| !is_lost(entry));
             batch.fences.retain(|fence| !is_lost(fence));
-            let is_kept = is_injected(Fault::ShardAnswersKept);
+            let is_kept = Fault::ShardAnswersKept.is_injected();
             let answers = batch
                 .answers
                 .extract_if(.., |((_, answer_shard), _)| *answer_shard == shard && !is_kept);

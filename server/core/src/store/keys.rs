@@ -26,7 +26,7 @@ use crate::connection::Connection;
 use crate::connection::waiting::{BlockedCommand, Waiting};
 use crate::context::Context;
 use engine::keyspace::waiters::{Cause, Reading};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 impl Store {
     /// The shard of a command that has one key.
@@ -190,7 +190,7 @@ impl Store {
         blocked: &'a BlockedCommand,
         key: &[u8],
     ) -> Option<&'a [u8]> {
-        if blocked.keys.len() < 2 || is_injected(Fault::ChainOvertakes) {
+        if blocked.keys.len() < 2 || Fault::ChainOvertakes.is_injected() {
             return None;
         }
         let cause_of = |key| {

@@ -22,10 +22,10 @@ pub mod transaction;
 use base::limits::FREED_PER_TURN_MAX;
 use base::machine::io::ConnId;
 use engine::keyspace::{Shard, Shards};
+use faults::Fault;
 use gate::{Gate, Waiter};
 use lent::{LentShards, ShardSummary};
 use replication::buggify::{self, Point};
-use replication::fault::ExtraFault;
 use replication::ids::Lsn;
 use replication::log::LogWriter;
 use replication::release::ReleaseTracker;
@@ -128,8 +128,7 @@ impl Store {
     /// Used only with per-shard leaders.
     pub(crate) fn set_access(&mut self, shard: u16, state: LocalLeadState) {
         if let Some(history) = &self.shards.lead_history {
-            let is_led =
-                state != LocalLeadState::No && !ExtraFault::ScanSkipsMovedShards.is_injected();
+            let is_led = state != LocalLeadState::No && !Fault::ScanSkipsMovedShards.is_injected();
             history.record(shard.into(), self.shards.count(), is_led);
         }
         self.frozen[usize::from(shard)] = state != LocalLeadState::Serves;

@@ -3,7 +3,7 @@
 //! Invariant: until the round arrives, a reserved shard stays on this core, and its open entry
 //! keeps its index and joins no other transaction. Commands on that shard alone still run.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::Store;
 use super::custody::Holder;
@@ -23,7 +23,7 @@ impl Store {
     /// Whether a shard's entry must stay open. Without a log there are no transactions.
     #[inline]
     pub(crate) fn is_entry_pinned(&self, shard: u16) -> bool {
-        self.is_reserved(shard) && self.log.is_some() && !is_injected(Fault::ReservedEntryClosed)
+        self.is_reserved(shard) && self.log.is_some() && !Fault::ReservedEntryClosed.is_injected()
     }
 
     /// Whether changes remain in open entries after the others were closed.

@@ -10,7 +10,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
 use base::machine::io::OsError;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use super::call::{FileCall, into_owned_fd, path_for_kernel};
 use crate::config::LogSync;
@@ -45,7 +45,7 @@ impl Step {
     /// The step that follows a finished one. The simulated disk takes the same steps.
     pub fn next(self, is_recycled: bool) -> Step {
         match self {
-            Step::TakeOld if ExtraFault::RecycledNameUnsynced.is_injected() => Step::OpenTemporary,
+            Step::TakeOld if Fault::RecycledNameUnsynced.is_injected() => Step::OpenTemporary,
             Step::TakeOld => Step::SyncTaken,
             Step::SyncTaken => Step::OpenTemporary,
             Step::OpenTemporary if !is_recycled => Step::Allocate,

@@ -76,7 +76,7 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::{ExtraFault, Fault, plant};
+    use faults::{Fault, plant};
     use server::mesh::members::MembershipChange;
 
     use super::super::bounds::MS;
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn steps_of_the_wall_clock_hide_no_cut() {
-        check_scene(2, step_wall_clocks, ExtraFault::LeapClaimsTimes, "the time of Cut");
+        check_scene(2, step_wall_clocks, Fault::LeapClaimsTimes, "the time of Cut");
     }
 
     #[test]
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn start_that_logs_nothing_leaves_no_gap() {
-        check_scene(24, cut_power_during_start, ExtraFault::SilentStartDropsEntries, "a gap");
+        check_scene(24, cut_power_during_start, Fault::SilentStartDropsEntries, "a gap");
     }
 
     #[test]

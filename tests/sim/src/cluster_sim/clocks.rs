@@ -68,7 +68,7 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::Fault;
+    use faults::Fault;
 
     use super::super::plan::Plan;
     use super::super::planted::WRONG_DATA;

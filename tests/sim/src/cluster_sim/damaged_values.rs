@@ -2,7 +2,7 @@
 //! them from a leader, and must not lead before that.
 
 use engine::tier::Mode;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use super::bounds::{MS, leader, others};
 use super::plan::Plan;
@@ -80,8 +80,7 @@ fn damaged_follower_is_elected(seed: u64) -> Result<(), String> {
 #[test]
 fn follower_with_skipped_edits_is_repaired_before_it_leads() {
     on_seeds(SEEDS, damaged_follower_is_elected).unwrap();
-    let result =
-        ExtraFault::StaleValueLed.plant_in(|| on_seeds(SEEDS, damaged_follower_is_elected));
+    let result = Fault::StaleValueLed.plant_in(|| on_seeds(SEEDS, damaged_follower_is_elected));
     assert!(result.as_ref().is_err_and(|it| it.contains("IOERR")), "{result:?}");
 }
 
@@ -113,6 +112,6 @@ fn damaged_node_wins_the_first_shard(seed: u64) -> Result<(), String> {
 fn node_that_cannot_repair_a_shard_gives_way() {
     let run = || on_seeds(SEEDS, damaged_node_wins_the_first_shard);
     run().unwrap();
-    let result = ExtraFault::NeverGivesWay.plant_in(run);
+    let result = Fault::NeverGivesWay.plant_in(run);
     assert!(result.as_ref().is_err_and(|it| it.contains("served no write")), "{result:?}");
 }

@@ -1,6 +1,6 @@
 //! What the own clients of a deposed leader find of their sessions afterwards (ADR 113).
 
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use super::bounds::{MS, leader, others};
 use super::exactly_once::flat;
@@ -147,5 +147,5 @@ fn closed_clients_give_their_places_back() {
         }
         Ok(())
     };
-    check_scene(6, scene, ExtraFault::FrozenClientsKeepPlaces, "max number of clients");
+    check_scene(6, scene, Fault::FrozenClientsKeepPlaces, "max number of clients");
 }

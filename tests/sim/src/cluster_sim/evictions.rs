@@ -140,7 +140,7 @@ fn fixed_bytes(shard: &Shard, tiering: &Tiering) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::ExtraFault;
+    use faults::Fault;
     use server::mesh::members::MembershipChange;
 
     use super::super::bounds::MS;
@@ -180,6 +180,6 @@ mod tests {
                 other => Err(format!("keys were evicted: {other:?}")),
             }
         };
-        check_scene(2, scene, ExtraFault::MovedShardEvicts, "keys were evicted");
+        check_scene(2, scene, Fault::MovedShardEvicts, "keys were evicted");
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use engine::rng::Rng;
-use replication::fault::ExtraFault;
+use faults::Fault;
 use server::mesh::members::MembershipChange;
 
 use super::bounds::{MS, leader, others};
@@ -171,9 +171,7 @@ fn writers_at_survivors_get_exact_replies_through_two_failovers() {
 
 #[test]
 fn doubled_dropped_and_misnumbered_writes_are_found() {
-    for fault in
-        [ExtraFault::OutcomesUnawaited, ExtraFault::WriteTakenAsRun, ExtraFault::OutcomeMisnumbered]
-    {
+    for fault in [Fault::OutcomesUnawaited, Fault::WriteTakenAsRun, Fault::OutcomeMisnumbered] {
         let result = fault.plant_in(|| on_seeds(16, lose_leaders));
         assert!(
             result.as_ref().is_err_and(|it| it.contains("a wrong reply")),
@@ -199,7 +197,7 @@ fn tunnel_that_outlasts_a_split_runs_each_write_once() {
         run(&mut world, &mut writers, (rng, 0), is_answered)?;
         finish_rounds(&mut world, &mut writers, rng)
     };
-    check_scene(8, scene, ExtraFault::TermOfSplitIgnored, "a wrong reply");
+    check_scene(8, scene, Fault::TermOfSplitIgnored, "a wrong reply");
 }
 
 #[test]
@@ -236,7 +234,7 @@ fn rest_of_a_long_send_runs_once_after_a_split_and_a_failover() {
             _ => Ok(()),
         }
     };
-    check_scene(4, scene, ExtraFault::RestOfSendAssumedSettled, "a wrong reply");
+    check_scene(4, scene, Fault::RestOfSendAssumedSettled, "a wrong reply");
 }
 
 /// Deposes the leader without stopping it, and lets it rejoin once another node leads.
@@ -290,7 +288,7 @@ fn own_clients_of_a_deposed_leader_get_exact_replies() {
 
 #[test]
 fn doubled_and_lost_writes_of_a_deposed_leader_are_found() {
-    for fault in [ExtraFault::AbortedEntriesSurvive, ExtraFault::SurvivingScatterRepeated] {
+    for fault in [Fault::AbortedEntriesSurvive, Fault::SurvivingScatterRepeated] {
         let result = fault.plant_in(depose_on_all_seeds);
         // If other cores lack the reply of a write that is taken as run, its client is closed.
         let is_symptom = |it: &String| it.contains("a wrong reply") || it.contains("disconnected");
@@ -327,7 +325,7 @@ fn backlog_does_not_keep_a_deposed_leader_from_learning_of_an_abort() {
         world.mend()?;
         [single, pair].into_iter().try_for_each(|client| world.await_ok(client))
     };
-    check_scene(24, scene, ExtraFault::AsideDelaysLeader, "disconnected");
+    check_scene(24, scene, Fault::AsideDelaysLeader, "disconnected");
 }
 
 /// The client does not read, so its reply stays at the leader while others write much.
@@ -353,7 +351,7 @@ fn deposed_leader_disconnects_a_writer_whose_record_it_has_dropped() {
             other => Err(format!("a wrong reply, or no disconnect: {other:?}")),
         }
     };
-    check_scene(1, scene, ExtraFault::ForgottenAuthorsIgnored, "Ok(\"2\")");
+    check_scene(1, scene, Fault::ForgottenAuthorsIgnored, "Ok(\"2\")");
 }
 
 /// The follower hears nothing of a write that commits. The other two nodes then have its entry only
@@ -384,7 +382,7 @@ fn follower_that_skips_entries_disconnects_its_writer() {
         }
         Ok(())
     };
-    check_scene(6, scene, ExtraFault::SkippedOutcomesIgnored, "a wrong reply");
+    check_scene(6, scene, Fault::SkippedOutcomesIgnored, "a wrong reply");
 }
 
 /// A command that changes nothing is forwarded alone, and its reply is lost. A write follows it.

@@ -1,7 +1,7 @@
 //! Tests that when only the leader's disk fills up, a node with free space takes over and remains
 //! the leader.
 
-use replication::fault::Fault;
+use faults::Fault;
 
 use super::bounds::{MS, ask, connect, leader, others};
 use super::plan::Plan;

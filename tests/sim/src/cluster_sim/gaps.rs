@@ -89,7 +89,7 @@ mod tests {
     use super::super::regressions::serving_machine;
     use super::super::scripted::check_scene;
     use super::*;
-    use replication::fault::ExtraFault;
+    use faults::Fault;
 
     /// Spread leaders with a cut every second. Clients write throughout.
     fn with_round_trip(seed: u64, round_trip_ms: u64) -> Result<World, String> {
@@ -153,7 +153,7 @@ mod tests {
                 mark => Err(format!("cuts are lost: after cut {before}, the mark is {mark:?}")),
             }
         };
-        check_scene(2, scene, ExtraFault::CutsUnlogged, "cuts are lost");
+        check_scene(2, scene, Fault::CutsUnlogged, "cuts are lost");
     }
 
     #[test]

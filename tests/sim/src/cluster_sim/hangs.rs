@@ -1,6 +1,6 @@
 //! Disks that hang or stall. Nothing fails, and little or nothing is acknowledged.
 
-use replication::fault::{Fault, plant};
+use faults::{Fault, plant};
 use replication::group::Role;
 
 use super::bounds::{MS, leader, others};

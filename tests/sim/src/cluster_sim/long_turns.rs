@@ -61,7 +61,7 @@ fn sample_period_ns(machine: &Machine) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::ExtraFault;
+    use faults::Fault;
 
     use super::super::bounds::{MS, leader, others};
     use super::super::plan::Plan;
@@ -107,7 +107,7 @@ mod tests {
     fn long_turn_at_any_node_causes_no_election() {
         let run = || on_seeds(9, long_turns_only_delay);
         run().unwrap();
-        let result = ExtraFault::BusyNoticesIgnored.plant_in(run);
+        let result = Fault::BusyNoticesIgnored.plant_in(run);
         assert!(result.as_ref().is_err_and(|it| it.contains("caused an election")), "{result:?}");
     }
 
@@ -129,7 +129,7 @@ mod tests {
             }
             Ok(())
         };
-        check_scene(18, scene, ExtraFault::HungCoreAwaited, "no other node serves");
+        check_scene(18, scene, Fault::HungCoreAwaited, "no other node serves");
     }
 
     #[test]
@@ -151,7 +151,7 @@ mod tests {
                 (0..100).try_for_each(|_| world.run_ok(it, "MSET a 1 b 2 c 3 d 4"))
             })
         };
-        check_scene(12, scene, ExtraFault::LongTurnEndsHandover, "client");
+        check_scene(12, scene, Fault::LongTurnEndsHandover, "client");
     }
 
     #[test]
@@ -177,6 +177,6 @@ mod tests {
             }
             Err("the command is still held".into())
         };
-        check_scene(3, scene, ExtraFault::HandoverDelayUnlimited, "still held");
+        check_scene(3, scene, Fault::HandoverDelayUnlimited, "still held");
     }
 }

@@ -188,7 +188,7 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::ExtraFault;
+    use faults::Fault;
 
     use super::super::bounds::MS;
     use super::super::plan::Plan;
@@ -249,7 +249,7 @@ mod tests {
             world.machines[3].move_on();
             world.run_until(20_000 * MS, "the new address", has_address)
         };
-        check_scene(4, scene, ExtraFault::NewMemberMoveIgnored, "the new address");
+        check_scene(4, scene, Fault::NewMemberMoveIgnored, "the new address");
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Tests a thread that is paused within a turn, after it has read the clock: no right outlives its
 //! end meanwhile.
 
+use faults::Fault;
 use harness::issuer::SigningKey;
-use replication::fault::Fault;
 use server::limits::LOGIN_EXPIRY_STEP_NS;
 
 use super::bounds::{MS, leader, others};

@@ -1,12 +1,22 @@
 //! Deliberate bugs in the cluster code, enabled one at a time. Each has a seed that fails with the
 //! bug and passes without it, which shows that the simulator detects such bugs.
 
-use replication::fault::Fault;
+use faults::Fault;
 use server::limits::ELECTION_TIMEOUT_MS;
 
 use super::plan::{Plan, Trouble};
 use super::world::run;
 use crate::planted::{Finding, configured_for, planted, try_plan_expecting};
+
+/// The faults that need spread leaders or splits.
+const OF_SPREAD: [Fault; 6] = [
+    Fault::VacantTakesEntries,
+    Fault::ShardUnleased,
+    Fault::ShardAnswersKept,
+    Fault::SpreadUnsettled,
+    Fault::SplitUnawaited,
+    Fault::CutUnheld,
+];
 
 /// Replicas differ, or no order of the clients' operations explains their replies.
 pub(super) const WRONG_DATA: &str = "another had|Register(|Expiring(|Pair(|Counter(|List(|Tally: \
@@ -414,7 +424,7 @@ fn multi_leader_plan(fault: Fault, base: Plan) -> Plan {
 
 /// Whether a seed finds a fault.
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
-    let plan = match Fault::OF_CACHES.contains(&fault) {
+    let plan = match crate::planted::OF_CACHES.contains(&fault) {
         true => Plan {
             caches: true,
             only: Some(Trouble::Isolation),
@@ -429,7 +439,7 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
         false if matches!(fault, Fault::FollowerUnindexed | Fault::SearchUnfenced) => {
             Plan { searches: true, only: Some(Trouble::Isolation), ..plan(seed) }
         }
-        false if Fault::OF_SPREAD.contains(&fault) || fault == Fault::ReadsWithoutCopy => {
+        false if OF_SPREAD.contains(&fault) || fault == Fault::ReadsWithoutCopy => {
             multi_leader_plan(fault, plan(seed))
         }
         false => plan_to_find(fault, seed),

@@ -1,6 +1,6 @@
 //! With spread leaders, a subscriber gets each message or is disconnected.
 
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use super::bounds::MS;
 use super::plan::Plan;
@@ -31,5 +31,5 @@ fn subscriber_is_disconnected_if_a_link_breaks_with_its_message() {
         world.run_command(publisher, "PUBLISH news delivered")?;
         world.next_reply(subscriber).map(drop)
     };
-    check_scene(8, scene, ExtraFault::BrokenLinkHidesMessages, "went unnoticed");
+    check_scene(8, scene, Fault::BrokenLinkHidesMessages, "went unnoticed");
 }

@@ -2,7 +2,7 @@
 //! scene is scripted. Where one safeguard prevents the bug, the scene must fail without it.
 
 use engine::slot::{shard_of_slot, slot_of};
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::group::NodeId;
 use server::mesh::members::MembershipChange;
 use server::replica::shard::ReplicaState;
@@ -104,7 +104,7 @@ fn reader_that_was_ahead_of_its_follower_gets_no_older_value() {
             reply => Err(format!("the reader gets {reply:?} after {newer:?}")),
         }
     };
-    check_scene(2, scene, ExtraFault::ReadAheadForgotten, "the reader gets");
+    check_scene(2, scene, Fault::ReadAheadForgotten, "the reader gets");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn read_of_a_followed_shard_causes_no_eviction() {
             count => Err(format!("{count:?} keys are evicted")),
         }
     };
-    check_scene(1, scene, ExtraFault::FollowedShardCounted, "are evicted");
+    check_scene(1, scene, Fault::FollowedShardCounted, "are evicted");
 }
 
 /// A WATCH that is sent before the first election goes through a tunnel, and so does its
@@ -168,7 +168,7 @@ fn exec_passes_on_a_redirect_that_its_client_has_not_seen() {
         }
         Ok(())
     };
-    check_scene(2, scene, ExtraFault::RedirectHidden, "EXECABORT");
+    check_scene(2, scene, Fault::RedirectHidden, "EXECABORT");
 }
 
 /// Of `return(redis.call('INCR','a'))`.
@@ -190,7 +190,7 @@ fn former_leader_gets_the_script_that_never_ran_there() {
             other => Err(format!("{other:?}")),
         }
     };
-    check_scene(2, scene, ExtraFault::SkippedScriptsUnsent, "NOSCRIPT");
+    check_scene(2, scene, Fault::SkippedScriptsUnsent, "NOSCRIPT");
 }
 
 /// The follower has no link to the first leader until that node leads again.
@@ -215,7 +215,7 @@ fn returning_leader_gets_the_script_that_never_ran_there() {
             other => Err(format!("{other:?}")),
         }
     };
-    check_scene(4, scene, ExtraFault::OldScriptsSkipped, "NOSCRIPT");
+    check_scene(4, scene, Fault::OldScriptsSkipped, "NOSCRIPT");
 }
 
 /// Returns a cluster in which a command on more than eight elements counts as large.
@@ -254,13 +254,13 @@ fn hand_over_with_waiting_script(seed: u64, entry: fn(usize) -> usize) -> Result
 #[test]
 fn script_that_waits_for_a_shard_runs_at_the_next_leader() {
     let scene = |seed| hand_over_with_waiting_script(seed, |leader| leader);
-    check_scene(8, scene, ExtraFault::WaitingScriptFails, "Script undone");
+    check_scene(8, scene, Fault::WaitingScriptFails, "Script undone");
 }
 
 #[test]
 fn forwarded_script_that_waits_for_a_shard_runs_at_the_next_leader() {
     let scene = |seed| hand_over_with_waiting_script(seed, |leader| others(leader)[1]);
-    check_scene(8, scene, ExtraFault::WaitingScriptFails, "Script undone");
+    check_scene(8, scene, Fault::WaitingScriptFails, "Script undone");
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn script_that_outlasts_its_followers_election_causes_no_eviction() {
         }
         Ok(())
     };
-    check_scene(6, scene, ExtraFault::ElectedNodeEvicts, "another had");
+    check_scene(6, scene, Fault::ElectedNodeEvicts, "another had");
 }
 
 #[test]
@@ -341,5 +341,5 @@ fn incomplete_database_serves_only_its_loader_through_failovers_and_restarts() {
             }
         })
     };
-    check_scene(6, scene, ExtraFault::IncompleteDatabaseServes, "an application gets");
+    check_scene(6, scene, Fault::IncompleteDatabaseServes, "an application gets");
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use engine::rng::Rng;
-use replication::fault::ExtraFault;
+use faults::Fault;
 use server::mesh::members::MembershipChange;
 
 use super::bounds::{MS, leader};
@@ -122,7 +122,7 @@ fn scan_continues_in_the_copy_of_a_shard_that_has_moved() {
         assert_eq!(all.len(), usize::from(SHARDS) * KEYS_PER_SHARD);
         check_whole(all, &Vec::from_iter(0..SHARDS))
     };
-    check_scene(12, scene, ExtraFault::ScanSkipsMovedShards, "has missed");
+    check_scene(12, scene, Fault::ScanSkipsMovedShards, "has missed");
 }
 
 #[test]
@@ -161,5 +161,5 @@ fn scan_is_whole_or_fails_through_any_change() {
             Err(reply) => Err(reply),
         }
     };
-    check_scene(30, scene, ExtraFault::ScanSkipsMovedShards, "has missed");
+    check_scene(30, scene, Fault::ScanSkipsMovedShards, "has missed");
 }

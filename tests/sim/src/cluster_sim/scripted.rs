@@ -120,7 +120,7 @@ pub fn on_seeds(count: u64, scenario: fn(u64) -> Result<(), String>) -> Result<(
 pub fn check_scene(
     count: u64,
     scenario: fn(u64) -> Result<(), String>,
-    fault: replication::fault::ExtraFault,
+    fault: faults::Fault,
     expected: &str,
 ) {
     on_seeds(count, scenario).unwrap();

@@ -95,7 +95,7 @@ fn describe_file(node: &Node, core: u16, name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::{Fault, plant};
+    use faults::{Fault, plant};
 
     use super::super::plan::{Plan, Trouble};
     use super::super::tests::plan;

@@ -1,6 +1,6 @@
 //! Tests stopping a leader that has no possible successor, so new writes could never commit.
 
-use replication::fault::Fault;
+use faults::Fault;
 
 use super::bounds::{MS, ask_once, leader, others};
 use super::plan::Plan;

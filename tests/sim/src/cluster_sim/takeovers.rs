@@ -3,8 +3,8 @@
 
 use std::ops::Range;
 
+use faults::{Fault, plant};
 use replication::checkpoint::catalogue::parse_name;
-use replication::fault::{ExtraFault, Fault, plant};
 
 use super::bounds::{MS, ask_once, leader, others, seen};
 use super::plan::Plan;
@@ -148,7 +148,7 @@ fn power_fails_after_empty_entry(seed: u64) -> Result<(), String> {
 fn takeover_keeps_transactions_that_follow_an_empty_entry() {
     let run = || on_seeds(SEEDS, power_fails_after_empty_entry);
     run().unwrap();
-    let result = ExtraFault::EmptyEntryEnds.plant_in(run);
+    let result = Fault::EmptyEntryEnds.plant_in(run);
     // A node that knows the transaction as decided refuses the void instead.
     let is_found = |it: &String| it.contains("is lost") || it.contains("entry is malformed");
     assert!(result.as_ref().is_err_and(is_found), "{result:?}");

@@ -1,12 +1,11 @@
 use engine::rng::Rng;
-use replication::buggify::{self, ExtraPoint, Point};
-use replication::fault::Fault;
+use replication::buggify::{self, Point};
 
 use super::faults::FaultMix;
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
+use super::planted::SEEDS_MAX;
 pub use super::planted::plan;
-use super::planted::{KEPT, SEEDS_MAX};
 use super::register::{Access, check};
 use super::world::{World, run};
 
@@ -164,9 +163,8 @@ fn a_planned_end_leaves_no_write_in_doubt() {
 fn every_rare_way_is_taken() {
     let mut never = Point::ALL.to_vec();
     never.retain(|point| *point != Point::PieceLost);
-    let mut extra_never = ExtraPoint::ALL.to_vec();
     for seed in 0..600 {
-        if never.is_empty() && extra_never.is_empty() {
+        if never.is_empty() {
             return;
         }
         let plan = Plan { buggify: true, tells: seed % 3 == 2, ..plan(seed) };
@@ -175,9 +173,8 @@ fn every_rare_way_is_taken() {
         let world = world.unwrap_or_else(|violation| panic!("{plan:?}: {violation}"));
         let taken = |point: &Point| world.rare_ways.iter().any(|(p, n)| p == point && *n > 0);
         never.retain(|point| !taken(point));
-        extra_never.retain(|point| point.count_of_last_run() == 0);
     }
-    panic!("never taken: {never:?}, {extra_never:?}");
+    panic!("never taken: {never:?}");
 }
 
 /// Rare: a new leader finds transactions that its predecessor committed only in part.
@@ -218,12 +215,6 @@ fn one_more_kind_of_troubles_moves_nothing_else() {
         absent += usize::from(after.len() == before.len());
     }
     assert!((20..50).contains(&absent), "{absent}");
-}
-
-#[test]
-fn every_fault_has_its_test() {
-    let has_seed = |fault: &Fault| KEPT.iter().any(|(kept, _)| kept == fault);
-    assert!(Fault::OF_CLUSTERS.iter().chain(&Fault::OF_SPREAD).all(has_seed));
 }
 
 /// Brute-force reference: tries every order.

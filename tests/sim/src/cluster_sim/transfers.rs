@@ -6,9 +6,9 @@
 
 use engine::rng::Rng;
 use engine::tier::Mode;
+use faults::Fault;
 use replication::checkpoint::catalogue::parse_name;
 use replication::checkpoint::file::PAGE_BYTES;
-use replication::fault::{ExtraFault, Fault};
 
 use super::bounds::{MS, ask_once, leader, others, seen};
 use super::plan::Plan;
@@ -239,7 +239,7 @@ fn writes_outrun_the_transfer(seed: u64) -> Result<(), String> {
 fn one_checkpoint_suffices_although_writes_go_on() {
     let run = || on_seeds(SEEDS, writes_outrun_the_transfer);
     run().unwrap();
-    let result = ExtraFault::PinEndsWithTransfer.plant_in(run);
+    let result = Fault::PinEndsWithTransfer.plant_in(run);
     assert!(result.as_ref().is_err_and(|it| it.contains("has received")), "{result:?}");
 }
 

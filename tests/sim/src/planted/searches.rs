@@ -1,8 +1,11 @@
-//! The planted faults that are not in the released list, and that random runs must find.
+//! The planted faults that random runs with particular features must find.
 
-use replication::fault::ExtraFault;
+use std::collections::HashSet;
+use std::path::Path;
 
-use super::{AnyFault, is_expected};
+use faults::Fault;
+
+use super::{failure_with, is_expected};
 use crate::cluster_sim::plan::{Plan, Trouble};
 use crate::cluster_sim::planted::plan;
 use crate::features::{Feature, Features};
@@ -12,21 +15,21 @@ use crate::sim;
 const SEEDS_MAX: u64 = 400;
 
 /// A fault, the violation that it must cause, its runs, and the seed to try first.
-type Search = (ExtraFault, &'static str, fn(u64) -> Scenario, u64);
+type Search = (Fault, &'static str, fn(u64) -> Scenario, u64);
 
 /// These take seconds, so they run with all other tests.
 const SHORT_SEARCHES: &[Search] = &[
-    (ExtraFault::RepliesAwaitLaterRequests, "waits for a later request", shared_at_node, 0),
-    (ExtraFault::RepliesAwaitLaterRequests, "waits for a later request", shared_in_cluster, 0),
-    (ExtraFault::DelegationUnordered, "is no prefix", shared_at_node, 4),
+    (Fault::RepliesAwaitLaterRequests, "waits for a later request", shared_at_node, 0),
+    (Fault::RepliesAwaitLaterRequests, "waits for a later request", shared_in_cluster, 0),
+    (Fault::DelegationUnordered, "is no prefix", shared_at_node, 4),
 ];
 
 const LONG_SEARCHES: &[Search] = &[
-    (ExtraFault::DelegationUnordered, "is no prefix", shared_in_cluster, 38),
-    (ExtraFault::SessionChangedEarly, "lone server", sessions, 0),
-    (ExtraFault::FailedChangeApplied, "lone server", sessions, 0),
-    (ExtraFault::SubscribersUnawaited, "subscriber", sessions, 0),
-    (ExtraFault::BuffersEvict, "evicts without cause", tiered_eviction, 0),
+    (Fault::DelegationUnordered, "is no prefix", shared_in_cluster, 38),
+    (Fault::SessionChangedEarly, "lone server", sessions, 0),
+    (Fault::FailedChangeApplied, "lone server", sessions, 0),
+    (Fault::SubscribersUnawaited, "subscriber", sessions, 0),
+    (Fault::BuffersEvict, "evicts without cause", tiered_eviction, 0),
 ];
 
 fn shared_at_node(seed: u64) -> Scenario {
@@ -56,7 +59,7 @@ fn tiered_eviction(seed: u64) -> Scenario {
 
 fn search(&(fault, expected, scenario, first_seed): &Search) {
     let finds = |seed: &u64| {
-        let failure = AnyFault::Extra(fault).failure_of(|| scenario(*seed).run());
+        let failure = failure_with(fault, || scenario(*seed).run());
         failure.is_some_and(|it| is_expected(&it, expected))
     };
     let seed = (first_seed..first_seed + SEEDS_MAX).find(finds);
@@ -76,20 +79,30 @@ fn long_searches_find_their_faults() {
     LONG_SEARCHES.iter().for_each(search);
 }
 
-fn read_sources(folder: &std::path::Path, text: &mut String) {
-    for path in std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-        match path.is_dir() {
-            true => read_sources(&path, text),
-            false => *text += &std::fs::read_to_string(path).unwrap(),
+/// Adds the words of all tests below a folder of the repository.
+fn read_tests(root: &Path, folder: &Path, words: &mut HashSet<String>) {
+    for entry in std::fs::read_dir(root.join(folder)).unwrap().map(Result::unwrap) {
+        let path = folder.join(entry.file_name());
+        let name = path.to_string_lossy();
+        if entry.file_type().unwrap().is_dir() {
+            read_tests(root, &path, words);
+        } else if name.ends_with(".rs") {
+            let text = std::fs::read_to_string(root.join(&path)).unwrap();
+            let start = if name.contains("tests") { Some(0) } else { text.find("mod tests {") };
+            let tests = &text[start.unwrap_or(text.len())..];
+            words.extend(tests.split(|it: char| !it.is_alphanumeric()).map(String::from));
         }
     }
 }
 
 #[test]
 fn each_fault_has_a_search_or_a_scripted_test() {
-    let mut sources = String::new();
-    read_sources(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut sources);
-    let is_untested = |fault: &&ExtraFault| !sources.contains(&format!("ExtraFault::{fault:?}"));
-    let untested: Vec<_> = ExtraFault::ALL.iter().filter(is_untested).collect();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut words = HashSet::new();
+    for folder in ["replication", "server", "tests/sim", "tests/tests"] {
+        read_tests(&root, Path::new(folder), &mut words);
+    }
+    let is_untested = |fault: &&Fault| !words.contains(&format!("{fault:?}"));
+    let untested: Vec<_> = Fault::ALL.iter().filter(is_untested).collect();
     assert!(untested.is_empty(), "no test plants {untested:?}");
 }

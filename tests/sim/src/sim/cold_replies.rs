@@ -3,7 +3,7 @@
 
 use engine::rng::Rng;
 use engine::tier::Mode;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use super::cold_values::figure;
 use super::manual_node::{ManualDriver, config};
@@ -104,7 +104,7 @@ fn compare(seed: u64) -> Result<(), String> {
 fn generated_operations_give_the_same_replies_cold() {
     let check = || (0..6).try_for_each(compare);
     check().unwrap();
-    assert!(ExtraFault::BlocksInTransaction.plant_in(check).is_err());
+    assert!(Fault::BlocksInTransaction.plant_in(check).is_err());
 }
 
 #[test]

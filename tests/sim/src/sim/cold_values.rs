@@ -1,7 +1,7 @@
 //! Tests commands on cold values while the disk is slow, damaged or full (ADR 96).
 
 use engine::tier::Mode;
-use replication::fault::Fault;
+use faults::Fault;
 use server::config::Config;
 
 use super::manual_node::{ManualDriver, config};

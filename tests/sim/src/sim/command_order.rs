@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use engine::rng::Rng;
+use faults::Fault;
 use harness::client::encode;
 use replication::buggify;
-use replication::fault::ExtraFault;
 use server::config::{Config, Durability};
 
 use super::client::{Reply, parse};
@@ -175,7 +175,7 @@ fn commands_take_effect_in_the_order_of_their_connection() {
 
 #[test]
 fn a_command_that_overtakes_a_forwarded_one_is_found() {
-    for fault in [ExtraFault::ForwardedCommandOvertaken, ExtraFault::OrderConfirmedEarly] {
+    for fault in [Fault::ForwardedCommandOvertaken, Fault::OrderConfirmedEarly] {
         let result = fault.plant_in(|| (0..20_000).try_for_each(run_seed));
         assert!(result.is_err_and(|it| it.contains(VIOLATION)), "{fault:?}");
     }

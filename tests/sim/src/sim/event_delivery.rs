@@ -3,13 +3,14 @@
 
 use std::collections::VecDeque;
 
-use engine::keyspace::event_stream::{EventFault, key_of};
+use engine::keyspace::event_stream::key_of;
 use engine::rng::Rng;
+use faults::Fault;
 
 use super::manual_node::{ManualDriver, config, key};
 use super::routes::run;
 use crate::features::{Feature, Features};
-use crate::planted::AnyFault;
+use crate::planted::failure_with;
 use crate::swarm::Swarm;
 
 const STEPS: usize = 120;
@@ -133,8 +134,7 @@ fn every_event_is_delivered_or_counted() {
 #[ignore = "a long search"]
 fn both_simulators_find_early_trimming() {
     let streams = Features::from_iter([Feature::EventStreams]);
-    let failure_of =
-        |swarm: Swarm| AnyFault::Event(EventFault::TrimsEarly).failure_of(|| swarm.run());
+    let failure_of = |swarm: Swarm| failure_with(Fault::EventsTrimmedEarly, || swarm.run());
     for is_cluster in [false, true] {
         let swarms = (0..100)
             .filter(|seed| super::events::len_max(*seed) == 5)
@@ -150,11 +150,11 @@ fn both_simulators_find_early_trimming() {
 #[test]
 fn planted_faults_are_found() {
     for (fault, expected) in [
-        (EventFault::TrimsEarly, "without cause"),
-        (EventFault::LossUncounted, "the counter"),
-        (EventFault::StreamUnguarded, "not refused"),
+        (Fault::EventsTrimmedEarly, "without cause"),
+        (Fault::EventLossUncounted, "the counter"),
+        (Fault::EventStreamUnguarded, "not refused"),
     ] {
-        let result = AnyFault::Event(fault).plant_in(|| simulate(0));
+        let result = fault.plant_in(|| simulate(0));
         assert!(result.as_ref().is_err_and(|it| it.contains(expected)), "{fault:?}: {result:?}");
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use engine::rng::Rng;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::log::device::Device;
 use replication::log::journal::{JournalHeader, read_journal};
 use replication::log::limits::{BLOCK_BYTES, JOURNAL_WRITE_PARTS, SLOW_WRITE_NS};
@@ -68,7 +68,7 @@ impl Journal {
         let file = std::mem::take(&mut self.file);
         let Some(contents) = read_journal(&file) else { return };
         assert!(!contents.is_damaged, "the journal lacks a write that had been acknowledged");
-        for piece in contents.pieces.iter().filter(|_| !is_injected(Fault::JournalIgnored)) {
+        for piece in contents.pieces.iter().filter(|_| !Fault::JournalIgnored.is_injected()) {
             let log = logs.get_mut(usize::from(piece.core));
             let segment = log.and_then(|log| log.get_mut(&piece.segment));
             let range = piece.offset as usize..piece.offset as usize + piece.bytes.len();

@@ -5,7 +5,7 @@
 
 use engine::rng::Rng;
 use engine::tier::Mode;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use super::cold_values::{figure, pass_seconds};
 use super::manual_node::{ManualDriver, config};
@@ -82,7 +82,7 @@ fn run_seed(seed: u64) -> Result<(), String> {
 fn transient_memory_evicts_nothing_and_every_wait_ends() {
     (0..4).try_for_each(run_seed).unwrap();
     for (fault, violation) in
-        [(ExtraFault::BuffersEvict, "OOM|evicted"), (ExtraFault::ExhaustionUnreported, "for ever")]
+        [(Fault::BuffersEvict, "OOM|evicted"), (Fault::ExhaustionUnreported, "for ever")]
     {
         let error = fault.plant_in(|| run_seed(1)).unwrap_err();
         assert!(crate::planted::is_expected(&error, violation), "{fault:?}: {error}");
@@ -130,7 +130,7 @@ fn each_cold_value_is_read_once() {
         format!("EVAL return(#redis.call('MGET',unpack(KEYS))) 200 {keys}"),
     ] {
         assert!(reads_once(&commands), "{commands:.20}");
-        assert!(!ExtraFault::LoadsUnpinned.plant_in(|| reads_once(&commands)));
+        assert!(!Fault::LoadsUnpinned.plant_in(|| reads_once(&commands)));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Deliberate bugs in the single-node code, enabled one at a time. Each has a seed that fails with
 //! the bug and passes without it, which shows that the simulator detects such bugs.
 
-use replication::fault::Fault;
+use faults::Fault;
 
 use super::world::{Plan, run};
 use crate::planted::{Finding, configured_for, planted, try_plan_expecting};
@@ -16,7 +16,7 @@ const LOST_PIECES: &str = "money came or went|transfers lost or doubled|possible
                            |had been seen before|a value that is no more|gave the same value\
                            |in no log|had been acknowledged|popped twice|is corrupt at";
 
-pub(super) const OF_JOURNAL: [Fault; 3] =
+const OF_JOURNAL: [Fault; 3] =
     [Fault::JournalIgnored, Fault::JournalUnchecked, Fault::JournaledOutOfOrder];
 
 planted! {
@@ -81,7 +81,7 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let clients =
         if matches!(fault, Fault::LongEntryDurableEarly | Fault::PooledUnfenced) { 40 } else { 6 };
     let streams = fault == Fault::LastIdUnresolved;
-    let caches = Fault::OF_CACHES.contains(&fault);
+    let caches = crate::planted::OF_CACHES.contains(&fault);
     // These need short slices or a crowded node.
     let buggify = matches!(fault, Fault::ScriptWaitsHolding | Fault::PooledUnfenced);
     let encrypts = fault == Fault::SaltsRepeated;

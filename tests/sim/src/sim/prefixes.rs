@@ -2,9 +2,9 @@
 //! Each write creates a key of its own, so the keys that remain show whether a prefix has survived.
 
 use engine::rng::Rng;
+use faults::Fault;
 use harness::client::encode;
 use replication::buggify;
-use replication::fault::{ExtraFault, Fault};
 use server::config::{Config, Durability};
 
 use super::manual_node::{ManualDriver, client, config, key};
@@ -123,7 +123,7 @@ fn unordered_writes_are_found_on_each_route() {
     for fault in [Fault::CommandUnordered, Fault::RoundUnordered, Fault::ScriptUnordered] {
         assert_detects(fault, VIOLATION, run_seeds);
     }
-    let result = ExtraFault::DelegationUnordered.plant_in(run_seeds);
+    let result = Fault::DelegationUnordered.plant_in(run_seeds);
     assert!(result.as_ref().is_err_and(|it| it.contains(VIOLATION)), "{result:?}");
 }
 

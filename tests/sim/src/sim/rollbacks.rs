@@ -1,6 +1,6 @@
 //! Tests scripts and transactions that ask for a rollback, on every route (ADR 98).
 
-use replication::fault::Fault;
+use faults::Fault;
 
 use super::manual_node::{ManualDriver, config};
 use super::routes::{assert_finds, run, send};

@@ -1,7 +1,7 @@
 //! Tests what happens while an operation is on its way to other cores (ADR 69).
 
+use faults::{Fault, plant};
 use harness::client::encode;
-use replication::fault::{ExtraFault, Fault, plant};
 
 use super::manual_node::{ManualDriver, client, config, key};
 use super::node::QueuedInput;
@@ -65,7 +65,7 @@ fn a_round_sees_keys_with_one_deadline_both_or_neither() {
 fn a_read_that_passes_a_round_deletes_no_key_that_the_round_sees() {
     let transaction = "MULTI; GETDEL NEAR; GETDEL FAR; EXEC";
     let succeeds = || sees_one_time("MSETEX 2 NEAR alive FAR alive PX 1000", transaction, 6);
-    assert!(succeeds() && !ExtraFault::ExpiredReadPasses.plant_in(succeeds));
+    assert!(succeeds() && !Fault::ExpiredReadPasses.plant_in(succeeds));
 }
 
 #[test]
@@ -376,5 +376,5 @@ fn unread_replies_evict_no_key() {
         driver.unread = false;
         run(driver, 0, "SET one more; DBSIZE") != "+OK :1002 " || !driver.closed.is_empty()
     };
-    assert!(!evicts() && ExtraFault::BuffersEvict.plant_in(evicts));
+    assert!(!evicts() && Fault::BuffersEvict.plant_in(evicts));
 }

@@ -1,8 +1,8 @@
 //! Tests a connection that carries the independent requests of a whole process (ADR 107).
 
 use engine::slot::{shard_of_slot, slot_of};
+use faults::Fault;
 use harness::client::encode;
-use replication::fault::ExtraFault;
 use server::config::{Config, Durability};
 
 use super::manual_node::{ManualDriver, client, config, key};
@@ -73,7 +73,7 @@ fn a_finished_reply_does_not_wait_for_later_requests() {
 #[test]
 fn replies_that_wait_for_later_requests_are_found() {
     for form in ["SET @ v", SCRIPT] {
-        let steps = ExtraFault::RepliesAwaitLaterRequests.plant_in(|| longest_wait(16, form, 7));
+        let steps = Fault::RepliesAwaitLaterRequests.plant_in(|| longest_wait(16, form, 7));
         assert!(steps > 2 * WAIT_STEPS_MAX, "{form}: {steps} steps");
     }
 }
@@ -286,5 +286,5 @@ fn a_read_does_not_pass_its_own_write_during_a_pause() {
         early + &run(&mut driver, 1, "PING")
     };
     assert_eq!(replies(), "+OK $3 new +PONG ");
-    assert_eq!(ExtraFault::ReadPassesOwnWrite.plant_in(replies), "+OK $3 old +PONG ");
+    assert_eq!(Fault::ReadPassesOwnWrite.plant_in(replies), "+OK $3 old +PONG ");
 }

@@ -2,9 +2,9 @@
 //! and fails without it.
 
 use engine::rng::Rng;
+use faults::{Fault, plant};
 use harness::client::encode;
 use replication::checkpoint::FileOperation;
-use replication::fault::{ExtraFault, Fault, plant};
 use replication::log::summary;
 use server::limits::CHECKPOINT_RETRY_NS;
 
@@ -116,7 +116,7 @@ fn start_with_a_damaged_checkpoint() -> Result<Vec<Reply>, String> {
 fn summary_is_ignored_after_a_fallback_to_the_log() {
     let whole = Ok(vec![Reply::Integer(150)]);
     assert_eq!(start_with_a_damaged_checkpoint(), whole);
-    assert_ne!(ExtraFault::UncoveredLogSkipped.plant_in(start_with_a_damaged_checkpoint), whole);
+    assert_ne!(Fault::UncoveredLogSkipped.plant_in(start_with_a_damaged_checkpoint), whole);
 }
 
 /// Runs both cores, completing only the disk operations of `core`.

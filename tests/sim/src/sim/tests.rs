@@ -1,10 +1,8 @@
 use std::collections::BTreeSet;
 
-use replication::fault::Fault;
-
 use super::disk::Damage;
 use super::outcome::Outcome;
-use super::planted::{KEPT, OF_JOURNAL, plan_to_find};
+use super::planted::plan_to_find;
 use super::world::{Plan, run};
 
 fn plan(seed: u64, crashes: usize) -> Plan {
@@ -142,13 +140,6 @@ fn without_a_fault_nothing_is_found() {
             panic!("{plan:?}: {violation}");
         }
     }
-}
-
-#[test]
-fn every_fault_has_its_test() {
-    // The length of `ALL` is part of a released signature.
-    let faults = [&Fault::ALL[..], &[Fault::ReferenceKept], &OF_JOURNAL].concat();
-    assert_eq!(KEPT.iter().map(|(fault, _)| *fault).collect::<Vec<_>>(), faults);
 }
 
 /// Eviction gave EXEC its room, and then had no more for the script in it.

@@ -5,12 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use engine::rng::Rng;
+use faults::Fault;
 use harness::client::encode;
-use replication::fault::Fault;
 use server::config::Config;
 
 use super::manual_node::{ManualDriver, TURNS_MAX, config};
 use crate::planted::assert_detects;
+
+/// The faults that need a finite disk.
+const OF_VOLUMES: [Fault; 3] =
+    [Fault::ZerosAwaitWrites, Fault::UnwrittenForgotten, Fault::VolumeIgnored];
 
 const ENOSPC: i32 = 28;
 const MIB: u64 = 1 << 20;
@@ -307,7 +311,7 @@ fn a_node_lives_with_its_volume() {
 #[test]
 #[ignore = "a long search"]
 fn faults_of_volumes_are_found() {
-    for fault in Fault::OF_VOLUMES {
+    for fault in OF_VOLUMES {
         let expected = match fault {
             Fault::ZerosAwaitWrites => "no service|panic: an answer",
             Fault::UnwrittenForgotten => "+OK",

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use replication::fault::{ExtraFault, Fault, plant};
+use faults::{Fault, plant};
 use replication::ids::{CoreId, Incarnation, Index, TransactionId};
 use replication::release::takeover::find_cuts;
 use replication::release::{Participant, Transaction};
@@ -400,7 +400,7 @@ impl Model for Takeover {
         plant(fault);
         let mut state = last.clone();
         let result = match self.breaks(Broken::EmptyEntryEnds) {
-            true => ExtraFault::EmptyEntryEnds.plant_in(|| self.carry_out(&mut state, action)),
+            true => Fault::EmptyEntryEnds.plant_in(|| self.carry_out(&mut state, action)),
             false => self.carry_out(&mut state, action),
         };
         if let Err(wrong) = result {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::group::restart::{Contradiction, Restart};
 use replication::group::{Members, NodeId, SnapshotMeta};
 use replication::ids::{Incarnation, Index, ShardId, Term};
@@ -146,7 +146,7 @@ impl Node {
                     Kind::Empty => release.note_ended(id, index(place)),
                     Kind::Marker => release.note_served(id),
                     Kind::Part(part) => {
-                        if !ExtraFault::EmptyEntryEnds.is_injected() {
+                        if !Fault::EmptyEntryEnds.is_injected() {
                             release.note_served(id);
                         }
                         release.begin(id, index(place), Arc::clone(part));

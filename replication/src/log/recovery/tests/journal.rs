@@ -24,7 +24,7 @@ fn corruption_is_noticed_by_a_later_record_of_the_same_write() {
 #[test]
 fn journaled_records_land_where_their_pieces_say_even_at_a_segment_end() {
     for fault in [None, Some(Fault::JournaledBatchMoves)] {
-        crate::fault::plant(fault);
+        faults::plant(fault);
         let (mut run, mut pieces) = (Run::start(Disk::default()).0, Vec::new());
         run.submit();
         for number in 0..200 {

@@ -3,7 +3,7 @@
 use archive::standby::role::{Role, TIERING_RECORD};
 use engine::system::{Records, Section};
 use engine::tier::Mode;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::{
     ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, ENCRYPTION_REQUIRED, Electorate, MAXMEMORY, OFF,
@@ -123,7 +123,7 @@ impl NodeSettings {
         for setting in cluster_rows().filter(|setting| setting.name != PASSWORD) {
             if let Some(value) = self.effective_value(config, setting.name)
                 && value != setting.shared_value(config)
-                && !is_injected(Fault::SettingsIgnored)
+                && !Fault::SettingsIgnored.is_injected()
                 && setting.apply(config, value.as_ref()).is_ok()
             {
                 changes.push((setting.name, value));

@@ -133,9 +133,9 @@ fn membership_changes_keep_the_founder_s_settings() {
         nodes.shared.changes_since(&before).count()
     };
     assert_eq!(histories.map(check), [0; 4]);
-    replication::fault::plant(Some(Fault::MembershipResetsSettings));
+    faults::plant(Some(Fault::MembershipResetsSettings));
     let changes = histories.map(check);
-    replication::fault::plant(None);
+    faults::plant(None);
     // In the last history, the rule for a sole survivor protects the settings as well.
     assert!(changes[..3].iter().all(|count| *count >= 5), "{changes:?}");
 }

@@ -10,7 +10,7 @@ use engine::args::OwnedArgs;
 use engine::command::table::find_command;
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 
 use super::listens::UpstreamObserver;
 use super::results::ReplyResults;
@@ -311,7 +311,7 @@ impl Queue {
         let has_run = if first.kind == Kind::Exec { is_array } else { !self.results.is_error() };
         let mut session_changes =
             if has_run { std::mem::take(&mut first.after) } else { Vec::new() };
-        if !ExtraFault::FailedChangeApplied.is_injected() {
+        if !Fault::FailedChangeApplied.is_injected() {
             let mut positions = first.after_positions.iter();
             session_changes
                 .retain(|_| positions.next().is_none_or(|at| !self.results.is_element_error(*at)));
@@ -401,7 +401,7 @@ impl Queue {
         (self.sent, self.unsent_part_bytes) = (self.answered, 0);
         self.results = ReplyResults::default();
         self.commands.iter_mut().for_each(|item| item.replies_to_skip = item.hidden);
-        if !std::mem::take(&mut self.watches_at_front) || is_injected(Fault::WatchForgotten) {
+        if !std::mem::take(&mut self.watches_at_front) || Fault::WatchForgotten.is_injected() {
             return false;
         }
         let ends_watch = |item: &ProxiedCommand| matches!(item.kind, Kind::Exec | Kind::Unwatch);
@@ -413,7 +413,7 @@ impl Queue {
             Some(_) => false,
             None => {
                 self.watches_at_back = self.commands.iter().any(|item| item.kind == Kind::Watch)
-                    && !ExtraFault::ResentWatchForgotten.is_injected();
+                    && !Fault::ResentWatchForgotten.is_injected();
                 true
             }
         }

@@ -5,7 +5,7 @@ use engine::command::spec::flag::{DENYOOM, SYSTEM, WRITE};
 use engine::command::spec::{CommandSpec, Frees};
 use engine::command::table::find_command;
 use engine::error::CommandError;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use crate::connection::Transaction;
 use crate::core::{Core, role};
@@ -53,7 +53,7 @@ impl Core {
         let is_only_elected = leadership.mode() == Mode::Single
             && leadership.leads()
             && !leadership.is_single_leader();
-        if is_only_elected && !ExtraFault::ElectedNodeEvicts.is_injected() {
+        if is_only_elected && !Fault::ElectedNodeEvicts.is_injected() {
             return true;
         }
         let has_room = self.memory.evict_for_command(&mut self.context, &mut self.store);

@@ -17,7 +17,7 @@ use engine::command::table::find_command;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::system::SYSTEM_SHARD;
 use engine::types::series::dry_run_deletion;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 
 use crate::clients::waiting_room::QueuedWork;
@@ -180,7 +180,7 @@ fn check_without_lease(
         None => requires_lease(spec),
     };
     let wait_ns_max = LEADER_WAIT_NS_MAX.max(3 * core.context.config.election_timeout_ns());
-    match needs_lease && !is_injected(Fault::WritesUnleased) {
+    match needs_lease && !Fault::WritesUnleased.is_injected() {
         false
             if connection.reads_replica && (connection.transaction.is_none() || is_exec(spec)) =>
         {

@@ -2,7 +2,7 @@
 //! full or failing disk does not cause the whole file to be resent continuously. No I/O.
 
 use base::limits::{RECEIVE_RETRY_NS, RECEIVE_RETRY_NS_MAX};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backoff {
@@ -24,7 +24,7 @@ impl Backoff {
 
     /// Whether the delay is still running.
     pub fn waits(&self, now_ns: u64) -> bool {
-        now_ns < self.until_ns && !is_injected(Fault::SpoiltAtOnce)
+        now_ns < self.until_ns && !Fault::SpoiltAtOnce.is_injected()
     }
 }
 

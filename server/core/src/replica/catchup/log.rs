@@ -9,7 +9,7 @@
 use base::directory::orders::{LogPieceOrder, StorageOperation};
 use base::limits::{CATCH_UP_PIECE_BYTES, TRANSFER_PIECE_BYTES};
 use base::machine::io::Output;
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::ids::{Index, ShardId};
 use replication::log::{FollowerRetention, LogIdentity, LogReader, Readable, Shortage};
 use replication::version::Version;
@@ -60,7 +60,7 @@ impl Replication {
             let needed = replica.group.needed_by_members();
             replica.needed_after_transfers().map_or(needed, |index| index.min(needed))
         };
-        let is_unlimited = ExtraFault::LogRetainedWithoutLimit.is_injected();
+        let is_unlimited = Fault::LogRetainedWithoutLimit.is_injected();
         let bytes_max = if is_unlimited { u64::MAX } else { bytes_max };
         let retention = FollowerRetention { needed_behind: &needed_after, bytes_max };
         let archive = &context.config.archive;
@@ -143,7 +143,7 @@ impl Replication {
                 Readable::In(next) => self.for_each_reader_at(context, position, |_, _, cursor| {
                     cursor.reader.enter(next).map_err(|error| error.to_string())
                 }),
-                Readable::Gone if !ExtraFault::ReaderEndsWithSegment.is_injected() => {
+                Readable::Gone if !Fault::ReaderEndsWithSegment.is_injected() => {
                     self.reposition_readers_at(position)
                 }
                 Readable::End | Readable::Gone => {

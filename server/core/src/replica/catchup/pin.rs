@@ -2,7 +2,7 @@
 //! need another checkpoint, and under steady writes never catch up.
 
 use base::limits::TRANSFER_YIELD_NS;
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::group::fetch::CatchUpSource;
 use replication::group::{Group, NodeId};
 use replication::ids::Index;
@@ -22,7 +22,7 @@ impl LogPin {
 
     /// The file has arrived, and the log ends with `last`.
     pub fn until(mut self, last: Index, now_ns: u64) -> LogPin {
-        if !ExtraFault::PinEndsWithTransfer.is_injected() {
+        if !Fault::PinEndsWithTransfer.is_injected() {
             self.target = Some((last, now_ns + TRANSFER_YIELD_NS));
         }
         self

@@ -6,11 +6,11 @@ use archive::values::UNKNOWN_SIZE;
 use base::directory::orders::{Piece, StorageOperation, VerifyOrder};
 use base::limits::{TRANSFER_SILENCE_NS, TRANSFER_YIELD_NS};
 use base::machine::io::{OsError, Output};
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
 use replication::checkpoint::FileOperation;
 use replication::checkpoint::catalogue::{file_name, temporary_name};
 use replication::checkpoint::encrypted::FileEncryptor;
-use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
@@ -42,7 +42,7 @@ impl Replication {
         // No file is needed if this node has the checkpoint or is past it. Reporting completion
         // makes the sender continue with the Raft snapshot message.
         let is_applied = applied >= index;
-        let reports_done = is_applied && !is_injected(Fault::FurtherUnsaid);
+        let reports_done = is_applied && !Fault::FurtherUnsaid.is_injected();
         if checkpoints.has(shard.0, index) || reports_done {
             return send_progress(&mut self.links, from, shard, index, TRANSFER_DONE);
         }
@@ -60,7 +60,7 @@ impl Replication {
                 let first_chunk = Piece { size, stamp, bytes: chunk };
                 self.catch_up.begin_receiving(context, from, shard, index, first_chunk);
             }
-            None if is_injected(Fault::RestartUnsaid) => {}
+            None if Fault::RestartUnsaid.is_injected() => {}
             // The earlier chunks were lost in a restart.
             None => send_progress(&mut self.links, from, shard, index, 0),
             Some(receiving)
@@ -68,7 +68,7 @@ impl Replication {
                 if (receiving.shard, receiving.index) == (shard, index)
                     && ((receiving.from, receiving.stamp) == (from, stamp)
                         && [size, UNKNOWN_SIZE].contains(&receiving.size)
-                        || is_injected(Fault::PiecesMixed))
+                        || Fault::PiecesMixed.is_injected())
                     && receiving.step == Step::AwaitChunk =>
             {
                 receiving.last_received_ns = now_ns;
@@ -85,7 +85,7 @@ impl Replication {
             // never yields to another shard's, or neither would finish.
             Some(receiving)
                 if receiving.step == Step::AwaitChunk
-                    && !is_injected(Fault::FirstReceivedKept)
+                    && !Fault::FirstReceivedKept.is_injected()
                     && (receiving.shard == shard
                         || now_ns > receiving.last_received_ns + TRANSFER_YIELD_NS) =>
             {
@@ -189,7 +189,7 @@ impl Replication {
             Step::Write if receiving.offset == size => Step::Sync,
             Step::Write => Step::AwaitChunk,
             Step::Sync
-                if is_injected(Fault::ReceivedUnchecked) || is_injected(Fault::PiecesMixed) =>
+                if Fault::ReceivedUnchecked.is_injected() || Fault::PiecesMixed.is_injected() =>
             {
                 Step::Rename
             }
@@ -234,7 +234,7 @@ impl CatchUp {
                 && receiving.from.0 != context.node.node
                 && (leader.is_some_and(|leader| leader != receiving.from)
                     || replica.applied >= receiving.index)
-                && !is_injected(Fault::AbandonedAwaited);
+                && !Fault::AbandonedAwaited.is_injected();
             let has_timed_out = now_ns > receiving.last_received_ns + TRANSFER_SILENCE_NS;
             if is_abandoned || has_timed_out || takes_rare_path(Point::ReceivingGivenUp) {
                 receiving.step = Step::Remove;

@@ -5,9 +5,9 @@
 use archive::values::UNKNOWN_SIZE;
 use base::directory::orders::{Piece, PieceOrder};
 use base::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
 use replication::checkpoint::catalogue::file_name;
-use replication::fault::{Fault, is_injected};
 use replication::group::{NodeId, Role, SnapshotMeta};
 use replication::ids::{Index, ShardId};
 use replication::version::Version;
@@ -187,7 +187,7 @@ impl Replication {
         let now_ns = context.now.mono_ns;
         resign_if_stuck(context, store, checkpoints, shard, replica);
         // A group that has lost leadership no longer tracks which followers need a checkpoint.
-        let unserved = is_injected(Fault::SendsOnlyServing) && !replica.is_executing();
+        let unserved = Fault::SendsOnlyServing.is_injected() && !replica.is_executing();
         if replica.group.role() != Role::Leader || unserved {
             replica.transfers.clear();
         }
@@ -375,7 +375,7 @@ fn resign_if_stuck(
         return;
     }
     let wait_ns_max = RESIGN_AFTER_TIMEOUTS * context.config.election_timeout_ns();
-    if context.now.mono_ns > needed_since_ns + wait_ns_max && !is_injected(Fault::RemovesAnyway) {
+    if context.now.mono_ns > needed_since_ns + wait_ns_max && !Fault::RemovesAnyway.is_injected() {
         tracing::warn!(
             core = context.id,
             shard = shard.0,

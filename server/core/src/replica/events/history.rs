@@ -7,7 +7,7 @@ use base::config::shared::{ClusterSettings, RECORD, display_value};
 use engine::error::CommandError;
 use engine::keyspace::Shard;
 use engine::system::{Edit, Records, Section};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use serde::{Deserialize, Serialize};
 
 use super::state::ClusterState;
@@ -108,7 +108,7 @@ impl HistoryUpdate {
     }
 
     pub fn add_batch(&mut self, node: u64, mut batch: EventBatch) {
-        if !is_injected(Fault::EventRepeated) {
+        if !Fault::EventRepeated.is_injected() {
             self.remove_recorded(node, &mut batch);
         }
         if !batch.events.is_empty() && self.header.state.nodes.contains_key(&node) {

@@ -6,7 +6,7 @@
 //! complete.
 
 use base::limits::ASIDE_NS_MAX;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::ids::{Index, Lsn, ShardId, Term};
 
 use crate::checkpoint::Checkpoints;
@@ -60,7 +60,7 @@ pub(crate) fn try_restore_aside(
 ) -> bool {
     let Some(aside) = replica.aside.take() else { return false };
     let is_in_log = replica.group.term_of(aside.last_index) == Some(aside.term);
-    let may_commit = is_in_log && !aside.has_aborted_entries || is_injected(Fault::AsideUnchecked);
+    let may_commit = is_in_log && !aside.has_aborted_entries || Fault::AsideUnchecked.is_injected();
     let is_decided = store.release.point(id) >= aside.last_index;
     // Nothing commits until a follower gets a checkpoint, and this shard cannot provide one because
     // it contains uncommitted entries.

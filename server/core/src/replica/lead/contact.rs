@@ -4,8 +4,8 @@
 //! tells the other cores.
 
 use base::limits::GROUP_HEARTBEAT_TICKS;
-use replication::buggify::ExtraPoint;
-use replication::fault::ExtraFault;
+use faults::Fault;
+use replication::buggify::{Point, takes_rare_path};
 use replication::group::NodeId;
 
 use crate::context::Context;
@@ -20,7 +20,7 @@ const SILENT_TICKS_MIN: u64 = 2 * GROUP_HEARTBEAT_TICKS as u64 - 1;
 impl Replication {
     /// Called on each tick.
     pub(crate) fn check_leader_contact(&mut self, context: &mut Context) {
-        if !context.is_coordinator() || ExtraFault::SilentLeaderTrusted.is_injected() {
+        if !context.is_coordinator() || Fault::SilentLeaderTrusted.is_injected() {
             return;
         }
         let now_ns = context.now.mono_ns;
@@ -38,7 +38,7 @@ impl Replication {
         contact.last_heard_ns = last_heard_ns.min(now_ns);
         let is_silent = now_ns > last_heard_ns + SILENT_TICKS_MIN * context.config.group_tick_ns();
         let silent = match leader {
-            Some(node) if is_silent || ExtraPoint::LeaderDoubted.fires() => {
+            Some(node) if is_silent || takes_rare_path(Point::LeaderDoubted) => {
                 Some(SilentLeader { node, last_heard_ns })
             }
             // A former leader stays silent until it is heard again.

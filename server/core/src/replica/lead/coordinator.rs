@@ -2,8 +2,8 @@
 //! their status, has them resolve the previous leader's open cross-shard transactions, starts a new
 //! leader epoch, and lets them serve once all have entered it. With one core, all steps are local.
 
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 use replication::group::roster::{Leaders, Split};
 use replication::ids::Index;
 use replication::release::takeover::{TakeoverLog, find_cuts};
@@ -52,7 +52,7 @@ impl Replication {
         let layout =
             self.replicas.get(0).map(|first_replica| first_replica.group.members().roster.layout);
         let wants_per_shard = layout.is_some_and(|layout| layout.leaders != Leaders::Together);
-        if wants_per_shard && is_injected(Fault::SpreadUnsettled) {
+        if wants_per_shard && Fault::SpreadUnsettled.is_injected() {
             return self.propose_spread();
         }
         if logs.clone().any(|(_, log)| !log.open.is_empty()) {

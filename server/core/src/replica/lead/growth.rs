@@ -21,7 +21,7 @@ use base::machine::founding::{Founding, FoundingError, GrowthOrder, Preparation,
 use base::machine::io::Output;
 use base::refusal::RefusalKind;
 use engine::keyspace::Shard;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::{GroupError, GroupStart, NodeId};
 use replication::ids::Index;
 
@@ -169,7 +169,7 @@ impl Replication {
         self.growth.was_busy |= !is_idle;
         self.growth.is_quiesced &= is_idle;
         let all_idle =
-            is_idle && (self.growth.report_idle(context) || is_injected(Fault::GrowsUndrained));
+            is_idle && (self.growth.report_idle(context) || Fault::GrowsUndrained.is_injected());
         let bootstrap = self.growth.bootstrap?;
         if context.lifecycle.is_draining() {
             return Some(Err("the server stops".into()));

@@ -18,8 +18,8 @@ use base::limits::{
     HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX, HANDOVER_QUIET_NS,
     HANDOVER_SYNC_NS_MAX,
 };
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::{NodeId, Role};
 use replication::ids::ShardId;
 
@@ -171,9 +171,9 @@ impl Replication {
         // A long turn at any node delays the preparation. It must not make a shutdown skip it.
         let is_overdue = |context: &Context, deadline_ns: u64| {
             let is_delayed = !context.recently_busy_nodes().is_empty()
-                && !ExtraFault::LongTurnEndsHandover.is_injected();
+                && !Fault::LongTurnEndsHandover.is_injected();
             let is_past_limit = now_ns >= deadline_ns.saturating_add(HANDOVER_DELAY_NS_MAX)
-                && !ExtraFault::HandoverDelayUnlimited.is_injected();
+                && !Fault::HandoverDelayUnlimited.is_injected();
             now_ns >= deadline_ns && !is_delayed || is_past_limit
         };
         match self.handover.stage {
@@ -244,7 +244,7 @@ impl Replication {
 
     /// Reports to the coordinator that this core has drained, and which followers are caught up.
     fn report_if_drained(&mut self, context: &mut Context, subscribers: Option<usize>) {
-        if subscribers.is_none() && !is_injected(Fault::HandoverUndrained) {
+        if subscribers.is_none() && !Fault::HandoverUndrained.is_injected() {
             return;
         }
         let caught_up: Vec<NodeId> = self
@@ -383,7 +383,7 @@ impl Handover {
         context: &Context,
         to: NodeId,
     ) {
-        leadership.handed_over = !is_injected(Fault::LeasesToldKept);
+        leadership.handed_over = !Fault::LeasesToldKept.is_injected();
         let shards: Vec<u16> = replicas.iter().map(|(shard, _)| shard).collect();
         self.enter(replicas.transfer_leadership(context, &shards, to));
 

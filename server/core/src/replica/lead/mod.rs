@@ -194,8 +194,7 @@ impl Handover {
 
     /// Whether writes are paused so that the archive's final cut has all of them.
     pub(crate) fn holds_writes_for_final_cut(&self) -> bool {
-        self.barrier.holds(Reason::FinalCut)
-            && !replication::fault::ExtraFault::StandbyIgnoresFinalCut.is_injected()
+        self.barrier.holds(Reason::FinalCut) && !faults::Fault::StandbyIgnoresFinalCut.is_injected()
     }
 
     /// Whether commands are paused for an online split.

@@ -8,8 +8,8 @@ use base::refusal::RefusalKind;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{READONLY, WRITE};
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 use replication::group::{NodeId, Role};
 
 use super::Serving;
@@ -68,7 +68,7 @@ impl Replication {
     /// valid when they are sent.
     pub(crate) fn withholds_replies(&self, context: &Context) -> bool {
         self.leadership.mode() == Mode::Single
-            && !is_injected(Fault::RepliesUnleased)
+            && !Fault::RepliesUnleased.is_injected()
             && matches!(self.leadership.serving(), Serving::Everything | Serving::Waits)
             && {
                 let elapsed_ns = context.host.monotonic_ns().saturating_sub(context.now.mono_ns);
@@ -120,7 +120,7 @@ impl Replication {
             || self.leadership.mode() == Mode::PerShard;
         // Entries that a stopping core starts now might never be committed.
         let is_shutting_down =
-            context.lifecycle.is_draining() && !is_injected(Fault::ExpiresStopping);
+            context.lifecycle.is_draining() && !Fault::ExpiresStopping.is_injected();
         serves && !self.handover.holds_commands() && !is_shutting_down
     }
 
@@ -139,7 +139,7 @@ impl Replication {
                     head.period == self.leadership.epoch && self.leadership.epoch.is_primary();
                 let is_replica_read =
                     head.reads_replica && head.spec.has(READONLY) && !head.spec.has(WRITE);
-                !is_same_epoch && !is_replica_read && !is_injected(Fault::FollowerAnswers)
+                !is_same_epoch && !is_replica_read && !Fault::FollowerAnswers.is_injected()
             }
         }
     }
@@ -159,7 +159,7 @@ impl Replication {
         if spec.has(WRITE) {
             return Some(READ_ONLY.into());
         }
-        if !spec.needs_primary() || connection.reads_replica || is_injected(Fault::FollowerAnswers)
+        if !spec.needs_primary() || connection.reads_replica || Fault::FollowerAnswers.is_injected()
         {
             return None;
         }

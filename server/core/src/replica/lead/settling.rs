@@ -6,8 +6,8 @@
 //! in ticks, so a paused process does not count them.
 
 use base::limits::{GROUP_ELECTION_TICKS, GROUP_HEARTBEAT_TICKS};
-use replication::buggify::ExtraPoint;
-use replication::fault::ExtraFault;
+use faults::Fault;
+use replication::buggify::{Point, takes_rare_path};
 use replication::group::{Group, NodeId, Role};
 
 use super::Serving;
@@ -52,7 +52,7 @@ impl Replication {
         let count = |ticks: u64, lasts: bool| if lasts { ticks + 1 } else { 0 };
         settling.elected_ticks = count(settling.elected_ticks, is_unserved && view.is_own);
         settling.leaderless_ticks = count(settling.leaderless_ticks, is_leaderless);
-        if settling.elected_ticks > 0 && ExtraPoint::GivesWayEarly.fires() {
+        if settling.elected_ticks > 0 && takes_rare_path(Point::GivesWayEarly) {
             settling.elected_ticks += takeover_ticks_max(context);
         }
         settling.is_overdue =
@@ -72,7 +72,7 @@ impl Replication {
     /// The leader of shard 0 may be alive beyond a broken link. It cannot get these shards while
     /// their other voters follow this node.
     fn resign_stray_shards(&mut self, context: &Context) {
-        if !ExtraFault::StrayShardsKept.is_injected() {
+        if !Fault::StrayShardsKept.is_injected() {
             let cause =
                 "this node cannot reach a leader of shard 0. Check the network between the nodes";
             self.resign_shards(context, 1, cause);
@@ -101,7 +101,7 @@ impl Replication {
             settling.failure_count = 0;
         }
         let ticks_max = ticks_max << settling.failure_count.min(TAKEOVER_DOUBLINGS_MAX);
-        if settling.elected_ticks < ticks_max || ExtraFault::NeverGivesWay.is_injected() {
+        if settling.elected_ticks < ticks_max || Fault::NeverGivesWay.is_injected() {
             return;
         }
         let cores = self.leadership.coordinator.cores_without_their_shards();
@@ -135,5 +135,5 @@ fn hung_core(context: &Context) -> Option<u16> {
     let age_ns = AUDIENCE_INTERVAL_NS + OVERDUE_TICKS_MIN * context.config.group_tick_ns();
     let core = context.busy_nodes.core_silent_since(context.now.mono_ns.saturating_sub(age_ns))?;
     let is_excused = context.is_node_busy(Some(NodeId(context.node.node)));
-    (!is_excused && !ExtraFault::HungCoreAwaited.is_injected()).then_some(core)
+    (!is_excused && !Fault::HungCoreAwaited.is_injected()).then_some(core)
 }

@@ -3,7 +3,7 @@
 //! [`super::handover`]. No operation spans shards, so no other core has to drain.
 
 use base::limits::{HANDOVER_DRAIN_NS_MAX, HANDOVER_SYNC_NS_MAX};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::{NodeId, Role};
 
 use super::handover::is_fully_decided;
@@ -57,7 +57,7 @@ impl Handover {
             }
             (Stage::Draining { deadline_ns }, Some(to)) => {
                 let is_ready =
-                    is_drained(store, shard, replica) || is_injected(Fault::HandoverUndrained);
+                    is_drained(store, shard, replica) || Fault::HandoverUndrained.is_injected();
                 if is_ready && replica.group.lag_of(to) == Some(0) {
                     handover.stage = replicas.transfer_leadership(context, &[shard], to);
                     self.done_count += 1;

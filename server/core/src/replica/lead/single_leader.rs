@@ -11,8 +11,8 @@
 //! A leader epoch is one period in which this node leads all shards.
 
 use base::limits::GROUP_EARLY_REPORTS_MAX;
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 use replication::group::payload::{encode_marker, encode_void};
 use replication::group::{NodeId, Role};
 use replication::ids::{Index, ShardId};
@@ -129,7 +129,7 @@ impl Replication {
         {
             return (None, false);
         }
-        if is_injected(Fault::ServesAtOnce) {
+        if Fault::ServesAtOnce.is_injected() {
             return (Some(Vec::new()), false);
         }
         if !self.replicas.holds_all_leases(context) {
@@ -213,7 +213,7 @@ impl Replication {
         number: u64,
     ) {
         let can_begin = epoch > self.leadership.last_ended_epoch
-            && (self.matches_report(context, store, number) || is_injected(Fault::ServesAtOnce))
+            && (self.matches_report(context, store, number) || Fault::ServesAtOnce.is_injected())
             && self.replicas.is_caught_up();
         if !can_begin {
             self.leadership.epoch = epoch.next();
@@ -276,7 +276,7 @@ impl Replication {
     /// On each tick, proposes a marker in idle shards, so that followers learn that the last
     /// transaction is decided.
     pub(crate) fn propose_due_markers(&mut self, store: &mut Store) {
-        let is_delayed = takes_rare_path(Point::MarkerLate) || is_injected(Fault::MarkerUnsaid);
+        let is_delayed = takes_rare_path(Point::MarkerLate) || Fault::MarkerUnsaid.is_injected();
         if self.handover.has_drained() || is_delayed {
             return;
         }
@@ -346,7 +346,7 @@ impl Replicas {
         &self,
         store: &Store,
     ) -> Vec<(u16, replication::release::takeover::TakeoverLog)> {
-        if is_injected(Fault::ServesAtOnce) {
+        if Fault::ServesAtOnce.is_injected() {
             return Vec::new();
         }
         let replicas = self.iter();
@@ -358,7 +358,7 @@ impl Replicas {
     }
 
     fn is_caught_up(&self) -> bool {
-        is_injected(Fault::ServesAtOnce)
+        Fault::ServesAtOnce.is_injected()
             || self.iter().all(|(_, replica)| {
                 replica.pending.is_empty() && replica.applied == replica.group.last()
             })
@@ -377,7 +377,7 @@ impl Replicas {
             };
             let is_single_leader = !replica.group.members().roster.layout.is_spread();
             leads
-                && (is_all_committed || is_injected(Fault::ServesAtOnce))
+                && (is_all_committed || Fault::ServesAtOnce.is_injected())
                 && replica.group.accepts()
                 && is_single_leader
         })
@@ -389,7 +389,7 @@ impl Replicas {
 
     /// When the first of this core's leases ends.
     pub(crate) fn leased_until_ns(&self) -> u64 {
-        match is_injected(Fault::ServesAtOnce) {
+        match Fault::ServesAtOnce.is_injected() {
             true => u64::MAX,
             false => self.summary().leased_until_ns,
         }

@@ -2,7 +2,7 @@
 //! depend on another core. Raft runs until then, because replies need every core's leases.
 //! Afterwards Raft messages are ignored, or a leader's writes would keep the log from draining.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::Handover;
 use crate::context::{COORDINATOR, Context};
@@ -16,7 +16,7 @@ impl Replication {
     pub(crate) fn has_stopped_committing(&self, context: &Context, store: &Store) -> bool {
         let has_pending_writes =
             store.log.as_ref().is_some_and(|log| log.durable() < log.appended());
-        let keeps_waiting = is_injected(Fault::ExpiresStopping);
+        let keeps_waiting = Fault::ExpiresStopping.is_injected();
         self.replicas.is_grouped()
             && self.handover.is_all_quiet(context)
             && !has_pending_writes
@@ -55,7 +55,7 @@ impl Handover {
 
     /// Tells the coordinator whether this core has answered all clients, if that has changed.
     pub(crate) fn report_quiet(&mut self, context: &mut Context, is_quiet: bool) {
-        if is_quiet && is_injected(Fault::LeavesAlone) {
+        if is_quiet && Fault::LeavesAlone.is_injected() {
             self.on_all_quiet();
         }
         if std::mem::replace(&mut self.shutdown.reported_quiet, is_quiet) == is_quiet {

@@ -5,7 +5,7 @@
 //! So that leader must have had the preceding term, and no core resumes while another accepts.
 
 use base::limits::{RESUBSCRIBE_PERIODS_MAX, RESUBSCRIBE_QUIET_NS_MIN};
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::{ShardId, Term};
 use replication::version::Version;
@@ -112,7 +112,7 @@ impl Replication {
             (SubscriberStep::Depart(term), _) => subscribers.departure = Some((epoch, term)),
             (SubscriberStep::Accept(term), _) => {
                 (subscribers.accepted, subscribers.held_epoch) = (Some((epoch, term)), epoch);
-                if !ExtraFault::SubscribersUnawaited.is_injected() {
+                if !Fault::SubscribersUnawaited.is_injected() {
                     self.handover.barrier.hold(Reason::Subscribers);
                     self.handover.barrier.apply_to(&mut context.pause);
                 }

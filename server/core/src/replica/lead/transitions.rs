@@ -19,7 +19,7 @@ use base::directory::identity::Identity;
 use base::directory::orders::{RebuildOrder, Rebuilt, StorageOperation};
 use base::machine::io::Output;
 use engine::keyspace::Shard;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::{Role, SnapshotMeta};
 use replication::ids::{Index, Lsn, ShardId, Term};
 use replication::invariant;
@@ -111,7 +111,7 @@ impl Replication {
             uncommitted_writes = is_dirty,
             "lost shard leadership"
         );
-        if !is_dirty || is_injected(Fault::EffectsKept) {
+        if !is_dirty || Fault::EffectsKept.is_injected() {
             replica.enter(ReplicaState::Following);
             return;
         }
@@ -291,7 +291,7 @@ pub(crate) fn advance_replica_state(
             false
         }
         ReplicaState::Rebuilding { after, ordered: false }
-            if (!store.custody.is_lent(shard.0) || is_injected(Fault::OutIgnored))
+            if (!store.custody.is_lent(shard.0) || Fault::OutIgnored.is_injected())
                 && store.poll_written(after) =>
         {
             replica.enter(ReplicaState::Rebuilding { after, ordered: true });
@@ -311,14 +311,14 @@ pub(crate) fn advance_replica_state(
 
 /// A replica that has skipped edits of a damaged value would spread the loss.
 pub(crate) fn can_be_led(shard: &Shard) -> bool {
-    !shard.has_stale_values() || replication::fault::ExtraFault::StaleValueLed.is_injected()
+    !shard.has_stale_values() || faults::Fault::StaleValueLed.is_injected()
 }
 
 /// Moves the shard's next index past the entries that the Raft group appended itself.
 pub(crate) fn sync_next_index(store: &mut Store, shard: ShardId, replica: &Replica) {
     if let Some(data) = store.shards.get_mut(usize::from(shard.0))
         && data.effects.is_empty()
-        && !is_injected(Fault::OwnEntryUncounted)
+        && !Fault::OwnEntryUncounted.is_injected()
     {
         data.continue_at(replica.group.last().0 + 1);
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::group::NodeId;
 use replication::group::roster::{Roster, RosterEntry, decode_address, encode_address, take};
 use replication::ids::ShardId;
@@ -63,7 +63,7 @@ impl Replication {
     fn listed_address(&self, context: &Context, node: NodeId) -> Option<SocketAddr> {
         let address_in = |roster: &Roster| roster.get(node).map(|member| member.address);
         let listed = address_in(self.roster());
-        if ExtraFault::NewMemberMoveIgnored.is_injected() {
+        if Fault::NewMemberMoveIgnored.is_injected() {
             return listed;
         }
         listed

@@ -1,7 +1,7 @@
 //! Keeps a change of leader from leaving a gap in the archive. A node that began from a checkpoint
 //! lacks the entries before it, so the leader uploads those first. Runs on the coordinator.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 
 use super::limits::ARCHIVE_WAIT_NS_MAX;
@@ -23,7 +23,7 @@ impl Replication {
     ) -> bool {
         let can_wait = context.config.archive.is_on()
             && archiving.is_working()
-            && !is_injected(Fault::VotesUnarchived);
+            && !Fault::VotesUnarchived.is_injected();
         let Some(first_shard) = self.replicas.get(FIRST_SHARD.0).filter(|_| can_wait) else {
             return true;
         };

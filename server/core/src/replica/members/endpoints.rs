@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use base::machine::io::ConnId;
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
@@ -28,7 +28,7 @@ impl Replication {
         let is_new = |(node, conn): &(NodeId, ConnId)| {
             earlier
                 .get(node)
-                .is_none_or(|old| old != conn && !ExtraFault::QuickRestartUnnoticed.is_injected())
+                .is_none_or(|old| old != conn && !Fault::QuickRestartUnnoticed.is_injected())
         };
         for (node, _) in connected.into_iter().filter(is_new) {
             announce_endpoint(&mut self.links, context, node, first_shard);

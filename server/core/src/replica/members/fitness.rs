@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base::limits::{DRAIN_RETRY_NS, FULL_NS_MIN, GOSSIP_NS};
 use engine::error::CommandError;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::log::Shortage;
@@ -161,7 +161,7 @@ impl Membership {
     pub(crate) fn demotion_reason(&self, node: NodeId) -> Option<UnfitReason> {
         let mildest_reason = self.view.ranking.mildest_reason;
         self.unfit_reason(node)
-            .filter(|it| Some(*it) > mildest_reason && !is_injected(Fault::FullKeepsLead))
+            .filter(|it| Some(*it) > mildest_reason && !Fault::FullKeepsLead.is_injected())
     }
 
     /// How long a hand-over waits for the writes in progress. They need this node's disk.

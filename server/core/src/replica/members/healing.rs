@@ -8,7 +8,7 @@
 //! has caught up. So healing never makes the cluster smaller.
 
 use base::limits::GOSSIP_NS;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::roster::{Duty, RosterEntry};
 use replication::group::{Members, NodeId};
 use replication::link::hello::{DirectoryId, NameTag};
@@ -41,7 +41,7 @@ impl Replication {
         let has_majority = voters.iter().filter(is_responsive).count() * 2 > voters.len();
         let is_silent = |node: &NodeId| {
             node.0 != context.node.node
-                && (!self.is_alive(*node) || is_injected(Fault::LivingNodeReplaced))
+                && (!self.is_alive(*node) || Fault::LivingNodeReplaced.is_injected())
         };
         silences.retain(|node, _| is_silent(node) && self.roster().get(*node).is_some());
         for node in self.roster().nodes.iter().map(|member| member.node).filter(is_silent) {
@@ -112,7 +112,7 @@ impl Replication {
                 Some(new_node) => {
                     is_pending = true;
                     self.has_taken_over(context, node, new_node)
-                        || is_injected(Fault::ReplacedTooEarly)
+                        || Fault::ReplacedTooEarly.is_injected()
                 }
                 None => false,
             };

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use base::directory::orders::{LookUpOrder, StorageOperation};
 use base::limits::LOOK_UP_NS;
 use base::machine::io::Output;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::Membership;
 use crate::context::Context;
@@ -41,7 +41,7 @@ impl Membership {
         let is_due =
             !names.is_resolving && !*is_removed && names.next_lookup_ns <= context.now.mono_ns;
         if !is_due
-            || is_injected(Fault::NamesForgotten)
+            || Fault::NamesForgotten.is_injected()
             || self.other_nodes().all(|(node, _)| links.is_linked(node))
         {
             return;

@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 
 use base::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
 use base::machine::founding::FOUNDER_DIAL_INTERVAL_NS;
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::roster::{Duty, Roster, RosterEntry};
 use replication::group::{LogLoss, NodeId};
 use replication::ids::ShardId;
@@ -469,14 +469,14 @@ pub(crate) fn awaited_founder(
 && voters.contains(&NodeId(context.node.node))
 // A joining node never gets an ID that another directory had.
 && context.config.join.is_none()
-&& !is_injected(Fault::VotesUnmet);
+&& !Fault::VotesUnmet.is_injected();
     is_new.then(|| voters.iter().copied().find(|node| !links.is_accepted_by(*node)))?
 }
 
 /// A proxied client takes two descriptors at its node. A single leader takes one for each client of
 /// every node, whereas spread leaders proxy only administrative commands.
 fn reserve_descriptors(context: &mut Context, roster: &Roster) {
-    if ExtraFault::TunnelsUncounted.is_injected() {
+    if Fault::TunnelsUncounted.is_injected() {
         return;
     }
     let nodes = roster.nodes.len().max(1);

@@ -12,7 +12,7 @@
 
 use base::limits::{DRAIN_RETRY_NS, HANDOVER_CLOSE_ENTRIES};
 use base::placement::add_shard;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
 use replication::ids::ShardId;
@@ -280,7 +280,7 @@ impl Replication {
     pub(super) fn has_caught_up_majority(&self, members: &Members) -> bool {
         let caught_up =
             members.voters.iter().filter(|node| self.is_nearly_caught_up(**node)).count();
-        caught_up * 2 > members.voters.len() || is_injected(Fault::RemovesAnyway)
+        caught_up * 2 > members.voters.len() || Fault::RemovesAnyway.is_injected()
     }
 }
 
@@ -407,7 +407,7 @@ pub(crate) fn change_members(
     let data = store.shards.get(usize::from(shard.0));
     let is_between_entries = store.is_between_entries(shard.0);
     let keeps_quorum =
-        replica.group.would_commit(&target.voters) || is_injected(Fault::RemovesAnyway);
+        replica.group.would_commit(&target.voters) || Fault::RemovesAnyway.is_injected();
     let is_due = keeps_quorum
         && replica.group.can_change()
         && replica.is_executing()

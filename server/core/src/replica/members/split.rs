@@ -16,7 +16,7 @@
 use base::limits::{GROUP_HEARTBEAT_TICKS, SHARDS_MAX};
 use base::machine::split::{SplitPlan, check_memory};
 use base::refusal::RefusalKind;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
 use replication::version::Version;
@@ -111,7 +111,7 @@ impl Replication {
             || self.membership.split_cut().is_some_and(|cut| cut.result == Some(Ok(())));
         let is_agreed = self.membership.split_objector(&self.replicas).is_none()
             && is_archived
-            && (is_fully_replicated || is_injected(Fault::SplitUnawaited));
+            && (is_fully_replicated || Fault::SplitUnawaited.is_injected());
         match is_agreed {
             true => roster.layout.split = Split::Decided(count),
             false if is_archived && now_ns < paused_since_ns + SPLIT_HELD_NS_MAX => return false,

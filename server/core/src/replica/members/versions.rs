@@ -5,7 +5,7 @@
 //! Invariant: data is never sent to a node that does not support its version. As soon as a core has
 //! an entry or checkpoint that declares a version, its links require that version of peers.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::Work;
 use replication::group::payload::needed_version;
 use replication::group::roster::Roster;
@@ -126,7 +126,7 @@ pub(crate) fn check_version_raise(
 
 /// The format version allowed for the shard's next entry.
 pub(crate) fn emitted_version(context: &Context, replica: &Replica) -> Version {
-    match is_injected(Fault::EmitsUnraised) {
+    match Fault::EmitsUnraised.is_injected() {
         false => replica.group.version(),
         true => context.config.applied.most,
     }

@@ -2,7 +2,7 @@
 //!
 //! A claim is a node's announcement that it leads a shard in some term.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 
 use super::Spread;
@@ -29,7 +29,7 @@ impl Replication {
         match (leadership.here, leadership.claim) {
             (LocalLeadState::Serves, _) if is_leased || !is_local => RoutingDecision::Run,
             (LocalLeadState::Serves | LocalLeadState::Holds, _)
-                if is_injected(Fault::ShardUnleased) && leadership.leased_until_ns > 0 =>
+                if Fault::ShardUnleased.is_injected() && leadership.leased_until_ns > 0 =>
             {
                 RoutingDecision::Run
             }

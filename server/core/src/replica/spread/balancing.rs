@@ -6,7 +6,7 @@
 
 use base::limits::GOSSIP_NS;
 use base::refusal::RefusalKind;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::group::roster::{Duty, RosterEntry};
 use replication::ids::ShardId;
@@ -67,7 +67,7 @@ impl Replication {
         };
         let nodes = self.roster().nodes.iter().map(node).collect::<Option<_>>()?;
         let balancer = Balancer::new(nodes, &reports?, self.roster().layout.replicas.into());
-        let is_dead = |node| self.is_dead(context, node) && !is_injected(Fault::DeadReplicasKept);
+        let is_dead = |node| self.is_dead(context, node) && !Fault::DeadReplicasKept.is_injected();
         Some(balancer.with_dead(is_dead, self.shards_per_node_max(context)))
     }
 

@@ -4,7 +4,7 @@
 //! Invariant: a copy is readable only while all cores know that it is. A client that blocks on a
 //! copy is therefore dispatched again when the copy is discarded or promoted.
 
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 
 use super::Spread;
@@ -18,7 +18,7 @@ impl Replication {
         let is_follower = |replica: &Replica| {
             let is_voter = replica.group.members().voters.contains(&NodeId(context.node.node));
             replica.state == ReplicaState::Following
-                && (is_voter || is_injected(Fault::ReadsWithoutCopy))
+                && (is_voter || Fault::ReadsWithoutCopy.is_injected())
         };
         self.leadership.routes_by_slot()
             && !self.membership.is_excluded()

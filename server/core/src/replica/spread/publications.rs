@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::machine::io::ConnId;
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
@@ -32,7 +32,7 @@ impl Publications {
     fn check_links(&mut self, links: &Links, now_ns: u64) {
         self.used_links.retain(|conn, (node, sent_ns)| {
             let is_broken = !links.has(*conn);
-            if is_broken && !ExtraFault::BrokenLinkHidesMessages.is_injected() {
+            if is_broken && !Fault::BrokenLinkHidesMessages.is_injected() {
                 self.peers_with_loss.insert(*node);
             }
             !is_broken && (now_ns < *sent_ns + IN_FLIGHT_NS_MAX || !links.is_heard(*node))

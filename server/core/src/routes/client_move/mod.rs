@@ -9,7 +9,7 @@ pub(crate) mod state;
 
 use base::machine::io::{ConnId, MovedClient, Output};
 use base::placement::client_cores;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use crate::admin::permissions::refresh_login;
 use crate::connection::Connection;
@@ -88,7 +88,7 @@ pub(crate) fn on_socket(core: &mut Core, conn: ConnId, client_id: u64) {
     let auth = &mut core.context.auth;
     auth.tokens.next_expiry_ns = auth.tokens.next_expiry_ns.min(connection.login.expires_ns);
     let may_stay =
-        is_injected(Fault::MovedClientUnchecked) || refresh_login(&core.context, &mut connection);
+        Fault::MovedClientUnchecked.is_injected() || refresh_login(&core.context, &mut connection);
     (connection.id, connection.waiting) = (conn, Waiting::Nothing);
     (connection.dirty, connection.runnable, connection.receive_paused) = (false, false, false);
     core.clients.connections.on_moved_in(*connection);

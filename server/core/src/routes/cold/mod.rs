@@ -25,7 +25,7 @@ use engine::keyspace::{Entry, Shards};
 use engine::limits::UNCHECKED_BYTES_MAX;
 use engine::reply::Reply;
 use engine::tier::{COLD, Read, Residency, UNREADABLE};
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use self::state::Waiter;
 use crate::connection::Connection;
@@ -132,7 +132,7 @@ pub(crate) fn suspend_client(
         let entries = needed_entries(core, db, command, connection.transaction.as_ref());
         let reads = begin_loads(&entries);
         if let Some(reservation) = core.cold.reservations.get(&connection.id).filter(|_| is_large)
-            && !ExtraFault::LoadsUnpinned.is_injected()
+            && !Fault::LoadsUnpinned.is_injected()
         {
             let keys = OwnedArgs::from_words(entries.into_iter().map(Entry::key));
             keys.as_args()

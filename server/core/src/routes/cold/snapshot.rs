@@ -10,7 +10,7 @@ use engine::command::spec::flag::WRITE;
 use engine::keyspace::{Entry, Shard, Shards, Space};
 use engine::reply::Reply;
 use engine::tier::{Read, UNREADABLE, needs_values};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::state::{Fence, Waiter};
 use crate::connection::Connection;
@@ -62,7 +62,7 @@ pub(crate) fn begin(core: &mut Core, from: u16, head: &ForwardedHead, args: Args
         Waiter::Forwarded { from, head: *head, command: OwnedArgs::copy_of(args) },
         vec![read],
     );
-    if let Some((index, _)) = fence.filter(|_| !is_injected(Fault::ColdReadUnfenced)) {
+    if let Some((index, _)) = fence.filter(|_| !Fault::ColdReadUnfenced.is_injected()) {
         cold.fences.insert(ticket, Fence { from, head: *head, index, reply: None });
     }
     cold.stats.misses += 1;

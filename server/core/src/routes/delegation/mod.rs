@@ -20,7 +20,7 @@ use engine::command::call::Run;
 use engine::command::spec::CommandSpec;
 use engine::command::table::find_command;
 use engine::reply::Reply;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::replies::take_long_body;
@@ -218,7 +218,7 @@ fn try_execute(core: &mut Core, delegation: &Delegation, held: &[u16]) -> Delega
         Err(Halt::NeedsShards { shards, .. }) => DelegationResult::NeedsOtherShards(shards),
         Err(Halt::OutOfTime | Halt::LargeCommand(_) | Halt::Failed(_)) => DelegationResult::NotRun,
     };
-    if is_injected(Fault::StrayKept) {
+    if Fault::StrayKept.is_injected() {
         core.drop_undo_logs(&std::mem::take(&mut job.touched));
         core.store.touch_changed(&core.context, held);
     }

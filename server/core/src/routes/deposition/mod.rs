@@ -13,7 +13,7 @@ pub(crate) mod state;
 use std::collections::{BTreeSet, HashMap};
 
 use base::machine::io::ConnId;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use self::clients::freeze;
 use self::state::{Deposition, FrozenClient};
@@ -170,7 +170,7 @@ impl Core {
             let conn = client.conn;
             let last_write = last_writes.get(&conn).copied().unwrap_or(0);
             let result = match client.began_ns > deposition.forgotten_ns
-                || ExtraFault::ForgottenAuthorsIgnored.is_injected()
+                || Fault::ForgottenAuthorsIgnored.is_injected()
             {
                 true => client.resume(self, last_write, &deposition.survivors),
                 false => Err(Unknowable::Oversized),
@@ -182,7 +182,7 @@ impl Core {
 
     /// A closed client counts against `maxclients` until its answers come, which they never will.
     fn forget_closed_clients(&mut self) {
-        if !ExtraFault::FrozenClientsKeepPlaces.is_injected() {
+        if !Fault::FrozenClientsKeepPlaces.is_injected() {
             self.clients.connections.forget_departed();
         }
     }
@@ -212,7 +212,7 @@ impl Deposition {
         for author in &self.effective {
             match *author {
                 Author::Command { conn, number } => raise(conn, number),
-                Author::Scatter(_) if ExtraFault::SurvivingScatterRepeated.is_injected() => {}
+                Author::Scatter(_) if Fault::SurvivingScatterRepeated.is_injected() => {}
                 Author::Scatter(id) => _ = scatters.insert(id),
             }
         }

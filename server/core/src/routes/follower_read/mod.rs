@@ -17,7 +17,7 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::INDEX;
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 
 use crate::connection::Connection;
 use crate::connection::order::Seen;
@@ -65,7 +65,7 @@ pub(crate) fn admit(
     // Even an unordered read must not take one key back.
     if connection.replies.order.has_read_ahead
         && core.read_points.fallback == Fallback::Unordered
-        && !ExtraFault::ReadAheadForgotten.is_injected()
+        && !Fault::ReadAheadForgotten.is_injected()
     {
         core.context.measures.calls.reject(spec);
         core.reject_command(connection, args, BEHIND_CLIENT.as_bytes().into());
@@ -75,7 +75,7 @@ pub(crate) fn admit(
     let may_run_now = connection.replies.awaited_of_cores() == 0
         && are_at_read_point(core, &needed)
         || core.read_points.published_asked_ns.is_none()
-        || is_injected(Fault::ReadOvertakes);
+        || Fault::ReadOvertakes.is_injected();
     match needed[..] {
         _ if may_run_now => core.admit(connection, spec, args),
         [] => core.waiting.enter(connection, Waiting::for_release(args)),

@@ -21,7 +21,7 @@ use engine::limits::{UNCHECKED_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::rng::Rng;
 use engine::settings::VisibleKeys;
 use engine::settings::{NO_MEMORY, Settings};
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 use replication::ids::ShardId;
 
 use crate::admin::permissions::visible_keys;
@@ -104,7 +104,7 @@ pub(crate) fn may_lack_reply_memory(
 ) -> bool {
     /// The assumed maximum ratio of a reply's size to that of the stored data.
     const EXPANSION_MAX: usize = 8;
-    if !transaction.specs.iter().any(|spec| spec.has(WRITE)) || is_injected(Fault::ExecNotUndone) {
+    if !transaction.specs.iter().any(|spec| spec.has(WRITE)) || Fault::ExecNotUndone.is_injected() {
         return false;
     }
     if transaction.db.is_some() && transaction.can_run_as_job() {
@@ -290,7 +290,7 @@ pub(crate) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
         }
     }
     let shards = loan.into_worker(&core.store);
-    let is_step = long_job.has_slices() && !ExtraFault::BlocksInTransaction.is_injected();
+    let is_step = long_job.has_slices() && !Fault::BlocksInTransaction.is_injected();
     let command = LargeCommand {
         trip: trip_id,
         spec,
@@ -321,7 +321,7 @@ pub(crate) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
 
 /// Handles a large command's result from the worker thread.
 pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
-    if is_injected(Fault::LargeUnfenced) {
+    if Fault::LargeUnfenced.is_injected() {
         command.shards.held_mut().for_each(|shard| shard.begin_observing());
     }
     let loads: u64 = command.shards.held_mut().map(|shard| shard.take_thread_misses()).sum();

@@ -8,8 +8,8 @@ use engine::command::spec::flag::SYSTEM;
 use engine::error::CommandError;
 use engine::keyspace::Shard;
 use engine::settings::NO_MEMORY;
+use faults::Fault;
 use lua::Callee;
-use replication::fault::ExtraFault;
 
 use super::BUSY;
 use super::large;
@@ -298,7 +298,7 @@ impl Core {
             if long_job.is_script()
                 && !long_job.is_killed
                 && (is_stale || must_yield && is_overdue)
-                && !ExtraFault::WaitingScriptFails.is_injected()
+                && !Fault::WaitingScriptFails.is_injected()
             {
                 large::abort_and_requeue(self, long_job);
                 continue;

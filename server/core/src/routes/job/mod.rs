@@ -23,7 +23,7 @@ use engine::command::table::find_command;
 use engine::error::CommandError;
 use engine::reply::Reply;
 use engine::system::Section;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use self::slice::{Halt, JobClient, JobSlice};
 use crate::admin::hello::apply_login;
@@ -239,7 +239,7 @@ impl Core {
         if !can_resume || !long_job.job.touched.is_empty() {
             self.restart_long_job(long_job, connection.db);
         }
-        if !is_injected(Fault::ScriptWaitsHolding) {
+        if !Fault::ScriptWaitsHolding.is_injected() {
             let loan = self.take_job_loan(long_job);
             self.return_loan(loan);
         }
@@ -263,7 +263,7 @@ impl Core {
     pub(crate) fn undo_job(&mut self, job: &mut Job, db: u16) {
         for index in job.touched.iter().map(|shard| usize::from(*shard)) {
             match self.store.shards.get_mut(index) {
-                Some(shard_data) if is_injected(Fault::ScriptHalfSeen) => {
+                Some(shard_data) if Fault::ScriptHalfSeen.is_injected() => {
                     shard_data.drop_undo_log()
                 }
                 _ => self.store.shards.undo(index, &self.context.settings),
@@ -279,7 +279,7 @@ impl Core {
             self.order_job(connection, &job.touched);
         }
         let linked =
-            is_injected(Fault::ScriptHalfLogged).then(|| self.store.transactions.linked.clone());
+            Fault::ScriptHalfLogged.is_injected().then(|| self.store.transactions.linked.clone());
         match connection.transaction.take() {
             Some(transaction) => self.finish_exec(connection, &transaction, &job),
             None => {

@@ -13,8 +13,8 @@ use engine::command::call::reply_too_long;
 use engine::command::spec::flag::{DENYOOM, WRITE};
 use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::Reply;
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 
 use super::split::Merge;
@@ -39,7 +39,7 @@ impl Core {
         let is_ready = |shard: &u16| {
             let has_run_all = self.waiting.forwards.has_run_all();
             match self.store.shards.holds((*shard).into()) {
-                true if is_injected(Fault::ScatterJumpsLine) => true,
+                true if Fault::ScatterJumpsLine.is_injected() => true,
                 true => has_run_all && !self.waiting.has_line(*shard),
                 false => has_run_all && self.may_pass_scattered(*shard, scatter),
             }
@@ -50,7 +50,7 @@ impl Core {
         if is_admitted
             && is_in_time
             && shards.iter().all(is_ready)
-            && (self.context.budget.has_room_for_others() || is_injected(Fault::ScatterJumpsLine))
+            && (self.context.budget.has_room_for_others() || Fault::ScatterJumpsLine.is_injected())
             && !takes_rare_path(Point::ScatterRefused)
         {
             let read = |core: &mut Core| {
@@ -147,7 +147,7 @@ impl Core {
         }
         let waiter = Waiter::Parts { core: scatter.origin, replies };
         let ready =
-            match (needs_open_entry || !fences.is_empty()) && !is_injected(Fault::PartsUnfenced) {
+            match (needs_open_entry || !fences.is_empty()) && !Fault::PartsUnfenced.is_injected() {
                 true => self.store.gate.wait(waiter, &fences, needs_open_entry).err(),
                 false => Some(waiter),
             };

@@ -8,7 +8,7 @@ use engine::args::Args;
 use engine::command::keys::key_positions;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ALL_SHARDS, BLOCKING, LINKED_KEYS, PATTERN_KEYS};
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use crate::clients::waiting_room::QueuedWork;
 use crate::core::Core;
@@ -45,7 +45,7 @@ impl Core {
         if !self.may_pass(head.shard, head.db, head.spec, args) || !self.may_pass_line(head.shard) {
             return false;
         }
-        if ExtraFault::ReadPassesOwnWrite.is_injected() {
+        if Fault::ReadPassesOwnWrite.is_injected() {
             return true;
         }
         let line = self.waiting.line(head.shard);
@@ -85,7 +85,7 @@ impl Core {
     fn is_readable_in_suspension(&self, shard: u16, db: u16, key: &[u8]) -> bool {
         let mut suspended = self.store.custody.deposited(Holder::Round);
         suspended.find(|it| it.id() == shard).is_some_and(|shard_data| {
-            ExtraFault::ExpiredReadPasses.is_injected()
+            Fault::ExpiredReadPasses.is_injected()
                 || !shard_data.has_due_deadline(db, key, self.context.now.unix_ms)
         })
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use base::limits::{ROUND_BYTES_MAX, ROUND_PARTS_MAX};
 use base::placement::{ShardSet, add_shard};
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 use replication::ids::{Index, ShardId};
 use replication::release::{Participant, Transaction};
 
@@ -80,10 +80,9 @@ fn send_round(core: &mut Core, mut open_round: OpenRound) {
     receivers.sort_unstable();
     receivers.dedup();
 
-    let ordering_links =
-        if ExtraFault::DelegationUnordered.is_injected() { &[][..] } else { &links };
+    let ordering_links = if Fault::DelegationUnordered.is_injected() { &[][..] } else { &links };
     let written = union_of_shards(scatters.iter().filter(|it| it.has_writes), ordering_links);
-    let is_linked = written.len() > 1 && store.log.is_some() && !is_injected(Fault::RoundUnlinked);
+    let is_linked = written.len() > 1 && store.log.is_some() && !Fault::RoundUnlinked.is_injected();
     let transaction = is_linked.then(|| {
         let is_written = |it: &Participant| written.binary_search(&it.shard.0).is_ok();
         let participants = open_round.reserved.iter().copied().filter(is_written).collect();

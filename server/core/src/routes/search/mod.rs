@@ -25,8 +25,8 @@ use engine::reply::Reply;
 use engine::search::{Catalog, command_of, definition_edits, write_edit_reply};
 use engine::system::{SYSTEM_SHARD, Section};
 use engine::tier::Mode;
+use faults::Fault;
 use replication::buggify::{self, Point};
-use replication::fault::{Fault, is_injected};
 use search::Budget;
 use search::request::Command;
 
@@ -58,7 +58,7 @@ impl Core {
         {
             let Some(shard_data) = store.shards.get_mut(shard.into()) else { continue };
             let bytes_before = shard_data.data_bytes();
-            if is_injected(Fault::FollowerUnindexed)
+            if Fault::FollowerUnindexed.is_injected()
                 && self.replication.leadership.has_lost_leadership()
             {
                 shard_data.drop_index_changes();

@@ -13,7 +13,7 @@ use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 use engine::number::parse_i64;
 use engine::types::series;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use search::aggregate::OVER_BUDGET;
 use search::limits::RESULT_BYTES_MAX;
 use search::meter::CANCELLED;
@@ -208,7 +208,7 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
             }
             partial.merge(found)
         }
-        Err(_) if is_injected(Fault::SearchPartial) => {}
+        Err(_) if Fault::SearchPartial.is_injected() => {}
         Err(failure) => return finish(core, id, Err(failure)),
     }
     *pending_shards -= 1;

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use engine::search::{BACKFILL_OOM, ShardQuery};
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use search::Budget;
 use search::limits::MEMORY_CHECK_BYTES;
 use search::rows::Partial;
@@ -102,7 +102,7 @@ impl Task {
         let released = core.store.released[usize::from(self.shard)];
         Ok(self
             .held_result
-            .take_if(|it| it.1 <= released || is_injected(Fault::SearchUnfenced))
+            .take_if(|it| it.1 <= released || Fault::SearchUnfenced.is_injected())
             .map(|it| it.0))
     }
 

@@ -9,7 +9,7 @@
 use base::placement::ShardSet;
 use engine::keyspace::Shard;
 use engine::system::SYSTEM_SHARD;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::alignment;
 use crate::clients::waiting_room::QueuedWork;
@@ -62,7 +62,7 @@ impl Core {
                 );
             } else if let Some(denial) = self.claim_denial(shard, claim) {
                 send_grant(&mut self.context, claim, denial);
-            } else if self.waiting.has_line(shard) && !is_injected(Fault::LineJumped) {
+            } else if self.waiting.has_line(shard) && !Fault::LineJumped.is_injected() {
                 self.waiting.park(shard, QueuedWork::Claim(claim));
             } else {
                 self.waiting.claims.push((shard, claim));
@@ -196,7 +196,7 @@ impl Core {
     #[inline(never)]
     pub(crate) fn suspend_all_reserved(&mut self) {
         for shard in ShardSet::from_slice(self.store.custody.reserved()) {
-            if self.store.shards.holds(shard.into()) && !is_injected(Fault::ReservedKeysExpire) {
+            if self.store.shards.holds(shard.into()) && !Fault::ReservedKeysExpire.is_injected() {
                 self.suspend_reserved(shard);
             }
         }

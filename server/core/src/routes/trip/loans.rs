@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::placement::ShardSet;
 use engine::keyspace::Shard;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::ids::ShardId;
 use replication::release::Transaction;
 
@@ -212,12 +212,12 @@ impl Core {
         let (mut fences, mut needs_open_entry) = (Fences::new(), false);
         for shard in loan.iter_mut() {
             let id = shard.id();
-            if is_injected(Fault::NoticesLeftAbroad) {
+            if Fault::NoticesLeftAbroad.is_injected() {
                 shard.notices.clear();
             }
             shard.release_up_to(self.store.released[usize::from(id)]);
             self.collect_notices(shard);
-            if is_injected(Fault::HomeForgets) {
+            if Fault::HomeForgets.is_injected() {
                 shard.effects.clear();
             }
             let transaction = transaction.as_ref().filter(|it| it.index_in(ShardId(id)).is_some());

@@ -3,7 +3,7 @@
 
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 use replication::version::Version;
 
 use super::state::Tunnels;
@@ -74,8 +74,7 @@ impl Tunnels {
         // A split begins a new term, in which the same leader goes on serving the tunnel.
         let is_usable = |it: &Ledger| {
             answered_count - it.first_count < NUMBER_COUNT / 2
-                && (it.term == context.first_shard_term
-                    || ExtraFault::TermOfSplitIgnored.is_injected())
+                && (it.term == context.first_shard_term || Fault::TermOfSplitIgnored.is_injected())
         };
         if !tunnel.ledger.as_ref().is_some_and(is_usable) {
             if tunnel.queue.is_under_way() {
@@ -153,7 +152,10 @@ impl Tunnels {
         let is_listening = connection.subscribed_upstream || connection.listens_upstream();
         let Some(tunnel) = &mut connection.tunnel else { return };
         let has_writes = tunnel.queue.is_under_way() && !tunnel.queue.may_repeat();
-        if !has_writes || is_listening || tunnel.observer.any() || is_injected(Fault::TunnelRepeats)
+        if !has_writes
+            || is_listening
+            || tunnel.observer.any()
+            || Fault::TunnelRepeats.is_injected()
         {
             return self.disconnect_upstream(context, waiting, connection, false);
         }
@@ -206,8 +208,7 @@ impl Core {
         let Core { context, waiting, tunnels, .. } = self;
         let Some(tunnel) = &mut connection.tunnel else { return };
         let is_settled = |ledger: &&mut Ledger| {
-            tunnels.fence.settled_term > Some(ledger.term)
-                || ExtraFault::OutcomesUnawaited.is_injected()
+            tunnels.fence.settled_term > Some(ledger.term) || Fault::OutcomesUnawaited.is_injected()
         };
         let Some(ledger) = tunnel.ledger.as_mut().filter(is_settled) else { return };
         let settlement = tunnel.queue.settle(ledger, connection.replies.begin().0);

@@ -15,8 +15,8 @@ use engine::command::place::{ClientState, Place};
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{BLOCKING, FAST, READONLY, SYSTEM};
+use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
-use replication::fault::{Fault, is_injected};
 
 use super::session::session_of;
 use super::state::Tunnels;
@@ -100,7 +100,7 @@ impl Tunnels {
         proxied: ProxiedCommand,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
-        if !(proxied.silent && proxied.harmless || is_injected(Fault::LeaderReplyForgotten)) {
+        if !(proxied.silent && proxied.harmless || Fault::LeaderReplyForgotten.is_injected()) {
             connection.replies.order.seen = Seen::Leader;
         }
         let id = connection.id;
@@ -242,7 +242,7 @@ pub(crate) fn execution_site(connection: &Connection, spec: &CommandSpec) -> Pla
         return Place::Primary;
     }
     let reads_locally = connection.reads_replica && !is_watching && !has_upstream_pushes
-        || is_injected(Fault::FollowerAnswers);
+        || Fault::FollowerAnswers.is_injected();
     let (in_multi, subscribed) = (connection.transaction.is_some(), connection.hears_upstream());
     spec.place(ClientState {
         reads_here: reads_locally,

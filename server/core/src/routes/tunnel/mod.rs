@@ -35,7 +35,7 @@ use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{FAST, SETS_REPLY_MODE};
 use engine::command::table::find_command;
 use engine::types::series::dry_run_deletion;
-use replication::fault::{ExtraFault, Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::channel::Channel;
@@ -75,7 +75,7 @@ impl Core {
             return connection.closing = true;
         }
         let moved = redirect_to_leader(&self.context, &self.replication, connection, spec, args);
-        if let Some(text) = moved.as_ref().filter(|_| is_injected(Fault::MovedUnnoted)) {
+        if let Some(text) = moved.as_ref().filter(|_| Fault::MovedUnnoted.is_injected()) {
             return connection.behind_tunnel(|c| c.reply(|reply| reply.error(text)));
         }
         let is_leaving =
@@ -89,7 +89,7 @@ impl Core {
         }
         if let Some(text) = &connection.replies.order.retryable_error
             && may_write(connection, spec)
-            && !ExtraFault::WriteFollowsRetryableError.is_injected()
+            && !Fault::WriteFollowsRetryableError.is_injected()
         {
             let text = text.to_vec();
             self.context.measures.calls.reject(spec);
@@ -103,7 +103,7 @@ impl Core {
         }
         if (spec.changes_session() || is_login(spec))
             && connection.is_tunnel_busy()
-            && !ExtraFault::SessionChangedEarly.is_injected()
+            && !Fault::SessionChangedEarly.is_injected()
         {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
         }
@@ -575,7 +575,7 @@ impl Core {
             matches!(&client.waiting, Waiting::Key(blocked) if !blocked.retrying)
                 && client.last_command.is_some_and(is_writer)
                 && !client.has_running_command()
-                && !ExtraFault::SilentFollowerServed.is_injected()
+                && !Fault::SilentFollowerServed.is_injected()
         };
         let clients = self.close_inbound_tunnels(|client| {
             client.speaker == Some(node) && (silence == Silence::Lasting || takes_elements(client))

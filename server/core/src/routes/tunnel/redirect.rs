@@ -12,7 +12,7 @@ use engine::command::place::Place;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::slot::slot_of;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::version::Version;
 
@@ -69,7 +69,7 @@ pub(crate) fn redirect_to_core(
     }
     let (slot, local_endpoint) =
         (slot_of_command(spec, args)?, replication.topology(context, connection.local).own);
-    Some(match is_injected(Fault::MovedToOwnCore) {
+    Some(match Fault::MovedToOwnCore.is_injected() {
         true => moved_error(slot, &local_endpoint.for_core(context.id)),
         false => moved_error(slot, &local_endpoint.for_slot(slot, context.shard_count())),
     })

@@ -1,7 +1,7 @@
 //! Reads what the leader sends through a tunnel: its hello, replies, pushes and its own messages.
 
 use base::machine::io::Output;
-use replication::fault::ExtraFault;
+use faults::Fault;
 use replication::link::hello::HELLO_BYTES;
 
 use super::session::write_client;
@@ -98,8 +98,7 @@ impl Tunnels {
             ScanResult::Part => {}
             ScanResult::Reply { array } => {
                 let has_read_ahead = connection.reads_replica && tunnel.queue.shows_data()
-                    || tunnel.queue.acknowledges_write()
-                        && !ExtraFault::OwnWriteForgotten.is_injected();
+                    || tunnel.queue.acknowledges_write() && !Fault::OwnWriteForgotten.is_injected();
                 tunnel.reset_backoff();
                 tunnel.session_changes.extend(tunnel.queue.on_reply_end(array, out));
                 connection.replies.order.has_read_ahead |= has_read_ahead;

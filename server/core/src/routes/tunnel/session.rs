@@ -12,7 +12,7 @@ use engine::args::Args;
 use engine::classes::Classes;
 use engine::number::parse_i64;
 use engine::reply::Protocol;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::ids::Term;
 
 use crate::connection::session::{SessionChange, SessionFlag};
@@ -102,7 +102,7 @@ pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
         }
         (END, 2) if connection.replays_own() => {
             let transaction = connection.replays.pop().flatten();
-            if !is_injected(Fault::WaitingQueued) {
+            if !Fault::WaitingQueued.is_injected() {
                 connection.transaction = transaction;
             }
             connection.reply_mode = match args.at(1) {

@@ -11,8 +11,8 @@ use base::limits::{
     TUNNEL_SEND_BYTES_MAX,
 };
 use base::machine::io::{ConnId, Output};
+use faults::Fault;
 use replication::buggify::{self, Point};
-use replication::fault::{ExtraFault, Fault, is_injected};
 use replication::group::NodeId;
 
 use super::follower::fail_proxied_commands;
@@ -107,7 +107,7 @@ impl Tunnels {
             Upstream::Handshaking { conn, .. } => send_upstream(context, tunnel, conn, false),
             Upstream::Open { .. }
                 if (is_in_doubt || tunnel.stale_leader_since_ns.is_some())
-                    && !ExtraFault::SilentLeaderTrusted.is_injected() => {}
+                    && !Fault::SilentLeaderTrusted.is_injected() => {}
             Upstream::Open { conn, .. }
                 if !context.lifecycle.is_draining() || tunnel.queue.is_under_way() =>
             {
@@ -129,11 +129,11 @@ impl Tunnels {
     ) {
         let now_ns = context.now.mono_ns;
         let Some(tunnel) = &mut connection.tunnel else { return };
-        let is_trusted = !is_in_doubt || ExtraFault::SilentLeaderTrusted.is_injected();
+        let is_trusted = !is_in_doubt || Fault::SilentLeaderTrusted.is_injected();
         // The rest of a pipeline has waited along with its first commands.
         tunnel.expired_bytes_in.take_if(|bytes| !is_in_doubt || *bytes != connection.bytes_in);
         let has_expired =
-            tunnel.expired_bytes_in.is_some() && !ExtraFault::PipelineWaitsAgain.is_injected();
+            tunnel.expired_bytes_in.is_some() && !Fault::PipelineWaitsAgain.is_injected();
         if !tunnel.has_work() || is_trusted && matches!(tunnel.upstream, Upstream::Open { .. }) {
             tunnel.waits_since_ns = None;
             return;
@@ -239,7 +239,7 @@ impl Tunnels {
             }
         };
         if has_work || next.is_some() {
-            connection.replays.push(match is_injected(Fault::WaitingQueued) {
+            connection.replays.push(match Fault::WaitingQueued.is_injected() {
                 true => None,
                 false => connection.transaction.take(),
             });
@@ -311,13 +311,14 @@ impl Tunnels {
         let Some(tunnel) = &mut connection.tunnel else { return };
         self.close_upstream(&tunnel.upstream, &mut context.outputs);
         let has_in_flight = tunnel.queue.is_under_way();
-        let is_outcome_known = known_not_run || !has_in_flight || is_injected(Fault::TunnelRepeats);
+        let is_outcome_known =
+            known_not_run || !has_in_flight || Fault::TunnelRepeats.is_injected();
         let had_pushes = tunnel.observer.any() && tunnel.node().is_some();
         tunnel.reset_upstream();
         self.end_ledger(tunnel);
         let has_lost_subscriptions =
             connection.subscribed_upstream && tunnel.resubscription.is_empty();
-        if has_lost_subscriptions || had_pushes && !is_injected(Fault::CacheOutlivesLeader) {
+        if has_lost_subscriptions || had_pushes && !Fault::CacheOutlivesLeader.is_injected() {
             tracing::info!(
                 client = %connection.peer,
                 "subscriber disconnected: the leader changed"

@@ -1,8 +1,8 @@
 //! Chains that are written and read without a pause, through a failover. That reaches races of
 //! microseconds, which random seeds rarely do.
 
+use faults::Fault;
 use replication::buggify;
-use replication::fault::Fault;
 
 use super::super::bounds::MS;
 use super::super::plan::Plan;

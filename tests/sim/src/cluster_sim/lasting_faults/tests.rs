@@ -1,6 +1,6 @@
 //! Scenes in which a lasting fault once stopped a cluster, or left a command without an end.
 
-use replication::fault::ExtraFault;
+use faults::Fault;
 use server::limits::LOG_PER_CHECKPOINT;
 
 use super::super::bounds::{leader, others};
@@ -39,7 +39,7 @@ fn leader_of_other_shards_beyond_a_broken_link_resigns() {
     };
     let pauses = || Vec::from_iter((0..16).map(|seed| pause_ms(seed).unwrap()));
     // Otherwise shard 0 goes from node to node until it reaches the restarted one.
-    let [usual, planted] = [pauses(), ExtraFault::StrayShardsKept.plant_in(pauses)];
+    let [usual, planted] = [pauses(), Fault::StrayShardsKept.plant_in(pauses)];
     assert!(usual.iter().all(|ms| *ms < 5_000), "{usual:?}");
     assert!(usual.iter().sum::<u64>() < planted.iter().sum(), "{usual:?} and {planted:?}");
 }
@@ -69,7 +69,7 @@ fn commands_at_a_cut_off_follower_end() {
         assert!(world.clients[early_write].wire.is_none(), "a write in doubt disconnects");
         limit_ms("the refusal", world.now_ns - began_ns, 3_500)
     };
-    check_scene(4, scene, ExtraFault::SilentLeaderTrusted, "gets no reply");
+    check_scene(4, scene, Fault::SilentLeaderTrusted, "gets no reply");
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn pipeline_at_a_cut_off_follower_waits_only_once() {
         }
         Ok(())
     };
-    check_scene(2, scene, ExtraFault::PipelineWaitsAgain, "the pipeline");
+    check_scene(2, scene, Fault::PipelineWaitsAgain, "the pipeline");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn write_during_the_election_after_a_vanished_leader_succeeds() {
         world.await_ok(early)?;
         limit_ms("the failover", world.now_ns - began_ns, 600)
     };
-    check_scene(8, scene, ExtraFault::SilentLeaderTrusted, "the failover takes");
+    check_scene(8, scene, Fault::SilentLeaderTrusted, "the failover takes");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn dismissed_script_of_a_silent_follower_runs_at_most_once() {
             other => Err(format!("the script has run twice: {other:?}")),
         }
     };
-    check_scene(21, scene, ExtraFault::RunningJobDenied, "run twice");
+    check_scene(21, scene, Fault::RunningJobDenied, "run twice");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn clients_of_all_nodes_leave_the_leader_its_descriptors() {
         assert_eq!(admitted.len(), DESCRIPTORS);
         Ok(())
     };
-    check_scene(2, scene, ExtraFault::TunnelsUncounted, "client");
+    check_scene(2, scene, Fault::TunnelsUncounted, "client");
 }
 
 /// Only one of the shards is written, so the idle ones must not pin the logs either.
@@ -218,7 +218,7 @@ fn directories_stay_within_their_plan_while_a_follower_is_cut_off() {
         }
         Ok(())
     };
-    check_scene(3, scene, ExtraFault::LogRetainedWithoutLimit, "exceeds its plan");
+    check_scene(3, scene, Fault::LogRetainedWithoutLimit, "exceeds its plan");
 }
 
 /// The leader releases each segment as soon as the follower has its entries. The rate limit makes
@@ -252,7 +252,7 @@ fn slow_catch_up_from_the_log_outlasts_the_release_of_segments() {
             _ => Err("the follower was sent a checkpoint".to_owned()),
         }
     };
-    check_scene(3, scene, ExtraFault::ReaderEndsWithSegment, "sent a checkpoint");
+    check_scene(3, scene, Fault::ReaderEndsWithSegment, "sent a checkpoint");
 }
 
 /// The readiness that a node reports in INFO.
@@ -278,7 +278,7 @@ fn cluster_serves_and_fails_over_at_a_round_trip_of_half_the_election_timeout() 
         world.check_lasting_fault(&[], Some(first), 20_000 * MS).map(drop)?;
         limit_ms("the failover", world.check_lasting_fault(&[], world.newest_leader(), 0)?, 6_000)
     };
-    check_scene(9, scene, ExtraFault::LateLeaseAnswerIgnored, "gets no reply");
+    check_scene(9, scene, Fault::LateLeaseAnswerIgnored, "gets no reply");
 }
 
 #[test]
@@ -333,7 +333,7 @@ fn blocked_clients_of_a_vanished_follower_take_no_jobs() {
         assert_eq!(world.run_command(producer, "LLEN jobs")?, Reply::Integer(1));
         Ok(())
     };
-    check_scene(4, scene, ExtraFault::SilentFollowerServed, "jobs are lost");
+    check_scene(4, scene, Fault::SilentFollowerServed, "jobs are lost");
 }
 
 /// Such a library sends the whole pipeline again, as go-redis does.
@@ -359,7 +359,7 @@ fn no_write_runs_behind_an_error_for_which_libraries_repeat_the_pipeline() {
             other => Err(format!("the repeated write gets {other:?}")),
         }
     };
-    check_scene(2, scene, ExtraFault::WriteFollowsRetryableError, "the repeated write");
+    check_scene(2, scene, Fault::WriteFollowsRetryableError, "the repeated write");
 }
 
 #[test]
@@ -380,5 +380,5 @@ fn reader_at_a_cut_off_follower_does_not_miss_its_own_write() {
             reply => Err(format!("the reader gets {reply}")),
         }
     };
-    check_scene(2, scene, ExtraFault::OwnWriteForgotten, "the reader gets old");
+    check_scene(2, scene, Fault::OwnWriteForgotten, "the reader gets old");
 }

@@ -3,9 +3,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use engine::rng::Rng;
+use faults::{Fault, plant};
 use harness::encryption::exempt;
 use replication::checkpoint::catalogue::parse_name;
-use replication::fault::{Fault, plant};
 use replication::ids::{Index, ShardId};
 use replication::log::limits::SEGMENT_BYTES_MIN;
 

@@ -1,6 +1,6 @@
 //! Searches with these clients, and scripts cases that they cannot reach.
 
-use replication::fault::ExtraFault;
+use faults::Fault;
 use server::mesh::members::MembershipChange;
 
 use crate::cluster_sim::bounds::{MS, leader, others};
@@ -104,7 +104,7 @@ fn unwatch_ends_a_watch_that_was_resent() {
     let commands = ["WATCH a", pipeline];
     let run = || (0..SEEDS).try_for_each(|seed| pipeline_spans_hand_over(seed, commands, &replies));
     run().unwrap();
-    assert!(ExtraFault::ResentWatchForgotten.plant_in(run).is_err());
+    assert!(Fault::ResentWatchForgotten.plant_in(run).is_err());
 }
 
 /// Followers answer QUEUED themselves, and one of them runs the transaction as the next leader.
@@ -222,7 +222,7 @@ fn node_that_restarts_between_two_ticks_gets_the_text_of_the_password() {
             other => Err(format!("the node lacks the text: {other:?}")),
         }
     };
-    check_scene(SEEDS, scene, ExtraFault::QuickRestartUnnoticed, "lacks the text");
+    check_scene(SEEDS, scene, Fault::QuickRestartUnnoticed, "lacks the text");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use archive::catalogue::log_name;
 use archive::reader::Cursor;
 use archive::standby::progress::Progress;
 use archive::standby::role::{Role, Standby};
-use replication::fault::{ExtraFault, Fault, plant};
+use faults::{Fault, plant};
 
 use super::*;
 
@@ -60,7 +60,7 @@ fn stop_standby_of_busy_primary(extra_ticks: u64) -> Result<(), String> {
 #[test]
 fn stopping_standby_archives_all_that_it_has_applied() {
     (0..3).try_for_each(stop_standby_of_busy_primary).unwrap();
-    let found = ExtraFault::StandbyIgnoresFinalCut
+    let found = Fault::StandbyIgnoresFinalCut
         .plant_in(|| (0..20).try_for_each(stop_standby_of_busy_primary));
     assert!(found.unwrap_err().contains("the stop"));
 }
@@ -106,7 +106,7 @@ fn switch_with_spread_leaders() -> Result<(), String> {
 #[test]
 fn promoted_standby_takes_writes_only_when_none_of_its_nodes_follows() {
     switch_with_spread_leaders().unwrap();
-    let found = ExtraFault::PromotedWritesEarly.plant_in(switch_with_spread_leaders);
+    let found = Fault::PromotedWritesEarly.plant_in(switch_with_spread_leaders);
     assert!(found.unwrap_err().contains("still follows its source"));
 }
 
@@ -143,7 +143,7 @@ fn cancel_switch_at_gap(has_new_base: bool) -> Result<(), String> {
 #[test]
 fn demoted_primary_keeps_its_data_although_the_next_archive_has_a_gap() {
     [false, true].into_iter().try_for_each(cancel_switch_at_gap).unwrap();
-    let found = ExtraFault::DemotedReloads.plant_in(|| cancel_switch_at_gap(true));
+    let found = Fault::DemotedReloads.plant_in(|| cancel_switch_at_gap(true));
     // A client can meet the reload before the status shows it.
     let error = found.unwrap_err();
     assert!(error.contains("given up its data") || error.contains("LOADING Redis"), "{error}");

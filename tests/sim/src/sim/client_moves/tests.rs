@@ -1,6 +1,6 @@
 use engine::rng::Rng;
 use engine::slot::{shard_of_slot, slot_of};
-use replication::fault::{Fault, plant};
+use faults::{Fault, plant};
 
 use crate::sim::manual_node::{ManualDriver, client, config};
 use crate::sim::node::QueuedInput;

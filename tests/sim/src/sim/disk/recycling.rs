@@ -42,8 +42,8 @@ pub(super) fn interrupt(
 
 #[cfg(test)]
 mod tests {
+    use faults::Fault;
     use harness::client::encode;
-    use replication::fault::ExtraFault;
     use server::config::Config;
 
     use super::*;
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn power_cut_at_any_step_of_recycling_needs_no_operator() {
         cut_power_while_recycling().unwrap();
-        let found = ExtraFault::RecycledNameUnsynced.plant_in(cut_power_while_recycling);
+        let found = Fault::RecycledNameUnsynced.plant_in(cut_power_while_recycling);
         assert!(found.as_ref().is_err_and(|it| it.contains("header is corrupt")), "{found:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use engine::args::OwnedArgs;
 use engine::reply::Reply;
-use replication::fault::ExtraFault;
+use faults::Fault;
 
 use super::{Kind, ProxiedCommand, Queue};
 use crate::connection::tunnel::ledger::{Finding, Ledger};
@@ -60,7 +60,7 @@ impl Queue {
     /// Like [`Queue::sent_count`], with the rest of a send that has begun. That rest follows under
     /// the present numbering, even if the term changes meanwhile.
     pub(crate) fn begun_count(&self) -> u64 {
-        let rest_bytes = match ExtraFault::RestOfSendAssumedSettled.is_injected() {
+        let rest_bytes = match Fault::RestOfSendAssumedSettled.is_injected() {
             true => 0,
             false => self.unsent_part_bytes,
         };
@@ -103,7 +103,7 @@ impl Queue {
         {
             Err(Unknowable::Oversized)
         } else if ledger.id_after(self.answered_count) < ledger.skipped_before
-            && !ExtraFault::SkippedOutcomesIgnored.is_injected()
+            && !Fault::SkippedOutcomesIgnored.is_injected()
         {
             Err(Unknowable::Skipped)
         } else {
@@ -121,12 +121,12 @@ impl Queue {
         }
         ledger.sort();
         let mut next_id = ledger.id_after(self.answered_count);
-        next_id -= u64::from(ExtraFault::OutcomeMisnumbered.is_injected());
+        next_id -= u64::from(Fault::OutcomeMisnumbered.is_injected());
         let find = |item: &ProxiedCommand| {
             let first_id = next_id;
             next_id += item.command_count();
             let found = ledger.find(first_id, next_id - 1);
-            if item.is_logged && !found.has_changed && ExtraFault::WriteTakenAsRun.is_injected() {
+            if item.is_logged && !found.has_changed && Fault::WriteTakenAsRun.is_injected() {
                 return Finding { has_changed: true, reply: Some(b"+OK\r\n".into()) };
             }
             // A read may have deleted an expired key.

@@ -3,7 +3,7 @@
 
 use base::limits::GROUP_EARLY_REPORTS_MAX;
 use base::machine::online_split::OnlineSplit;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::{GroupStart, NodeId, Vote};
 use replication::ids::{Index, ShardId, Term};
 
@@ -37,7 +37,7 @@ impl Replication {
                     && !store.release.lacks_marker(id)
                     && members.learners.is_empty()
                     && (group.progress().all(|(_, matched)| matched == group.last())
-                        || is_injected(Fault::SplitLogUnchecked));
+                        || Fault::SplitLogUnchecked.is_injected());
         };
         let (leader, voters) = &split.groups[usize::from(shard)];
         let last = Index(split.point.parents[usize::from(shard)].0);
@@ -46,7 +46,7 @@ impl Replication {
                 false
             }
             _ if !voters.contains(&node) => members.is_vacant || group.last() == Index(0),
-            _ if is_injected(Fault::SplitLogUnchecked) => true,
+            _ if Fault::SplitLogUnchecked.is_injected() => true,
             Goal::Reached(_) => {
                 (group.last(), replica.applied) == (last, last)
                     && replica.unsynced_writes.is_empty()

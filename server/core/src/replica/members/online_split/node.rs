@@ -11,7 +11,7 @@ use base::limits::SHARDS_MAX;
 use base::machine::online_split::{OnlineSplit, SplitHistory};
 use base::machine::split::check_memory;
 use base::refusal::RefusalKind;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::group::roster::{Layout, Split};
 use replication::ids::ShardId;
@@ -133,7 +133,7 @@ impl Replication {
         let node = &mut self.split.node;
         let is_done = |it: &&CoreStatus| {
             it.counts.0 == context.shard_count()
-                && (it.has_checkpoints || is_injected(Fault::SplitSettledEarly))
+                && (it.has_checkpoints || Fault::SplitSettledEarly.is_injected())
         };
         let is_due = node.history.needs_parents && context.now.mono_ns >= node.next_settle_ns;
         if !is_due || node.statuses.values().filter(is_done).count() < context.config.cores {

@@ -5,7 +5,7 @@
 use base::placement::ShardSet;
 use base::refusal::rollback_prefix;
 use engine::reply::Reply;
-use replication::fault::{Fault, is_injected};
+use faults::Fault;
 
 use super::{Halt, JobSlice};
 use crate::long_jobs::job::Rollback;
@@ -33,12 +33,12 @@ impl JobSlice<'_> {
             // A thread undoes it. The job keeps its error, and returns here with the shards.
             return Err(Halt::NeedsShards { shards: ShardSet::new(), can_resume: false });
         }
-        if is_injected(Fault::RollbackSkipped) {
+        if Fault::RollbackSkipped.is_injected() {
             self.core.drop_undo_logs(&self.job.touched);
         }
         self.core.undo_job(self.job, db);
         self.enlist_shards(&rollback.shards, true)?;
-        for shard in rollback.shards.iter().filter(|_| !is_injected(Fault::RollbackUnfenced)) {
+        for shard in rollback.shards.iter().filter(|_| !Fault::RollbackUnfenced.is_injected()) {
             self.core
                 .store
                 .shards
