@@ -46,6 +46,7 @@ pub enum ServerCommand {
     Info,
     Lastsave,
     Latency,
+    Loading,
     Lolwut,
     Memory,
     Migrate,

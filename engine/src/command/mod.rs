@@ -26,7 +26,6 @@ pub mod export;
 pub mod generic;
 pub mod geo;
 pub mod glob;
-pub mod handler;
 pub mod hash;
 pub mod hash_expiry;
 pub mod hyperloglog;

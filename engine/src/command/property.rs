@@ -1,12 +1,5 @@
 //! The properties in a command's row, by which the server treats it specially. Clients do not see
-//! them. A table beside that of [`CommandSpec`] holds them.
-
-use std::sync::LazyLock;
-
-use super::call::Run;
-use super::handler::Handler;
-use super::spec::CommandSpec;
-use super::table;
+//! them.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Property {
@@ -132,94 +125,15 @@ pub enum Property {
 pub struct Properties(u64);
 
 impl Properties {
+    pub(crate) const fn of(properties: &[Property]) -> Properties {
+        match properties {
+            [] => Properties(0),
+            [first, rest @ ..] => Properties(1 << *first as u32 | Properties::of(rest).0),
+        }
+    }
+
     #[inline]
     pub fn has(self, property: Property) -> bool {
         self.0 & 1 << property as u32 != 0
-    }
-}
-
-impl CommandSpec {
-    /// Empty for a spec that is not in the command table.
-    #[inline]
-    pub fn properties(&self) -> Properties {
-        static BY_ADDRESS: LazyLock<Buckets> = LazyLock::new(build_buckets);
-        let buckets = &*BY_ADDRESS;
-        buckets[bucket_of(buckets, self)].1
-    }
-
-    /// The handler that the row names. It takes precedence over the field `run`.
-    #[inline]
-    pub fn handler(&self) -> Option<Handler> {
-        static HANDLERS: LazyLock<Vec<(&CommandSpec, Handler)>> =
-            LazyLock::new(|| rows().filter_map(|(spec, row)| Some((spec, row.handler?))).collect());
-        let is_candidate =
-            matches!((self.run, Handler::RUN), (Run::Server(a), Run::Server(b)) if a == b);
-        let handlers = is_candidate.then(|| &*HANDLERS)?;
-        handlers.iter().find(|(spec, _)| std::ptr::eq(*spec, self)).map(|(_, handler)| *handler)
-    }
-
-    #[inline]
-    pub fn is(&self, property: Property) -> bool {
-        self.properties().has(property)
-    }
-}
-
-/// The properties of one row, as `commands!` emits them.
-pub(crate) struct RowProperties {
-    pub name: &'static str,
-    pub bits: u64,
-    pub handler: Option<Handler>,
-    pub subcommands: &'static [RowProperties],
-}
-
-/// Several times the number of rows that have properties.
-const BUCKET_COUNT: usize = 1024;
-
-/// A hash table by the address of the spec. An empty bucket has address 0.
-type Buckets = [(usize, Properties); BUCKET_COUNT];
-
-/// The spec's bucket, or else the empty one where it belongs.
-#[inline]
-fn bucket_of(buckets: &Buckets, spec: &CommandSpec) -> usize {
-    let address = std::ptr::from_ref(spec).addr();
-    let mut at = address / align_of::<CommandSpec>() % BUCKET_COUNT;
-    while buckets[at].0 != address && buckets[at].0 != 0 {
-        at = (at + 1) % BUCKET_COUNT;
-    }
-    at
-}
-
-/// Each command and subcommand, with its row of the second table.
-fn rows() -> impl Iterator<Item = (&'static CommandSpec, &'static RowProperties)> {
-    table::PROPERTIES.iter().copied().flatten().flat_map(|row| {
-        let spec = table::find(row.name.as_bytes()).expect("both tables have the same rows");
-        spec.subcommands.iter().zip(row.subcommands).chain([(spec, row)])
-    })
-}
-
-fn build_buckets() -> Buckets {
-    let mut buckets = [Default::default(); BUCKET_COUNT];
-    for (spec, row) in rows().filter(|(_, row)| row.bits != 0) {
-        let at = bucket_of(&buckets, spec);
-        buckets[at] = (std::ptr::from_ref(spec).addr(), Properties(row.bits));
-    }
-    buckets
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_command_has_the_properties_of_its_row() {
-        let rows = Vec::from_iter(table::PROPERTIES.iter().copied().flatten());
-        for spec in table::all() {
-            let row = rows.iter().find(|row| row.name == spec.name).expect(spec.name);
-            assert_eq!(spec.properties().0, row.bits, "{}", spec.name);
-            for (spec, row) in spec.subcommands.iter().zip(row.subcommands) {
-                assert_eq!((spec.name, spec.properties().0), (row.name, row.bits));
-            }
-        }
-        assert!(table::find(b"mget").unwrap().is(Property::SplitsIntoArray));
     }
 }

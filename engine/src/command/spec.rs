@@ -3,6 +3,7 @@
 
 use super::call::{Run, ServerCommand};
 use super::place::Placement;
+use super::property::{Properties, Property};
 use crate::args::Args;
 
 /// Flags, as COMMAND INFO names them.
@@ -261,6 +262,7 @@ pub struct CommandSpec {
     pub cost: &'static str,
     /// The command's lines in the container's HELP.
     pub help: &'static [&'static str],
+    pub properties: Properties,
     pub run: Run,
     pub placement: Placement,
     /// `None` for reads, and for writes that may need memory.
@@ -278,6 +280,11 @@ impl std::fmt::Debug for CommandSpec {
 impl CommandSpec {
     pub const fn has(&self, flags: u32) -> bool {
         self.flags & flags != 0
+    }
+
+    #[inline]
+    pub fn is(&self, property: Property) -> bool {
+        self.properties.has(property)
     }
 
     pub fn arity_fits(&self, arg_count: usize) -> bool {

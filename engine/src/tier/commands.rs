@@ -13,7 +13,7 @@ use crate::value::limits::EncodingLimits;
 
 /// Whether a command may use the values of its keys. That is assumed unless its row denies it.
 pub fn needs_values(spec: &CommandSpec, args: Args<'_>) -> bool {
-    let properties = spec.properties();
+    let properties = spec.properties;
     if properties.has(Property::ReadsValueByOption) {
         return args.iter_from(3).any(|it| matches!(it.first(), Some(b'g' | b'G' | b'i' | b'I')));
     }
@@ -22,7 +22,7 @@ pub fn needs_values(spec: &CommandSpec, args: Args<'_>) -> bool {
 
 /// The position of a key whose value the command replaces without reading it.
 fn destination_of(spec: &CommandSpec) -> Option<u32> {
-    match spec.properties() {
+    match spec.properties {
         properties if properties.has(Property::ReplacesFirstArgument) => Some(1),
         properties if properties.has(Property::ReplacesSecondArgument) => Some(2),
         _ => None,

@@ -12,7 +12,6 @@ use crate::connection::Connection;
 use crate::connection::listener::Tracking;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
-use crate::mesh::internal::Opaque;
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
 
 /// How the cores' answers become the client's reply.
@@ -22,7 +21,7 @@ pub enum ReplyKind {
     /// There is no reply.
     Nothing,
     /// A reply that was encoded in advance.
-    Said(Vec<u8>),
+    Encoded(Vec<u8>),
     Info {
         sections: Vec<String>,
         /// The keys of this core alone are counted.
@@ -66,7 +65,8 @@ pub enum ReplyKind {
     Memory(MemoryView),
     Role,
     Nodes,
-    Members,
+    /// OK, or the first error among the responses.
+    Outcome,
     /// The text or error returned by one core.
     Text,
     /// WAIT, or WAITAOF.
@@ -79,23 +79,11 @@ pub enum ReplyKind {
     LastSave,
 }
 
-impl ReplyKind {
-    /// OK, or the first error among the responses. The variant's name is released.
-    pub(crate) const OUTCOME: ReplyKind = ReplyKind::Members;
-}
-
 pub(crate) struct PendingFanOut {
     pub(crate) conn: ConnId,
     pub(crate) purpose: ReplyKind,
     pub(crate) pending_cores: usize,
     pub(crate) responses: Vec<CoreResponse>,
-}
-
-pub(crate) struct PendingSurvey {
-    /// From the other cores.
-    pub answers: Vec<Opaque>,
-    /// Encodes the reply.
-    pub merge: Box<dyn FnOnce(Vec<Opaque>) -> Vec<u8> + Send + Sync>,
 }
 
 #[derive(Default)]
@@ -104,8 +92,6 @@ pub struct FanOuts {
     staged: Option<(CoreRequest, ReplyKind)>,
     /// Requests in flight, by ticket.
     pub(crate) pending: HashMap<u64, PendingFanOut>,
-    /// Those that are surveys.
-    pub(crate) surveys: HashMap<u64, PendingSurvey>,
     /// The other cores' answers to the command that a script is calling.
     pub(crate) prefetched: Vec<CoreResponse>,
 }
@@ -155,7 +141,7 @@ impl FanOuts {
         };
         let ticket = context.next_ticket();
         let pending_cores = context.config.cores - 1;
-        let (conn, reply_kind) = (connection.id, ReplyKind::Said(output));
+        let (conn, reply_kind) = (connection.id, ReplyKind::Encoded(output));
         self.pending.insert(
             ticket,
             PendingFanOut { conn, purpose: reply_kind, pending_cores, responses: Vec::new() },

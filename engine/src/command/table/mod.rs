@@ -33,7 +33,6 @@ mod zset_range;
 
 use std::sync::OnceLock;
 
-use super::property::RowProperties;
 use super::spec::CommandSpec;
 use crate::args::Args;
 use crate::error::{CommandError, c_text};
@@ -70,41 +69,6 @@ static FAMILIES: &[&[CommandSpec]] = &[
     cluster::COMMANDS,
     profiling::COMMANDS,
     crate::search::COMMANDS,
-];
-
-pub(super) static PROPERTIES: &[&[RowProperties]] = &[
-    acl::PROPERTIES,
-    admin::PROPERTIES,
-    bitmap::PROPERTIES,
-    cluster::PROPERTIES,
-    debug::PROPERTIES,
-    generic::PROPERTIES,
-    geo::PROPERTIES,
-    hash::PROPERTIES,
-    hash_expiry::PROPERTIES,
-    hyperloglog::PROPERTIES,
-    list::PROPERTIES,
-    profiling::PROPERTIES,
-    pubsub::PROPERTIES,
-    redis::PROPERTIES,
-    script::PROPERTIES,
-    server::PROPERTIES,
-    set::PROPERTIES,
-    stream::PROPERTIES,
-    string::PROPERTIES,
-    transaction::PROPERTIES,
-    transfer::PROPERTIES,
-    zset::PROPERTIES,
-    zset_range::PROPERTIES,
-    crate::search::rows::PROPERTIES,
-    crate::types::bloom::rows::PROPERTIES,
-    crate::types::json::rows::PROPERTIES,
-    crate::types::series::rows::PROPERTIES,
-    crate::types::sketch::count_min::rows::PROPERTIES,
-    crate::types::sketch::cuckoo::rows::PROPERTIES,
-    crate::types::sketch::t_digest::rows::PROPERTIES,
-    crate::types::sketch::top_k::rows::PROPERTIES,
-    crate::types::suggestions::rows::PROPERTIES,
 ];
 
 /// Longest name of a command or subcommand.

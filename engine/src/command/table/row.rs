@@ -6,7 +6,7 @@
 //!     group: "list", since: "2.0.0", cost: "O(1)",
 //!     arity: -3, flags: [WRITE BLOCKING], acl: [LIST], keys: [rest(1) [RW ACCESS DELETE]],
 //!     properties: [MovesWhenWoken],  where a `Property` applies
-//!     run: Engine(list::blpop), place: Primary,  or Handler(Name) for a command of the server
+//!     run: Engine(list::blpop), place: Primary,  or Server(Name) for a command of the server
 //!     frees: Something,              exactly for writes without DENYOOM
 //!     timeout: Seconds(last_word),   exactly for BLOCKING commands
 //!     tips: ["…"],                   where Redis gives some
@@ -22,22 +22,11 @@ use crate::command::place::Placement;
 use crate::command::spec::CommandSpec;
 use crate::command::spec::flag::{BLOCKING, DENYOOM, READONLY, WRITE};
 
-/// Defines `COMMANDS`, the rows of one family, and their `PROPERTIES`.
+/// Defines `COMMANDS`, the rows of one family.
 macro_rules! commands {
     (@option) => { None };
     (@option $value:expr) => { Some($value) };
-    (@run Handler($handler:expr)) => { $crate::command::handler::Handler::RUN };
-    (@run $runner:ident $(($handler:expr))?) => {
-        $crate::command::call::Run::$runner $(($handler))?
-    };
-    (@handler Handler($handler:expr)) => {{
-        use $crate::command::handler::Handler::*;
-        Some($handler)
-    }};
-    (@handler $($other:tt)*) => { None };
-    (@pick specs $spec:expr, $properties:expr) => { $spec };
-    (@pick properties $spec:expr, $properties:expr) => { $properties };
-    (@rows $table:ident $prefix:expr; $($name:literal $syntax:literal {
+    (@rows $prefix:expr; $($name:literal $syntax:literal {
         summary: $summary:literal,
         group: $group:literal, since: $since:literal, cost: $cost:literal,
         arity: $arity:literal, flags: [$($flag:ident)*], acl: [$($category:ident)*],
@@ -52,7 +41,7 @@ macro_rules! commands {
         $(help: [$($help:literal),* $(,)?],)?
         $(subcommands: {$($subcommands:tt)*},)?
     })*) => {
-        &[$(commands!(@pick $table checked(CommandSpec {
+        &[$(checked(CommandSpec {
             name: $name,
             full_name: concat!($prefix, $name),
             syntax: $syntax,
@@ -67,28 +56,22 @@ macro_rules! commands {
                 flags: &[$(stringify!($key_flag)),*],
                 ..$crate::command::spec::KeySpec::$find($($at),*)$(.$with($detail))*
             }),*],
-            run: commands!(@run $runner $(($handler))?),
+            properties: $crate::command::property::Properties::of(&[
+                $($($crate::command::property::Property::$property),*)?
+            ]),
+            run: $crate::command::call::Run::$runner $(($handler))?,
             placement: $crate::command::place::Placement::$place,
             frees: commands!(@option $($crate::command::spec::Frees::$frees)?),
             timeout: commands!(@option $($crate::command::spec::Timeout::$unit($timeout_at))?),
             tips: &[$($($tip),*)?],
             help: &[$($($help),*)?],
-            subcommands: commands!(@rows specs concat!($name, "|"); $($($subcommands)*)?),
-        }), RowProperties {
-            name: $name,
-            bits: 0 $($(| 1 << $crate::command::property::Property::$property as u32)*)?,
-            handler: commands!(@handler $runner $(($handler))?),
-            subcommands: commands!(@rows properties ""; $($($subcommands)*)?),
+            subcommands: commands!(@rows concat!($name, "|"); $($($subcommands)*)?),
         })),*]
     };
     ($($name:literal $syntax:literal $columns:tt)*) => {
         pub static COMMANDS: &[$crate::command::spec::CommandSpec] = {
             use $crate::command::{spec::CommandSpec, table::row::checked};
-            commands!(@rows specs ""; $($name $syntax $columns)*)
-        };
-        pub(crate) static PROPERTIES: &[$crate::command::property::RowProperties] = {
-            use $crate::command::property::RowProperties;
-            commands!(@rows properties ""; $($name $syntax $columns)*)
+            commands!(@rows ""; $($name $syntax $columns)*)
         };
     };
 }

@@ -1,8 +1,9 @@
 //! Rows of the command table: archive and data transfer.
 
 use super::row::commands;
-use crate::command::call::ServerCommand::Migrate;
-use crate::command::call::ServerCommand::{Archive, Encryption, Help, NodeToken, Standby};
+use crate::command::call::ServerCommand::{
+    Archive, Encryption, Help, Loading, Migrate, NodeToken, Standby,
+};
 use crate::command::export;
 
 commands! {
@@ -157,14 +158,14 @@ commands! {
                 summary: "Marks the database as incomplete, so that applications get LOADING.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of clients",
                 arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
-                run: Handler(Loading), place: Primary,
+                run: Server(Loading), place: Primary,
                 help: ["BEGIN <work>", "    Serves only clients named quoring-loader, until END."],
             }
             "end" "" {
                 summary: "Opens the database to applications with its current data.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of clients",
                 arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
-                run: Handler(Loading), place: Primary,
+                run: Server(Loading), place: Primary,
                 help: ["END", "    Opens the database to applications."],
             }
             "help" "" {

@@ -7,7 +7,7 @@ use crate::metrics::snapshot::Snapshot;
 
 pub(crate) fn first_error(responses: &[CoreResponse]) -> Option<&str> {
     responses.iter().find_map(|response| match response {
-        CoreResponse::Members(Err(error)) => Some(error.as_str()),
+        CoreResponse::Outcome(Err(error)) => Some(error.as_str()),
         _ => None,
     })
 }

@@ -31,7 +31,7 @@ pub(crate) fn archive_command(
         Some(_) => Err(format!("ERR The name of a mark is text of 1 to {MARK_BYTES_MAX} bytes")),
     };
     match request {
-        Ok(request) => fan_outs.ask(CoreRequest::Archive(request), ReplyKind::OUTCOME),
+        Ok(request) => fan_outs.ask(CoreRequest::Archive(request), ReplyKind::Outcome),
         Err(text) => connection.reply(|reply| reply.error(text)),
     }
 }

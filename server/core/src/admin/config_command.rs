@@ -42,7 +42,7 @@ pub(crate) fn config_command(
         "reset" => match config_reset(args, is_cluster_wide) {
             Ok(change) => {
                 audit_admin_command(context, connection, args.iter_from(0));
-                fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::OUTCOME);
+                fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::Outcome);
             }
             Err(why) => connection.reply(|reply| reply.error(why)),
         },
@@ -148,7 +148,7 @@ fn config_set(
     }
     let changes_durability = candidate.durability != context.config.durability;
     if !change.cluster.is_empty() || is_standalone && changes_durability {
-        return fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::OUTCOME);
+        return fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::Outcome);
     }
     change.local.iter().for_each(|(name, value)| context.host.note_setting(name, value));
     fan_outs.ask(CoreRequest::Settings(change.local), ReplyKind::Ok);

@@ -25,7 +25,7 @@ pub(crate) fn encryption_command(
         return fan_outs.ask(CoreRequest::KeyStatus, ReplyKind::Text);
     }
     audit_admin_command(context, connection, args.iter_from(0));
-    fan_outs.ask(CoreRequest::Encryption { rotates: args.is(1, "rotate") }, ReplyKind::OUTCOME);
+    fan_outs.ask(CoreRequest::Encryption { rotates: args.is(1, "rotate") }, ReplyKind::Outcome);
 }
 
 /// On core 0, queries the key source in the background. Other cores do nothing.

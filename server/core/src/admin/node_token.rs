@@ -31,7 +31,7 @@ pub(crate) fn token_command(
         }
         Some(request) => {
             audit_admin_command(context, connection, args.iter_from(0).take(2));
-            return fan_outs.ask(CoreRequest::Token(Box::new(request)), ReplyKind::OUTCOME);
+            return fan_outs.ask(CoreRequest::Token(Box::new(request)), ReplyKind::Outcome);
         }
     };
     connection.reply(|reply| reply.error(error));
@@ -59,7 +59,7 @@ pub(crate) fn handle_token_request(
     if context.is_coordinator() && replication.links.token_count() > tokens_before {
         replication.events.record(context, EventKind::Setting, "received a new cluster token");
     }
-    CoreResponse::outcome(result.map(drop))
+    CoreResponse::Outcome(result.map(drop))
 }
 
 fn parse(args: Args<'_>) -> Option<TokenRotationStep> {

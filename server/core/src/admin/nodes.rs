@@ -65,13 +65,13 @@ pub(crate) fn nodes_command(
     if args.is(1, "grow") {
         audit_admin_command(context, connection, args.iter_from(0).take(2));
         return match parse_grow_request(args) {
-            Ok(request) => fan_outs.ask(CoreRequest::Grow(Box::new(request)), ReplyKind::OUTCOME),
+            Ok(request) => fan_outs.ask(CoreRequest::Grow(Box::new(request)), ReplyKind::Outcome),
             Err(why) => connection.reply(|reply| reply.error(format!("ERR {why}"))),
         };
     }
     if let Some(request) = parse_membership_request(args).or_else(|| parse_layout_request(args)) {
         audit_admin_command(context, connection, args.iter_from(0));
-        return fan_outs.ask(CoreRequest::Members(request), ReplyKind::OUTCOME);
+        return fan_outs.ask(CoreRequest::Members(request), ReplyKind::Outcome);
     }
     let why = match args.is(1, "init") {
         true => "ERR this server is already a cluster member or standalone; see quoring-ctl grow",
@@ -207,10 +207,10 @@ pub(crate) fn handle_membership_request(
     if let (MembershipChange::Spread(_), Err(reason)) =
         (request, archiving.check_split_is_archived())
     {
-        return CoreResponse::outcome(Err(RefusalKind::Busy.because(reason)));
+        return CoreResponse::Outcome(Err(RefusalKind::Busy.because(reason)));
     }
     match context.is_coordinator() {
-        true => CoreResponse::outcome(replication.obey_members(context, store, request).map(drop)),
+        true => CoreResponse::Outcome(replication.obey_members(context, store, request).map(drop)),
         false => CoreResponse::Done,
     }
 }

@@ -15,8 +15,8 @@ use crate::store::Store;
 const NO_DIRECTORY: &str =
     "ERR there is no data directory to save to: the server runs with --durability none";
 
-/// BGSAVE [SCHEDULE] and BGREWRITEAOF. A checkpoint in progress is not restarted; another
-/// follows if its shard has changed.
+/// BGSAVE with SCHEDULE or CANCEL, and BGREWRITEAOF. A checkpoint in progress is not restarted.
+/// Another one follows if its shard has changed.
 pub(crate) fn bgsave(
     store: &Store,
     fan_outs: &mut FanOuts,
@@ -24,6 +24,9 @@ pub(crate) fn bgsave(
     spec: &CommandSpec,
     args: Args<'_>,
 ) {
+    if args.len() == 2 && args.is(1, "cancel") {
+        return fan_outs.ask(CoreRequest::CancelSave, ReplyKind::CancelSave);
+    }
     let is_valid = args.len() == 1 || args.len() == 2 && args.is(1, "schedule");
     if !is_valid {
         return connection.reply(|reply| reply.error("ERR syntax error"));

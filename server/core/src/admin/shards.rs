@@ -50,7 +50,7 @@ pub(crate) fn write_text_response(reply: &mut Reply<'_>, responses: &[CoreRespon
 }
 
 fn error_response(why: &str) -> CoreResponse {
-    CoreResponse::outcome(Err(why.into()))
+    CoreResponse::Outcome(Err(why.into()))
 }
 
 /// One line for the cluster, one per node, and one per shard.

@@ -16,7 +16,6 @@ use replication::ids::{Index, ShardId};
 
 use super::Checkpoints;
 use crate::context::Context;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::Message;
 use crate::store::Store;
 
@@ -100,8 +99,8 @@ impl Checkpoints {
             let owner = context.shard_owners()[usize::from(shard.0)];
             if owner != context.id {
                 let covered = self.covered_index(shard);
-                let question = InternalMessage::LogPinned { from: context.id, shard, covered };
-                context.outbox.send(owner, Message::internal(question));
+                let question = Message::LogPinned { from: context.id, shard, covered };
+                context.outbox.send(owner, question);
             }
         }
     }
@@ -121,9 +120,7 @@ impl Checkpoints {
         }
         let covered = self.covered_index(shard);
         if covered > known {
-            context
-                .outbox
-                .send(from, Message::internal(InternalMessage::LogCovered(shard, covered)));
+            context.outbox.send(from, Message::LogCovered(shard, covered));
         } else if self.is_scheduled(shard.0) {
             // That checkpoint may be enough.
         } else if self.logged_bytes[usize::from(shard.0)] > 0 {

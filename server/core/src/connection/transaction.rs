@@ -26,7 +26,7 @@ pub enum CostClass {
 
 impl CostClass {
     pub fn of(spec: &CommandSpec, args: Args<'_>) -> CostClass {
-        let properties = spec.properties();
+        let properties = spec.properties;
         let visits_groups = |at| args.is(at, "acked") || args.is(at, "delref");
         match () {
             _ if properties.has(Property::EditsLexicon) => CostClass::Proportional,
@@ -60,7 +60,7 @@ fn padding_bytes(spec: &CommandSpec, args: Args<'_>) -> usize {
     let bit_offset_bytes = |text: &[u8]| {
         text.strip_prefix(b"#").map_or(number(text) / 8, |field| number(field).saturating_mul(8))
     };
-    match spec.properties() {
+    match spec.properties {
         properties if properties.has(Property::PadsToByte) => number(args.at(2)),
         properties if properties.has(Property::PadsToBit) => {
             args.iter_from(2).map(bit_offset_bytes).max().unwrap_or(0)

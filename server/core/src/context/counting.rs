@@ -96,7 +96,7 @@ impl Context {
         match (slow, client) {
             (Some(slow), LoggedClient::Local(connection)) => self.log_slow(connection, slow),
             (Some(slow), LoggedClient::Remote { core, conn }) => {
-                self.outbox.send(core, Message::Slow { conn, slow: Box::new(slow) })
+                self.outbox.send(core, Message::SlowCommand { conn, slow: Box::new(slow) })
             }
             (None, _) | (_, LoggedClient::Gone) => {}
         }

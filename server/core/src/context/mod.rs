@@ -290,7 +290,7 @@ impl Context {
 
     pub(super) fn notify_other_cores(&mut self, message: &CoordinatorMessage) {
         for core in self.other_cores() {
-            self.outbox.send(core, Message::Word(Box::new(message.clone())));
+            self.outbox.send(core, Message::Coordinator(Box::new(message.clone())));
         }
     }
 
@@ -304,7 +304,7 @@ impl Context {
         let (local_core, cores) = (self.id, self.config.cores as u16);
         for core in (0..cores).filter(|core| *core != local_core) {
             let request = request.clone();
-            self.outbox.send(core, Message::Ask { from: local_core, ticket, question: request });
+            self.outbox.send(core, Message::Request { from: local_core, ticket, request: request });
         }
     }
 

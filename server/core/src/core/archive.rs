@@ -20,7 +20,6 @@ use crate::context::COORDINATOR;
 use crate::mesh::archive::{ArchiveCommand, ArchiveMessage, BackfillMessage, Polled};
 use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::events::EventKind;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
 use crate::mesh::routing::fan_out::{CoreResponse, Requester};
@@ -111,7 +110,7 @@ pub(crate) fn on_request(
     match request {
         _ if !core.context.is_coordinator() => {}
         _ if !core.context.config.archive.is_on() => {
-            return CoreResponse::outcome(Err(RELOCATED.into()));
+            return CoreResponse::Outcome(Err(RELOCATED.into()));
         }
         ArchiveCommand::Rehearse => start_restore_rehearsal(core),
         ArchiveCommand::Base => archiving.wants_base = true,
@@ -311,7 +310,7 @@ pub(super) fn skip_cut(core: &mut Core, reason: &'static str) {
 
 fn fail_pending_marks(core: &mut Core, reason: &str) {
     for (_, requester) in std::mem::take(&mut core.checkpoints.archiving.marks) {
-        core.send_response(requester, CoreResponse::outcome(Err(reason.into())));
+        core.send_response(requester, CoreResponse::Outcome(Err(reason.into())));
     }
 }
 
@@ -324,5 +323,5 @@ fn send_to_core(core: &mut Core, to: u16, message: ArchiveMessage) {
 }
 
 fn backfill_message(message: BackfillMessage) -> Message {
-    Message::internal(InternalMessage::Backfill(message))
+    Message::Backfill(Box::new(message))
 }

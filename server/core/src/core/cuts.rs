@@ -295,7 +295,7 @@ pub(super) fn log_cuts(core: &mut Core) {
     if let Some(reason) = refusal {
         let unanswered =
             queue.drain(..).filter_map(|it| it.1).chain(marks.drain(..).map(|it| it.1));
-        answers.extend(unanswered.map(|it| (it, CoreResponse::outcome(Err(reason.into())))));
+        answers.extend(unanswered.map(|it| (it, CoreResponse::Outcome(Err(reason.into())))));
     } else if replication.may_edit_system(context, store)
         && let Some(shard) = store.shards.get_mut(SYSTEM_SHARD.into())
     {

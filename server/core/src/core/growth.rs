@@ -78,6 +78,6 @@ fn broadcast_step(core: &mut Core, step: GrowthStep) {
 
 fn reply_to_requester(core: &mut Core, outcome: Result<(), String>) {
     if let Some(requester) = core.replication.growth.take_requester() {
-        core.send_response(requester, CoreResponse::outcome(outcome));
+        core.send_response(requester, CoreResponse::Outcome(outcome));
     }
 }

@@ -10,7 +10,6 @@ use engine::command::spec::flag::WRITE;
 
 use super::Core;
 use crate::connection::CostClass;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::Message;
 use crate::mesh::routing::delegation::Delegation;
 use crate::mesh::routing::scatter::Scatter;
@@ -41,15 +40,10 @@ pub(super) fn is_light(core: &Core, message: &Message) -> bool {
                 && delegations.len() <= LIGHT_DELEGATIONS_MAX
                 && delegations.iter().all(|it| is_light_delegation(core, it))
         }
-        Message::Cold(message) => match &message.0 {
-            InternalMessage::ForLink(_) => true,
-            InternalMessage::Linked(request, _) => {
-                may_write && is_light_delegation(core, &request.delegation)
-            }
-            _ => false,
-        },
-        Message::Home { .. } => may_write,
+        Message::Linked(request, _) => may_write && is_light_delegation(core, &request.delegation),
+        Message::ShardsReturned { .. } => may_write,
         Message::ForRound(_)
+        | Message::ForLink(_)
         | Message::OrderCheck(_)
         | Message::Claim { .. }
         | Message::Grant { grant: Grant::Reserved { .. }, .. }

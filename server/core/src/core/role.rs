@@ -10,7 +10,6 @@ use archive::standby::role::{Mode, Role};
 use base::loading::LOADER_NAME;
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
-use engine::command::handler::Handler;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ADMIN, READONLY, WRITE};
@@ -178,8 +177,8 @@ pub(crate) fn status_response(core: &Core) -> CoreResponse {
 /// The error for a write to a read-only database.
 #[cold]
 pub(crate) fn read_only_error(core: &Core, spec: &CommandSpec) -> Option<CommandError> {
-    let changes_role = matches!(spec.run, Run::Server(ServerCommand::Standby))
-        || spec.handler() == Some(Handler::Loading);
+    let changes_role =
+        matches!(spec.run, Run::Server(ServerCommand::Standby | ServerCommand::Loading));
     match changes_role {
         true => core.store.log_full_error().map(CommandError::new),
         false => Some(CommandError::new(READ_ONLY)),

@@ -107,7 +107,7 @@ pub(super) fn store_standalone(core: &mut Core) {
         format!("The change is in effect, but a restart would undo it until it is stored: {why}")
     });
     for requester in std::mem::take(&mut core.replication.settings.unstored) {
-        core.send_response(requester, CoreResponse::outcome(result.clone()));
+        core.send_response(requester, CoreResponse::Outcome(result.clone()));
     }
 }
 
@@ -189,7 +189,7 @@ pub(super) fn drive(core: &mut Core) {
         values.iter().for_each(|(name, value)| core.context.host.note_setting(name, value));
         apply_values(core, &values);
         core.context.broadcast_to_cores(&CoreRequest::Settings(values));
-        core.send_response(request.requester, CoreResponse::outcome(result.map_err(Into::into)));
+        core.send_response(request.requester, CoreResponse::Outcome(result.map_err(Into::into)));
     }
     update_copy_record(core);
     let Core { context, store, checkpoints, replication, .. } = core;

@@ -20,7 +20,6 @@ use crate::admin::tokens::expired_logins;
 use crate::admin::transaction::on_unwatch;
 use crate::completion::LogDone;
 use crate::mesh::events::EventKind;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::{GroupMessages, Message};
 use crate::mesh::routing::fan_out::{CoreResponse, Requester};
 use crate::mesh::routing::forward::Answers;
@@ -247,11 +246,11 @@ impl Core {
                     let action = "renewed its encryption keys";
                     self.replication.events.record(&mut self.context, EventKind::Setting, action);
                 }
-                self.send_response(Requester { core, ticket }, CoreResponse::outcome(result));
+                self.send_response(Requester { core, ticket }, CoreResponse::Outcome(result));
             }
             LogDone::KeysInspected { asker: (core, ticket), result } => {
                 let response = result
-                    .map_or_else(|error| CoreResponse::outcome(Err(error)), CoreResponse::Text);
+                    .map_or_else(|error| CoreResponse::Outcome(Err(error)), CoreResponse::Text);
                 self.send_response(Requester { core, ticket }, response);
             }
             done => self.on_storage_done(done),
@@ -417,8 +416,7 @@ impl Core {
         } = self;
         match message {
             Message::Parcel(messages) => messages.into_iter().for_each(|it| self.on_message(it)),
-            Message::Split(message) => split::on_step(self, message.0),
-            Message::Cold(message) => self.on_internal_message(message.0),
+            Message::Split(message) => split::on_step(self, *message),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => self.on_answers(answers),
             Message::OrderCheck(check) => self.on_order_check(check),
@@ -433,17 +431,19 @@ impl Core {
             Message::Claim { claim, shards } => self.on_claim(claim, &shards),
             Message::Grant { id, grant } => self.on_grant(id, grant),
             Message::Gather(gather) => self.on_shards_collected(gather),
-            Message::Home { shards, origin, gathering, transaction } => {
+            Message::ShardsReturned { shards, origin, gathering, transaction } => {
                 self.on_returned(Loan::from_message(shards), origin, gathering, transaction)
             }
             Message::GroupMessages(messages) => self.on_group_messages(&messages),
             Message::ShardLoaded { loaded_ns } => replication.floors.on_load(loaded_ns),
             Message::Started => checkpoints.on_core_started(),
             Message::Growth(step) => super::growth::on_step(self, *step),
-            Message::Stand(status) => replication.leadership.on_core_status(*status),
-            Message::Word(coordinator_message) => self.on_coordinator_message(*coordinator_message),
-            Message::GroupsHave(group_state) => replication.on_core_members(context, *group_state),
-            Message::Followed(followed) => replication.membership.on_plan_progress(*followed),
+            Message::CoreStatus(status) => replication.leadership.on_core_status(*status),
+            Message::Coordinator(coordinator_message) => {
+                self.on_coordinator_message(*coordinator_message)
+            }
+            Message::CoreMembers(group_state) => replication.on_core_members(context, *group_state),
+            Message::PlanProgress(followed) => replication.membership.on_plan_progress(*followed),
             Message::Disk { from, report } => replication.membership.on_disk_report(from, report),
             Message::DiskUsage(report) => checkpoints.on_disk_usage(context, store, *report),
             Message::Journaled(range) => self.on_journaled(range),
@@ -460,13 +460,17 @@ impl Core {
                 waiting.unregister_waiter(store, db, &keys, waiter)
             }
             Message::Unwatch(keys) => on_unwatch(store, waiting, keys),
-            Message::Slow { conn, slow } => clients.on_remote_slow_command(context, conn, *slow),
+            Message::SlowCommand { conn, slow } => {
+                clients.on_remote_slow_command(context, conn, *slow)
+            }
             Message::Memory { from, report } => memory.account.note_other(from, report),
-            Message::Ask { from, ticket, question } => self.on_core_request(from, ticket, question),
-            Message::Told { ticket, answer: response } => self.on_core_response(ticket, response),
+            Message::Request { from, ticket, request } => {
+                self.on_core_request(from, ticket, request)
+            }
+            Message::Response { ticket, response } => self.on_core_response(ticket, response),
             Message::Published { from, publications } => pubsub.on_published(from, publications),
             Message::Delivered { bytes } => pubsub.on_delivered(bytes),
-            Message::News { from, news: update } => {
+            Message::Tracking { from, update } => {
                 pubsub.on_update(context, &mut store.shards, clients, (from, *update))
             }
             Message::Scripts(update) => self.scripts.on_news(&mut self.context, *update),
@@ -479,43 +483,34 @@ impl Core {
             Message::Spread(update) => spread::on_message(self, *update),
             Message::ReadPoint(step) => follower_read::shards::on_message(self, *step),
             Message::WaitEnded(requester) => replication.holders.forget(requester),
-        }
-    }
-
-    fn on_internal_message(&mut self, message: InternalMessage) {
-        match message {
-            InternalMessage::Backfill(message) => archive::on_backfill_message(self, message),
-            InternalMessage::Subscribers(epoch, step) => {
-                if self.replication.on_subscriber_step(&mut self.context, epoch, step) {
+            Message::Backfill(message) => archive::on_backfill_message(self, *message),
+            Message::Subscribers(epoch, step) => {
+                if self.replication.on_subscriber_step(&mut self.context, epoch, *step) {
                     self.release_barrier(Reason::Subscribers);
                 }
             }
             // A shard that is being reloaded reads the logs of all cores.
-            InternalMessage::LogPinned { .. } if self.replication.replicas.is_rebuilding() => {}
-            InternalMessage::LogPinned { from, shard, covered } => {
+            Message::LogPinned { .. } if self.replication.replicas.is_rebuilding() => {}
+            Message::LogPinned { from, shard, covered } => {
                 self.checkpoints.on_log_pinned(&mut self.context, from, shard, covered)
             }
-            InternalMessage::LogCovered(shard, index) => {
-                self.checkpoints.on_log_covered(shard, index)
-            }
-            InternalMessage::EntryRequested(shard) => {
+            Message::LogCovered(shard, index) => self.checkpoints.on_log_covered(shard, index),
+            Message::EntryRequested(shard) => {
                 if self.replication.replicas.get(shard).is_some() {
                     self.checkpoints.request_advance(shard);
                 }
             }
-            InternalMessage::LeaderSilent(silent) => {
+            Message::LeaderSilent(silent) => {
                 self.replication.leadership.silent_leader = silent;
                 self.advance_all_tunnels();
             }
-            InternalMessage::Outcomes(message) => self.on_outcome_message(message),
-            InternalMessage::Deposition(epoch, report) => self.on_deposition_report(epoch, report),
-            InternalMessage::JournalDue => self.store.scheduler.request_journal_write(),
-            InternalMessage::ForLink(request) => self.scatters.enqueue_link(request),
-            InternalMessage::Linked(request, index) => self.on_linked(request, index),
-            InternalMessage::Question(requester, it) => self.on_survey_question(requester, it),
-            InternalMessage::Answer(ticket, answer) => self.on_survey_answer(ticket, answer),
-            InternalMessage::Loaded(read) => cold::reads::install(self, read),
-            InternalMessage::Peer { from, body } => cold::peers::on_message(self, from, &body),
+            Message::Outcomes(message) => self.on_outcome_message(*message),
+            Message::Deposition(epoch, report) => self.on_deposition_report(epoch, *report),
+            Message::JournalDue => self.store.scheduler.request_journal_write(),
+            Message::ForLink(request) => self.scatters.enqueue_link(*request),
+            Message::Linked(request, index) => self.on_linked(*request, index),
+            Message::ValueLoaded(read) => cold::reads::install(self, *read),
+            Message::ColdValues { from, body } => cold::peers::on_message(self, from, &body),
         }
     }
 

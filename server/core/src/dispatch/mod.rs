@@ -12,7 +12,6 @@ pub mod caller;
 mod clients;
 pub(crate) mod completion;
 pub mod execution;
-mod handlers;
 pub(crate) mod kill;
 pub(crate) mod migration;
 pub(crate) mod order;

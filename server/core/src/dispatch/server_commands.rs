@@ -7,7 +7,7 @@ use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SYSTEM;
 use engine::command::table::write_help;
 
-use super::{handlers, users};
+use super::users;
 use crate::admin::acl_command::acl_command;
 use crate::admin::archive::archive_command;
 use crate::admin::client::client_command;
@@ -38,6 +38,7 @@ use crate::connection::session::SessionChange;
 use crate::connection::waiting::{AckCounts, NodeWait, Waiting};
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
+use crate::core::loading::loading_command;
 use crate::fan_outs::ReplyKind;
 use crate::mesh::message::Message;
 use crate::mesh::routing::fan_out::{CoreRequest, Requester, WatchMode};
@@ -51,9 +52,6 @@ impl Core {
         args: Args<'_>,
         in_exec: bool,
     ) {
-        if let Some(handler) = spec.handler() {
-            return handlers::run(self, connection, handler, args);
-        }
         let Core { context, store, replication, waiting, pubsub, fan_outs, .. } = self;
         let (name, epoch) = (spec.name, replication.leadership.epoch().0);
         match command {
@@ -98,11 +96,9 @@ impl Core {
             Command::Latency => latency_command(fan_outs, name, args),
             Command::Memory => memory_command(context, fan_outs, connection, name),
             Command::Debug => debug_command(context, fan_outs, connection, name, args),
+            Command::Loading => loading_command(self, connection, args),
             Command::Lolwut => lolwut(context, connection, args),
             Command::Lastsave => lastsave(fan_outs),
-            Command::Bgsave if args.len() == 2 && args.is(1, "cancel") => {
-                handlers::cancel_save(self, connection)
-            }
             Command::Bgsave => bgsave(store, fan_outs, connection, spec, args),
             Command::Cluster => cluster_command(context, replication, connection, name, args),
             Command::Migrate => super::migration::migrate(self, connection, spec, args, None),
@@ -215,7 +211,9 @@ impl Core {
                 continue;
             }
             let request = CoreRequest::Holders(WatchMode::Always);
-            context.outbox.send(core, Message::Ask { from: context.id, ticket, question: request });
+            context
+                .outbox
+                .send(core, Message::Request { from: context.id, ticket, request: request });
         }
     }
 }

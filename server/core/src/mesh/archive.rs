@@ -24,7 +24,7 @@ pub enum ArchiveMessage {
 
 /// Collects the positions of all logs, so that this node can supply entries that a leader lacks.
 #[derive(Debug)]
-pub(crate) enum BackfillMessage {
+pub enum BackfillMessage {
     LogViewWanted,
     LogView(CoreView),
 }

@@ -63,7 +63,7 @@ pub struct Lead {
 
 /// A node that has stopped sending while it was the known leader of shard 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SilentLeader {
+pub struct SilentLeader {
     pub(crate) node: NodeId,
     pub(crate) last_heard_ns: u64,
 }
@@ -140,7 +140,7 @@ pub struct Drained {
 
 /// A step in moving subscribers to the next leader. Each comes with the epoch that it is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SubscriberStep {
+pub enum SubscriberStep {
     /// At the old leader: subscribers move when the epoch ends. It has this term.
     Depart(replication::ids::Term),
     /// At the new leader: hold commands, and accept the subscribers of this term.

@@ -6,36 +6,40 @@
 use std::sync::Arc;
 
 use base::machine::io::ConnId;
+use base::placement::ShardSet;
 use engine::args::OwnedArgs;
 use engine::keyspace::Shard;
 use engine::keyspace::waiters::Waiter;
+use engine::tier::Read;
 use replication::group::NodeId;
-use replication::ids::ShardId;
+use replication::ids::{Index, ShardId};
 use replication::release::{CommitReport, Transaction};
 
-use super::archive::ArchiveMessage;
+use super::archive::{ArchiveMessage, BackfillMessage};
 use super::growth::GrowthStep;
-use super::lead::{CoordinatorMessage, CoreStatus, Drained};
+use super::lead::{
+    CoordinatorMessage, CoreStatus, Drained, LeaderEpoch, SilentLeader, SubscriberStep,
+};
 use super::members::{CoreMembers, PlanProgress};
 use super::notifications::TrackingMessage;
 use super::scripts::ScriptMessage;
+use super::split::SplitMessage;
 use super::spread::SpreadMessage;
 use super::system::SystemMessage;
 use crate::connection::publication::Publication;
-use crate::mesh::internal::{ColdMessage, InternalMessage};
 use crate::mesh::routing::client_move::MoveMessage;
-use crate::mesh::routing::delegation::Delegation;
+use crate::mesh::routing::delegation::{Delegation, LinkRequest};
+use crate::mesh::routing::deposition::DepositionReport;
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester};
 use crate::mesh::routing::follower_read::ReadPointMessage;
 use crate::mesh::routing::forward;
 use crate::mesh::routing::job::JobUpdate;
+use crate::mesh::routing::outcomes::OutcomeMessage;
 use crate::mesh::routing::scatter::{PartReplies, Round, Scatter};
 use crate::mesh::routing::trip::{self, Claim, Grant, Wakeup};
 use crate::metrics::slowlog::SlowCommand;
-use base::placement::ShardSet;
 
 pub enum Message {
-    Cold(Box<ColdMessage>),
     /// Several messages of one turn, in order. None of them is a parcel.
     Parcel(Vec<Message>),
     ClientMove(MoveMessage),
@@ -69,7 +73,7 @@ pub enum Message {
     /// A follower's trip, on its way to the owner of a lagging shard or back.
     Gather(Box<trip::Gather>),
     /// Returns borrowed shards. If `gathering` is set, its origin gets `Released` later.
-    Home {
+    ShardsReturned {
         shards: Vec<Box<Shard>>,
         origin: u16,
         gathering: Option<u64>,
@@ -85,15 +89,15 @@ pub enum Message {
     /// Messages of other nodes for groups of the receiver's shards.
     GroupMessages(Box<GroupMessages>),
     /// A core's leadership status, for the coordinator (core 0).
-    Stand(Box<CoreStatus>),
+    CoreStatus(Box<CoreStatus>),
     /// The coordinator's next leadership step, or a broadcast from any core.
-    Word(Box<CoordinatorMessage>),
+    Coordinator(Box<CoordinatorMessage>),
     /// A standalone server becomes a node.
     Growth(Box<GrowthStep>),
     /// The members of the sender's Raft groups.
-    GroupsHave(Box<CoreMembers>),
+    CoreMembers(Box<CoreMembers>),
     /// The sender's progress on the membership plan.
-    Followed(Box<PlanProgress>),
+    PlanProgress(Box<PlanProgress>),
     /// The sender has nothing in progress that would keep this node from handing over the
     /// leadership.
     Drained(Box<Drained>),
@@ -137,7 +141,7 @@ pub enum Message {
     /// Ends watches on keys of the receiver's shards.
     Unwatch(Vec<UnwatchedKey>),
     /// A command that the sender ran for the receiver's client was slow.
-    Slow {
+    SlowCommand {
         conn: ConnId,
         slow: Box<SlowCommand>,
     },
@@ -148,16 +152,16 @@ pub enum Message {
     },
     /// Wakes an idle core, which then checks for fragmentation.
     CheckHeap,
-    /// A request broadcast to all cores, answered by `Told`.
-    Ask {
+    /// A request broadcast to all cores, answered by `Response`.
+    Request {
         from: u16,
         ticket: u64,
-        question: CoreRequest,
+        request: CoreRequest,
     },
-    /// The response to an `Ask`.
-    Told {
+    /// The response to a `Request`.
+    Response {
         ticket: u64,
-        answer: CoreResponse,
+        response: CoreResponse,
     },
     /// Pub/sub messages for the receiver's subscribers. `Delivered` acknowledges them.
     Published {
@@ -168,9 +172,9 @@ pub enum Message {
         bytes: usize,
     },
     /// Client tracking and MONITOR events.
-    News {
+    Tracking {
         from: u16,
-        news: Box<TrackingMessage>,
+        update: Box<TrackingMessage>,
     },
     /// Cancels the watch of a WAIT or WAITAOF.
     WaitEnded(Requester),
@@ -184,26 +188,52 @@ pub enum Message {
     Standby(Box<super::standby::StandbyMessage>),
     Spread(Box<SpreadMessage>),
     ReadPoint(Box<ReadPointMessage>),
-    Split(Box<super::split::SplitMessage>),
+    Split(Box<SplitMessage>),
+    Backfill(Box<BackfillMessage>),
+    Subscribers(LeaderEpoch, Box<SubscriberStep>),
+    /// The sender's log has entries of the receiver's shard after `covered`, from an earlier start.
+    LogPinned {
+        from: u16,
+        shard: ShardId,
+        covered: Index,
+    },
+    /// The answer to `LogPinned`: the shard's checkpoints cover its entries up to this index.
+    LogCovered(ShardId, Index),
+    /// A follower needs a further index of the shard for a checkpoint.
+    EntryRequested(u16),
+    /// From the coordinator: the leader that has fallen silent, or `None` once it is heard again.
+    LeaderSilent(Option<SilentLeader>),
+    Outcomes(Box<OutcomeMessage>),
+    /// To all cores, after the end of this epoch.
+    Deposition(LeaderEpoch, Box<DepositionReport>),
+    /// To a stand-in: the turn that it has run has left records in the journal for it to write.
+    JournalDue,
+    /// To the coordinator: an operation that must follow its client's writes to other shards.
+    ForLink(Box<LinkRequest>),
+    /// To the owner, right after the round that has linked its shard's entry with this index.
+    Linked(Box<LinkRequest>, Index),
+    /// Another core has read a cold value for its client.
+    ValueLoaded(Box<Read>),
+    /// A message about cold values from another node.
+    ColdValues {
+        from: NodeId,
+        body: Vec<u8>,
+    },
 }
 
 impl Message {
-    pub(crate) fn internal(message: InternalMessage) -> Message {
-        Message::Cold(Box::new(ColdMessage(message)))
-    }
-
     /// The shards that it carries, for simulators.
     pub fn shards(&self) -> Vec<u16> {
         match self {
             Message::Parcel(messages) => messages.iter().flat_map(Message::shards).collect(),
             Message::Grant { grant: Grant::Lent { shard, .. }, .. } => vec![shard.id()],
             Message::Gather(gather) => gather.collected.iter().map(|shard| shard.id()).collect(),
-            Message::Home { shards, .. } => shards.iter().map(|shard| shard.id()).collect(),
+            Message::ShardsReturned { shards, .. } => {
+                shards.iter().map(|shard| shard.id()).collect()
+            }
             Message::Lend(loan) => vec![loan.shard.id()],
-            Message::Split(message) => match &message.0 {
-                super::split::Step::Children { shards, .. } => {
-                    shards.iter().map(|it| it.id()).collect()
-                }
+            Message::Split(message) => match &**message {
+                SplitMessage::Children { shards, .. } => shards.iter().map(|it| it.id()).collect(),
                 _ => Vec::new(),
             },
             _ => Vec::new(),
@@ -212,7 +242,7 @@ impl Message {
 
     /// Whether it may not overtake commands that the sender forwarded before it.
     pub fn stays_behind_commands(&self) -> bool {
-        use Message::{Ask, Claim, Delegations, Forget, Run, Unwatch, WaitEnded};
+        use Message::{Claim, Delegations, Forget, Request, Run, Unwatch, WaitEnded};
         matches!(
             self,
             Run(_)
@@ -221,11 +251,12 @@ impl Message {
                 | Delegations(_)
                 | Forget { .. }
                 | Unwatch(_)
-                | Ask { .. }
+                | Request { .. }
                 | WaitEnded(_)
                 | Message::ClientMove(MoveMessage::Verdict { .. })
         ) || matches!(self, Message::ReadPoint(it) if it.moves_shards())
-            || matches!(self, Message::Cold(it) if it.stays_behind_commands())
+            // Commands must not resume before the subscriptions of other cores are known.
+            || matches!(self, Message::Subscribers(_, it) if matches!(**it, SubscriberStep::Resume))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The mesh: messages between the cores of a node, as plain data, and the queue for sending them.
 //!
 //! - [`message`]: the enum, with [`lead`], [`members`], [`growth`] and [`notifications`].
-//! - `routing`: the messages of routes. `internal`: those private to this crate.
+//! - `routing`: the messages of routes.
 //! - [`outbox`]: batching and ordering.
 //! - [`kinds`]: type tags of the messages between nodes.
 
@@ -12,7 +12,6 @@ pub(crate) mod disk_usage;
 pub mod events;
 pub mod fitness;
 pub mod growth;
-pub(crate) mod internal;
 pub mod kinds;
 pub mod lead;
 pub mod members;

@@ -9,11 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::message::Message;
 
-pub struct SplitMessage(pub(crate) Step);
-
 /// The coordinator (core 0) sends orders to all cores, itself included. The other steps go to it,
 /// except for `Children`.
-pub(crate) enum Step {
+pub enum SplitMessage {
     Order(Order),
     Status(u16, CoreStatus),
     /// The answer to a poll.
@@ -32,7 +30,7 @@ pub(crate) enum Step {
 }
 
 #[derive(Clone)]
-pub(crate) enum Order {
+pub enum Order {
     /// Divide the keys for this many shards, or undo that.
     Divide(Option<u16>),
     /// Pause commands, and answer once the core is idle at the goal.
@@ -47,7 +45,7 @@ pub(crate) enum Order {
 }
 
 #[derive(Clone)]
-pub(crate) enum Goal {
+pub enum Goal {
     /// Every member has all entries of the shards that this node leads.
     Drained,
     /// Each replica's log ends where the proposal says, and is durable and applied.
@@ -57,7 +55,7 @@ pub(crate) enum Goal {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CoreStatus {
+pub struct CoreStatus {
     /// The counts from which and into which the core divides its shards.
     pub counts: (usize, Option<u16>),
     /// 100 once it is ready to pause.
@@ -67,7 +65,7 @@ pub(crate) struct CoreStatus {
 }
 
 /// An old shard, as its owner reports it.
-pub(crate) struct Parent {
+pub struct Parent {
     pub shard: u16,
     /// Set if this node leads it.
     pub end: Option<ShardEnd>,
@@ -77,7 +75,7 @@ pub(crate) struct Parent {
 
 /// The end of a shard's log at its leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ShardEnd {
+pub struct ShardEnd {
     pub shard: u16,
     pub index: u64,
     pub term: u64,
@@ -102,8 +100,8 @@ pub(crate) enum PeerStep {
 /// How far a node is prepared, in percent, or why it refuses.
 pub(crate) type Vote = Result<u8, String>;
 
-impl From<Step> for Message {
-    fn from(step: Step) -> Message {
-        Message::Split(Box::new(SplitMessage(step)))
+impl From<SplitMessage> for Message {
+    fn from(step: SplitMessage) -> Message {
+        Message::Split(Box::new(step))
     }
 }

@@ -146,6 +146,6 @@ fn notify_other_cores(context: &mut Context, make_update: impl Fn() -> TrackingM
     for core in context.other_cores() {
         context
             .outbox
-            .send(core, Message::News { from: context.id, news: Box::new(make_update()) });
+            .send(core, Message::Tracking { from: context.id, update: Box::new(make_update()) });
     }
 }

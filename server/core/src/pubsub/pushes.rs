@@ -25,7 +25,7 @@ impl Pubsub {
                 self.pushes.receive(from, pushes);
             } else {
                 let update = Box::new(TrackingMessage::Pushes(pushes));
-                context.outbox.send(core, Message::News { from, news: update });
+                context.outbox.send(core, Message::Tracking { from, update });
             }
         }
     }

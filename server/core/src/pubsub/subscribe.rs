@@ -181,7 +181,7 @@ impl Pubsub {
 
 /// The kind of subscription that a command concerns, and whether it subscribes.
 fn kind_of(spec: &CommandSpec) -> Kind {
-    match spec.properties() {
+    match spec.properties {
         properties if properties.has(Property::ShardChannels) => Kind::Shard,
         properties if properties.has(Property::ChannelPatterns) => Kind::Pattern,
         _ => Kind::Channel,

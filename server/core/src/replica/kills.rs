@@ -107,12 +107,11 @@ impl Replication {
                 Message::Killed(report),
             );
         };
-        let question =
-            CoreRequest::KillClients(filter.relayed_by(from, kill.caller_id, ordered_ns));
+        let request = CoreRequest::KillClients(filter.relayed_by(from, kill.caller_id, ordered_ns));
         let (ticket, pending_cores) = (context.next_ticket(), context.config.cores);
         self.kills.running.insert(ticket, Running { from, report, pending_cores });
-        context.request_from_other_cores(ticket, &question);
-        context.outbox.send(context.id, CoreMessage::Ask { from: context.id, ticket, question });
+        context.request_from_other_cores(ticket, &request);
+        context.outbox.send(context.id, CoreMessage::Request { from: context.id, ticket, request });
     }
 
     /// A core's answer to the order of another node.

@@ -7,7 +7,6 @@ use super::Replication;
 use super::alignment::on_floor_message;
 use crate::checkpoint::Checkpoints;
 use crate::context::{COORDINATOR, Context};
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::kinds::{
     ADDRESS_CHANGED, ANNOUNCEMENT, CHECKPOINT_CHUNK, CLIENT_ENDPOINT, COMMIT_INDEX_QUERY,
     CORE_PORTS, CUT, DISK_FULL, EMPTY_ENTRY, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, READ_POINT,
@@ -55,13 +54,10 @@ impl Replication {
                 self.on_spread_message(context, (from, shard), kind, body)
             }
             crate::mesh::kinds::ONLINE_SPLIT => self.on_split_message(context, from, body),
-            crate::mesh::kinds::COLD_VALUES => context.outbox.send(
-                context.id,
-                Message::internal(InternalMessage::Peer { from, body: body.into() }),
-            ),
-            EMPTY_ENTRY => context
-                .outbox
-                .send(context.id, Message::internal(InternalMessage::EntryRequested(shard.0))),
+            crate::mesh::kinds::COLD_VALUES => {
+                context.outbox.send(context.id, Message::ColdValues { from, body: body.into() })
+            }
+            EMPTY_ENTRY => context.outbox.send(context.id, Message::EntryRequested(shard.0)),
             SPLIT_VOTE => self.membership.on_split_vote(from, body),
             TLS_PORT | REPLICA_PORT => self.membership.on_port(context, from, kind, body),
             CORE_PORTS => self.membership.on_core_ports(context, from, body),

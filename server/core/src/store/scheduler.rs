@@ -16,7 +16,6 @@ use replication::log::limits::STALL_NS_MIN;
 use replication::log::{BlockBuffer, LogOperation, LogWriter};
 
 use crate::context::Context;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::Message;
 
 #[derive(Default)]
@@ -249,7 +248,7 @@ impl LogScheduler {
         let is_asked = self.journal_due_ns.is_some_and(|at_ns| now_ns >= at_ns);
         if let Some(stand_in) = self.stand_in.filter(|_| !is_asked) {
             if state.may_write_journal() {
-                context.outbox.send(stand_in, Message::internal(InternalMessage::JournalDue));
+                context.outbox.send(stand_in, Message::JournalDue);
             }
             return;
         }

@@ -32,7 +32,7 @@ impl UpstreamObserver {
     /// Records a proxied command. One queued in MULTI may never run, so it switches nothing off.
     pub fn note(&mut self, spec: &CommandSpec, args: Args<'_>, is_queued: bool) {
         self.is_caching_given &= spec.keeps_caching();
-        match spec.properties() {
+        match spec.properties {
             properties if properties.has(Property::Monitors) => self.monitors |= !is_queued,
             properties if properties.has(Property::SetsCaching) => {
                 self.is_caching_given = !is_queued

@@ -13,7 +13,7 @@ pub(super) use switch::{on_message_during_switch, untag};
 
 use super::{Core, spread};
 use crate::context::COORDINATOR;
-use crate::mesh::split::{CoreStatus, Goal, Order, Parent, ShardEnd, Step};
+use crate::mesh::split::{CoreStatus, Goal, Order, Parent, ShardEnd, SplitMessage};
 use crate::replica::lead::barrier::Reason;
 
 /// A slice moves this many keys, in about 0.3 ms. Slices leave most of the time to clients.
@@ -64,38 +64,38 @@ pub(super) fn drive(core: &mut Core) {
 }
 
 #[cold]
-pub(super) fn on_step(core: &mut Core, step: Step) {
+pub(super) fn on_step(core: &mut Core, step: SplitMessage) {
     let Core { context, checkpoints, replication, .. } = core;
     let state = &mut replication.split;
     state.wake();
     match step {
-        Step::Order(Order::Divide(target)) => {
+        SplitMessage::Order(Order::Divide(target)) => {
             (state.target, state.percents) =
                 (target, context.local_shards().map(|it| (it, 0)).collect());
         }
-        Step::Order(Order::Poll(poll, goal)) => {
+        SplitMessage::Order(Order::Poll(poll, goal)) => {
             state.was_busy |= state.goal.replace(goal).is_none();
             state.poll = Some(poll);
             replication.handover.barrier.hold(Reason::Split);
         }
-        Step::Order(Order::Resume { is_bound }) => {
+        SplitMessage::Order(Order::Resume { is_bound }) => {
             state.is_bound = is_bound;
             resume(core);
         }
-        Step::Order(Order::Switch(split, parents)) => {
+        SplitMessage::Order(Order::Switch(split, parents)) => {
             switch::run(core, &split, &parents);
             resume(core);
         }
-        Step::Order(Order::Settle) => {
+        SplitMessage::Order(Order::Settle) => {
             context.splits.needs_parents = false;
             checkpoints.release_parents();
         }
-        Step::Status(from, status) => _ = state.node.statuses.insert(from, status),
-        Step::Idle { poll, was_busy, parents } => {
+        SplitMessage::Status(from, status) => _ = state.node.statuses.insert(from, status),
+        SplitMessage::Idle { poll, was_busy, parents } => {
             replication.on_core_idle(context, poll, was_busy, parents)
         }
-        Step::Decided(count) => replication.on_online_split_decided(context, count),
-        Step::Children { from, shards } => switch::on_children(core, from, shards),
+        SplitMessage::Decided(count) => replication.on_online_split_decided(context, count),
+        SplitMessage::Children { from, shards } => switch::on_children(core, from, shards),
     }
 }
 
@@ -171,7 +171,7 @@ fn report_status(Core { context, store, checkpoints, replication, jobs, memory, 
     };
     if state.reported.as_ref() != Some(&status) {
         state.reported = Some(status.clone());
-        context.outbox.send(COORDINATOR, Step::Status(context.id, status).into());
+        context.outbox.send(COORDINATOR, SplitMessage::Status(context.id, status).into());
     }
 }
 
@@ -191,7 +191,7 @@ fn answer_poll(core: &mut Core) {
     let Some(poll) = core.replication.split.poll.take() else { return };
     let parents = core.context.local_shards().map(|shard| describe(core, shard)).collect();
     let was_busy = std::mem::take(&mut core.replication.split.was_busy);
-    core.context.outbox.send(COORDINATOR, Step::Idle { poll, was_busy, parents }.into());
+    core.context.outbox.send(COORDINATOR, SplitMessage::Idle { poll, was_busy, parents }.into());
     if was_busy && matches!(goal, Goal::Drained) {
         core.replication.for_each_replica(|_, _, replica| replica.group.send_heartbeats());
     }

@@ -22,7 +22,7 @@ use crate::mesh::cuts::DeclineReason;
 use crate::mesh::kinds::names_shards;
 use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::message::{GroupMessages, Message};
-use crate::mesh::split::{Parent, Step};
+use crate::mesh::split::{Parent, SplitMessage};
 use crate::mesh::spread::SpreadMessage;
 use crate::mesh::standby::StandbyMessage;
 use crate::routes::follower_read::state::ReadPoints;
@@ -45,7 +45,7 @@ pub(super) fn run(core: &mut Core, split: &OnlineSplit, parents: &[Parent]) {
     let mut children = store.split_shards(context, split);
     for owner in 0..cores as u16 {
         let shards = children.split_off(|it| context.owner_of(it.id()) == owner).into_message();
-        context.outbox.send(owner, Step::Children { from: context.id, shards }.into());
+        context.outbox.send(owner, SplitMessage::Children { from: context.id, shards }.into());
     }
     replication.start_child_groups(context, store, split, parents);
     store.set_per_shard_leaders(context, checkpoints.incarnation.0, replication.is_spread());
@@ -125,12 +125,12 @@ pub(in crate::core) fn on_message_during_switch(core: &mut Core, from: u16, mess
 /// An idle core may still send these. The switch resets their state on both sides.
 fn is_about_old_shards(message: &Message) -> bool {
     match message {
-        Message::Stand(_)
+        Message::CoreStatus(_)
         | Message::Memory { .. }
-        | Message::Followed(_)
+        | Message::PlanProgress(_)
         | Message::Reports(_)
         | Message::ReadPoint(_) => true,
-        Message::Word(it) => {
+        Message::Coordinator(it) => {
             matches!(**it, CoordinatorMessage::Plan(_) | CoordinatorMessage::Around(_))
         }
         Message::Archive(it) => matches!(
@@ -175,7 +175,7 @@ fn keep_early_message(
         let Some(split) = context.host.acquaintances().split_history().promised else {
             return context.stats.group_messages_unknown += 1;
         };
-        context.outbox.send(COORDINATOR, Step::Decided(split.point.shards as u16).into());
+        context.outbox.send(COORDINATOR, SplitMessage::Decided(split.point.shards as u16).into());
     }
     if state.early_messages.bytes() + message.payload.len() <= EARLY_BYTES_MAX {
         state.early_messages.push(from, message.shard, message.payload);

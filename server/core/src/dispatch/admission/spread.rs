@@ -265,7 +265,7 @@ fn check_key_slots<'a>(
         check_same_slot(first, key_of_patterns(spec, args).ok_or(SORT_PATTERN)?)?;
     }
     let (spec, args) = dry_run_deletion(spec, args).unwrap_or((spec, args));
-    let positions: KeyPositions = match spec.properties() {
+    let positions: KeyPositions = match spec.properties {
         properties if properties.has(Property::RoutedByFirstKey) => [1].into_iter().collect(),
         _ if spec.names_keys() => key_positions(spec, args).unwrap_or_default(),
         properties

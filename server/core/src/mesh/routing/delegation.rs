@@ -35,7 +35,7 @@ pub struct Delegation {
 
 /// A delegation whose shard must first join a transaction with those of its client's earlier writes
 /// (ADR 90). `needed_shards` has them all, and `head.shard` is its own.
-pub(crate) struct LinkRequest {
+pub struct LinkRequest {
     pub delegation: Box<Delegation>,
     /// The client's core gets `Message::Released` with this id once that transaction is released.
     pub release_id: u64,

@@ -4,7 +4,7 @@ use base::machine::io::ConnId;
 
 /// An operation of a client of some core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Author {
+pub enum Author {
     /// A connection's command with this number.
     Command { conn: ConnId, number: u64 },
     /// All commands of the scatter with this id.
@@ -13,7 +13,7 @@ pub(crate) enum Author {
 
 /// The two steps by which the cores learn which commands have taken effect.
 #[derive(Clone)]
-pub(crate) enum DepositionReport {
+pub enum DepositionReport {
     /// Each of the sender's shards, with its last entry that has survived. The sender has released
     /// the replies that depend only on such entries. `None` if a shard has skipped entries.
     Entries(Option<Vec<(u16, u64)>>),

@@ -151,7 +151,8 @@ pub enum CoreResponse {
     SlowStages(Vec<SlowBatch>),
     Events(Vec<(&'static str, Event)>),
     Histograms(Vec<(String, Histogram)>),
-    Members(Result<(), String>),
+    /// The success or the error of a request.
+    Outcome(Result<(), String>),
     Text(String),
     /// Additional nodes that have the watched entries. `first` marks the first answer.
     Holders {
@@ -160,13 +161,6 @@ pub enum CoreResponse {
     },
     /// The answer is deferred.
     Later,
-}
-
-impl CoreResponse {
-    /// The success or the error of any request. The variant's name is released.
-    pub(crate) fn outcome(result: Result<(), String>) -> CoreResponse {
-        CoreResponse::Members(result)
-    }
 }
 
 /// A step of a token rotation.

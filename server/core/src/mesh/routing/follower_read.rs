@@ -13,16 +13,8 @@ use crate::mesh::lead::LeaderEpoch;
 pub(crate) type ReadPoint = Arc<[Index]>;
 
 /// A step in the exchange of a read point.
-pub struct ReadPointMessage(pub(crate) Step);
-
-impl ReadPointMessage {
-    pub(crate) fn moves_shards(&self) -> bool {
-        matches!(self.0, Step::Prepare { .. } | Step::Publish { .. })
-    }
-}
-
 #[derive(Clone)]
-pub(crate) enum Step {
+pub enum ReadPointMessage {
     /// To a follower's coordinator: an entry or a client waits for a newer point.
     Want,
     /// To a follower's coordinator: a shard cannot stay at its point.
@@ -66,9 +58,15 @@ pub(crate) enum Step {
     Fallback(Fallback),
 }
 
+impl ReadPointMessage {
+    pub(crate) fn moves_shards(&self) -> bool {
+        matches!(self, ReadPointMessage::Prepare { .. } | ReadPointMessage::Publish { .. })
+    }
+}
+
 /// The way of a read that needs a newer point than the node has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Fallback {
+pub enum Fallback {
     #[default]
     Wait,
     /// The node is catching up, so the leader answers.
@@ -87,9 +85,9 @@ pub(crate) fn decode(node: NodeId, body: &[u8], shard_count: usize) -> Option<Re
     let ([asked_ns, indexes @ ..], []) = body.as_chunks::<8>() else { return None };
     let asked_ns = u64::from_le_bytes(*asked_ns);
     if indexes.is_empty() {
-        return Some(ReadPointMessage(Step::Query { node, asked_ns }));
+        return Some(ReadPointMessage::Query { node, asked_ns });
     }
     let point = indexes.iter().map(|index| Index(u64::from_le_bytes(*index)));
     (indexes.len() == shard_count)
-        .then(|| ReadPointMessage(Step::Response { asked_ns, point: point.collect() }))
+        .then(|| ReadPointMessage::Response { asked_ns, point: point.collect() })
 }

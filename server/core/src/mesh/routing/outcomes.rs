@@ -5,7 +5,7 @@ use replication::ids::Term;
 use super::follower_read::ReadPoint;
 
 #[derive(Clone)]
-pub(crate) enum OutcomeMessage {
+pub enum OutcomeMessage {
     /// To the core whose tunnels they concern. Each outcome follows its length, a `u32`.
     Applied(Vec<u8>),
     /// To all cores: a shard has skipped entries, whose outcomes are therefore unknown.

@@ -39,7 +39,7 @@ impl Replication {
                 Some(_) => Err(format!("shard {shard} has a later state than this checkpoint")),
             }),
         };
-        result.map_or_else(|error| CoreResponse::outcome(Err(error)), CoreResponse::Text)
+        result.map_or_else(|error| CoreResponse::Outcome(Err(error)), CoreResponse::Text)
     }
 
     /// The highest term and index known here. Fails unless the shard is lost in this node's view.

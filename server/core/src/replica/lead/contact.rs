@@ -9,7 +9,6 @@ use replication::buggify::{Point, takes_rare_path};
 use replication::group::NodeId;
 
 use crate::context::Context;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::lead::SilentLeader;
 use crate::mesh::message::Message;
 use crate::replica::Replication;
@@ -48,7 +47,7 @@ impl Replication {
         };
         if std::mem::replace(&mut contact.announced, silent) != silent {
             for core in 0..context.config.cores as u16 {
-                context.outbox.send(core, Message::internal(InternalMessage::LeaderSilent(silent)));
+                context.outbox.send(core, Message::LeaderSilent(silent));
             }
         }
     }

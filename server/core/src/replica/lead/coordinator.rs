@@ -130,7 +130,7 @@ impl Replication {
     ) {
         match core == context.id {
             true => self.on_coordinator_message(context, store, message),
-            false => context.outbox.send(core, Message::Word(Box::new(message))),
+            false => context.outbox.send(core, Message::Coordinator(Box::new(message))),
         }
     }
 }

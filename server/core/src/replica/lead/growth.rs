@@ -86,18 +86,18 @@ impl Growth {
             return CoreResponse::Done;
         }
         if self.is_splitting {
-            return CoreResponse::outcome(Err(
+            return CoreResponse::Outcome(Err(
                 RefusalKind::Busy.because("the shards are being split")
             ));
         }
         if self.requester.is_some() {
-            return CoreResponse::outcome(Err(RefusalKind::Busy.because("the server is growing")));
+            return CoreResponse::Outcome(Err(RefusalKind::Busy.because("the server is growing")));
         }
         let config = &context.config;
         let listen = match config.port_to_grow(request.peer_port) {
             _ if config.has_port_for_nodes() => None,
             Ok(port) => Some((config.bind.clone(), port)),
-            Err(reason) => return CoreResponse::outcome(Err(reason)),
+            Err(reason) => return CoreResponse::Outcome(Err(reason)),
         };
         self.requester = Some(requester);
         let preparation = Box::new(Preparation { order: request.clone(), listen });

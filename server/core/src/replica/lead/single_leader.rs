@@ -109,7 +109,7 @@ impl Replication {
             CoreStatus { from: context.id, period: self.leadership.epoch, ready, leased_until_ns };
         match context.is_coordinator() {
             true => self.leadership.on_core_status(status),
-            false => context.outbox.send(COORDINATOR, Message::Stand(Box::new(status))),
+            false => context.outbox.send(COORDINATOR, Message::CoreStatus(Box::new(status))),
         }
         requested_leases
     }

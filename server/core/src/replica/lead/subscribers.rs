@@ -13,7 +13,6 @@ use replication::version::Version;
 use super::SubscriberWait;
 use super::barrier::Reason;
 use crate::context::{COORDINATOR, Context};
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::kinds::SUBSCRIBERS;
 use crate::mesh::lead::{LeaderEpoch, SubscriberStep};
 use crate::mesh::message::Message;
@@ -159,5 +158,5 @@ fn send_to_all(context: &mut Context, epoch: LeaderEpoch, step: SubscriberStep) 
 }
 
 fn send(context: &mut Context, to: u16, epoch: LeaderEpoch, step: SubscriberStep) {
-    context.outbox.send(to, Message::internal(InternalMessage::Subscribers(epoch, step)));
+    context.outbox.send(to, Message::Subscribers(epoch, Box::new(step)));
 }

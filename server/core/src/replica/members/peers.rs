@@ -109,7 +109,7 @@ impl Replication {
         }
         if self.membership.members_by_core[0].as_ref() != Some(&core_members) {
             self.membership.members_by_core[0] = Some(core_members.clone());
-            context.outbox.send(COORDINATOR, Message::GroupsHave(Box::new(core_members)));
+            context.outbox.send(COORDINATOR, Message::CoreMembers(Box::new(core_members)));
             self.refresh_peers(context);
         }
     }

@@ -136,7 +136,7 @@ impl Replication {
             };
             if self.membership.plan_progress[core].as_ref() != Some(&new_progress) {
                 if !context.is_coordinator() {
-                    let message = Message::Followed(Box::new(new_progress.clone()));
+                    let message = Message::PlanProgress(Box::new(new_progress.clone()));
                     context.outbox.send(COORDINATOR, message);
                 }
                 self.membership.plan_progress[core] = Some(new_progress);

@@ -30,7 +30,7 @@ use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::SPLIT_VOTE;
 use crate::mesh::lead::CoordinatorMessage;
-use crate::mesh::split::Step;
+use crate::mesh::split::SplitMessage;
 use crate::replica::Replication;
 use crate::replica::members::plan::members_for_change;
 use crate::replica::replicas::Replicas;
@@ -45,7 +45,9 @@ impl Replication {
     pub(super) fn drive_split(&mut self, context: &mut Context) {
         if let Some(count) = self.links.heard_shards.take() {
             if context.host.acquaintances().split_history().promised.is_some() {
-                context.outbox.send(crate::context::COORDINATOR, Step::Decided(count).into());
+                context
+                    .outbox
+                    .send(crate::context::COORDINATOR, SplitMessage::Decided(count).into());
             }
             match context.is_coordinator() {
                 true => self.membership.on_split_decided(context, count),

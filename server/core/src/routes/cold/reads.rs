@@ -7,7 +7,6 @@ use engine::tier::Read;
 use super::snapshot;
 use super::state::Waiter;
 use crate::core::Core;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::Message;
 
 /// A core starts no further read while this much is in flight.
@@ -75,7 +74,7 @@ pub(crate) fn install(core: &mut Core, read: Read) {
         None => core
             .context
             .outbox
-            .send(core.context.owner_of(shard), Message::internal(InternalMessage::Loaded(read))),
+            .send(core.context.owner_of(shard), Message::ValueLoaded(Box::new(read))),
     }
 }
 

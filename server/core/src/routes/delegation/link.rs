@@ -10,7 +10,6 @@ use replication::ids::Index;
 
 use crate::context::{COORDINATOR, Context};
 use crate::core::Core;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::Message;
 use crate::mesh::routing::delegation::{Delegation, LinkRequest};
 use crate::store::gate::Waiter;
@@ -19,7 +18,7 @@ use crate::store::gate::Waiter;
 /// the operation writes nothing. So that core awaits the release.
 pub(super) fn send(core: &mut Core, delegation: Box<Delegation>) {
     let request = LinkRequest { delegation, release_id: core.trips.await_release() };
-    core.context.outbox.send(COORDINATOR, Message::internal(InternalMessage::ForLink(request)));
+    core.context.outbox.send(COORDINATOR, Message::ForLink(Box::new(request)));
 }
 
 /// Returns an operation whose shards were not linked to its client's core.

@@ -20,7 +20,6 @@ use self::state::{Deposition, FrozenClient};
 use crate::connection::tunnel::queue::settlement::Unknowable;
 use crate::context::authors::Record;
 use crate::core::Core;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
 use crate::mesh::routing::deposition::{Author, DepositionReport};
@@ -112,8 +111,8 @@ impl Core {
         deposition.gate = None;
         for core in 0..context.config.cores as u16 {
             let report = DepositionReport::Entries(survivors.clone());
-            let message = InternalMessage::Deposition(deposition.epoch, report);
-            context.outbox.send(core, Message::internal(message));
+            let message = Message::Deposition(deposition.epoch, Box::new(report));
+            context.outbox.send(core, message);
         }
     }
 
@@ -142,8 +141,8 @@ impl Core {
             let forgotten_ns = deposition.authors.forgotten_ns;
             for (core, authors) in (0..).zip(deposition.surviving_authors(cores)) {
                 let report = DepositionReport::Authors { authors, forgotten_ns };
-                let message = InternalMessage::Deposition(epoch, report);
-                self.context.outbox.send(core, Message::internal(message));
+                let message = Message::Deposition(epoch, Box::new(report));
+                self.context.outbox.send(core, message);
             }
         } else if deposition.report_count == 2 * cores {
             self.resume_frozen_clients();

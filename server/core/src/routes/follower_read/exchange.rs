@@ -7,7 +7,7 @@ use replication::version::Version;
 
 use super::state::{Exchange, Phase, Preparation, broadcast};
 use crate::context::Context;
-use crate::mesh::routing::follower_read::{Fallback, ReadPoint, Step, encode};
+use crate::mesh::routing::follower_read::{Fallback, ReadPoint, ReadPointMessage, encode};
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 
@@ -51,7 +51,7 @@ impl Exchange {
             _ => Fallback::Wait,
         };
         if std::mem::replace(&mut self.fallback, fallback) != fallback {
-            broadcast(context, &Step::Fallback(fallback));
+            broadcast(context, &ReadPointMessage::Fallback(fallback));
             if fallback == Fallback::Unordered && !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!(
                     "no leader, or one of an older release: reads at this follower are ordered \
@@ -109,7 +109,10 @@ impl Exchange {
 
     fn prepare(&mut self, context: &mut Context, asked_ns: u64, point: Option<ReadPoint>) {
         self.attempt += 1;
-        broadcast(context, &Step::Prepare { attempt: self.attempt, point: point.clone() });
+        broadcast(
+            context,
+            &ReadPointMessage::Prepare { attempt: self.attempt, point: point.clone() },
+        );
         let (pending_cores, is_past, has_readers) = (context.config.cores, false, false);
         self.phase =
             Phase::Preparing(Preparation { asked_ns, point, pending_cores, is_past, has_readers });
@@ -138,6 +141,6 @@ impl Exchange {
                 self.attempt_since_ns = context.now.mono_ns;
             }
         }
-        broadcast(context, &Step::Publish { asked_ns, point });
+        broadcast(context, &ReadPointMessage::Publish { asked_ns, point });
     }
 }

@@ -11,7 +11,7 @@ use replication::ids::{Index, ShardId};
 use super::state::{Collection, ReadPoints, broadcast, send};
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::lead::LeaderEpoch;
-use crate::mesh::routing::follower_read::{Step, encode};
+use crate::mesh::routing::follower_read::{ReadPointMessage, encode};
 use crate::replica::Replication;
 
 pub(super) fn on_query(
@@ -23,7 +23,7 @@ pub(super) fn on_query(
     if let Entry::Vacant(entry) = points.collections.entry(node) {
         let indexes = Some(vec![Index(0); context.shard_count()]);
         entry.insert(Collection { asked_ns, pending_cores: context.config.cores, indexes });
-        broadcast(context, &Step::Collect { node, epoch });
+        broadcast(context, &ReadPointMessage::Collect { node, epoch });
     }
 }
 
@@ -38,7 +38,7 @@ pub(super) fn on_collect(
         && leadership.epoch() == epoch
         && replicas.summary().all_serving;
     let indexes = leads.then(|| replicas.released_with_transactions(context));
-    send(context, COORDINATOR, Step::Collected { node, indexes });
+    send(context, COORDINATOR, ReadPointMessage::Collected { node, indexes });
 }
 
 pub(super) fn on_collected(

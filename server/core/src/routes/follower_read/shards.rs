@@ -10,44 +10,50 @@ use super::state::send;
 use crate::clients::waiting_room::QueuedWork;
 use crate::context::COORDINATOR;
 use crate::core::Core;
-use crate::mesh::routing::follower_read::{ReadPoint, ReadPointMessage, Step};
+use crate::mesh::routing::follower_read::{ReadPoint, ReadPointMessage};
 use crate::replica::apply_limit::NO_LIMIT;
 
 /// A follower stops asking for points this long after its last read.
 const READERS_IDLE_NS: u64 = 60_000_000_000;
 
-pub(crate) fn on_message(core: &mut Core, ReadPointMessage(step): ReadPointMessage) {
-    if let Step::Response { asked_ns, point } = &step
+pub(crate) fn on_message(core: &mut Core, step: ReadPointMessage) {
+    if let ReadPointMessage::Response { asked_ns, point } = &step
         && core.on_fence_point(*asked_ns, point)
     {
         return;
     }
     let Core { context, replication, read_points: points, .. } = core;
     match step {
-        Step::Want => points.exchange.is_wanted = true,
-        Step::Abandon => points.exchange.abandon(context),
-        Step::Query { node, asked_ns } => {
+        ReadPointMessage::Want => points.exchange.is_wanted = true,
+        ReadPointMessage::Abandon => points.exchange.abandon(context),
+        ReadPointMessage::Query { node, asked_ns } => {
             leader::on_query(points, context, replication.leadership.epoch(), (node, asked_ns))
         }
-        Step::Collect { node, epoch } => leader::on_collect(context, replication, node, epoch),
-        Step::Collected { node, indexes } => {
+        ReadPointMessage::Collect { node, epoch } => {
+            leader::on_collect(context, replication, node, epoch)
+        }
+        ReadPointMessage::Collected { node, indexes } => {
             leader::on_collected(points, replication, node, indexes)
         }
-        Step::Response { .. } if replication.handover.is_splitting() => {}
-        Step::Response { asked_ns, point } => points.exchange.on_response(context, asked_ns, point),
-        Step::Prepare { attempt, point: Some(point) } => {
+        ReadPointMessage::Response { .. } if replication.handover.is_splitting() => {}
+        ReadPointMessage::Response { asked_ns, point } => {
+            points.exchange.on_response(context, asked_ns, point)
+        }
+        ReadPointMessage::Prepare { attempt, point: Some(point) } => {
             (points.preparing, points.is_limited) = (Some((attempt, point)), true)
         }
-        Step::Prepare { attempt, point: None } => {
+        ReadPointMessage::Prepare { attempt, point: None } => {
             points.published_asked_ns = None;
             confirm(core, attempt, false);
         }
-        Step::Prepared { attempt, is_past, has_readers } if attempt == points.exchange.attempt => {
+        ReadPointMessage::Prepared { attempt, is_past, has_readers }
+            if attempt == points.exchange.attempt =>
+        {
             points.exchange.on_prepared(context, is_past, has_readers)
         }
-        Step::Prepared { .. } => {}
-        Step::Publish { asked_ns, point } => publish(core, asked_ns, point),
-        Step::Fallback(fallback) => points.fallback = fallback,
+        ReadPointMessage::Prepared { .. } => {}
+        ReadPointMessage::Publish { asked_ns, point } => publish(core, asked_ns, point),
+        ReadPointMessage::Fallback(fallback) => points.fallback = fallback,
     }
 }
 
@@ -72,7 +78,7 @@ fn check_shards(core: &mut Core) {
     }
     if replication.must_apply_freely(context) {
         points.has_sent_abandon = true;
-        return send(context, COORDINATOR, Step::Abandon);
+        return send(context, COORDINATOR, ReadPointMessage::Abandon);
     }
     let is_published = points.published_asked_ns.is_some();
     let Some((attempt, point)) = points.preparing.clone() else {
@@ -96,7 +102,7 @@ fn check_shards(core: &mut Core) {
 /// Asks the coordinator for a newer point.
 pub(super) fn want(core: &mut Core) {
     if !std::mem::replace(&mut core.read_points.has_sent_want, true) {
-        send(&mut core.context, COORDINATOR, Step::Want);
+        send(&mut core.context, COORDINATOR, ReadPointMessage::Want);
     }
 }
 
@@ -104,7 +110,7 @@ fn confirm(Core { context, read_points, .. }: &mut Core, attempt: u64, is_past: 
     read_points.preparing = None;
     let has_readers =
         read_points.last_read_ns.is_some_and(|ns| context.now.mono_ns < ns + READERS_IDLE_NS);
-    send(context, COORDINATOR, Step::Prepared { attempt, is_past, has_readers });
+    send(context, COORDINATOR, ReadPointMessage::Prepared { attempt, is_past, has_readers });
 }
 
 fn publish(core: &mut Core, asked_ns: u64, point: Option<ReadPoint>) {

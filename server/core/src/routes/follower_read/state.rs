@@ -7,7 +7,7 @@ use replication::ids::Index;
 
 use crate::context::Context;
 use crate::mesh::message::Message;
-use crate::mesh::routing::follower_read::{Fallback, ReadPoint, ReadPointMessage, Step};
+use crate::mesh::routing::follower_read::{Fallback, ReadPoint, ReadPointMessage};
 
 #[derive(Default)]
 pub(crate) struct ReadPoints {
@@ -75,11 +75,11 @@ pub(crate) struct Collection {
     pub indexes: Option<Vec<Index>>,
 }
 
-pub(crate) fn send(context: &mut Context, core: u16, step: Step) {
-    context.outbox.send(core, Message::ReadPoint(Box::new(ReadPointMessage(step))));
+pub(crate) fn send(context: &mut Context, core: u16, step: ReadPointMessage) {
+    context.outbox.send(core, Message::ReadPoint(Box::new(step)));
 }
 
 /// Includes this core, so that all get the step at the same place in the mesh's order.
-pub(crate) fn broadcast(context: &mut Context, step: &Step) {
+pub(crate) fn broadcast(context: &mut Context, step: &ReadPointMessage) {
     (0..context.config.cores as u16).for_each(|core| send(context, core, step.clone()));
 }

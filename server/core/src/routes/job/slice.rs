@@ -6,7 +6,7 @@ mod client;
 mod logins;
 mod memory;
 mod rollback;
-mod survey;
+mod statistics;
 
 use base::acl::check::Request;
 use base::limits::{EXEC_COMMANDS_PER_READING, SCRIPT_PUBLISHED_BYTES_MAX};

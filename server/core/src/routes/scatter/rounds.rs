@@ -17,7 +17,6 @@ use super::state::OpenRound;
 use super::state::Scatters;
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
 use crate::mesh::routing::delegation::LinkRequest;
@@ -100,8 +99,8 @@ fn send_round(core: &mut Core, mut open_round: OpenRound) {
     for request in links {
         let shard = request.delegation.head.shard;
         let index = round.transaction.as_ref().and_then(|it| it.index_in(ShardId(shard)));
-        let message = InternalMessage::Linked(request, index.unwrap_or_default());
-        context.outbox.send(context.owner_of(shard), Message::internal(message));
+        let message = Message::Linked(Box::new(request), index.unwrap_or_default());
+        context.outbox.send(context.owner_of(shard), message);
     }
 }
 

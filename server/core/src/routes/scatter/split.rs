@@ -31,7 +31,7 @@ impl Merge {
     /// For a command whose keys are independent: how to merge replies, and the arguments per key.
     #[inline]
     pub fn for_splittable(spec: &CommandSpec, args: Args<'_>) -> Option<(Merge, usize)> {
-        match spec.properties() {
+        match spec.properties {
             properties if properties.has(Property::SplitsIntoArray) => Some((Merge::Array, 1)),
             properties if properties.has(Property::SplitsIntoSum) => Some((Merge::Sum, 1)),
             properties if properties.has(Property::SplitsIntoPairs) && args.len() % 2 == 1 => {

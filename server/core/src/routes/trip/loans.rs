@@ -187,7 +187,7 @@ impl Core {
         for (owner, shards) in by_owner {
             let gathering = changes.awaited_owners.binary_search(&owner).ok().map(|_| changes.trip);
             let (origin, transaction) = (self.context.id, changes.transaction.clone());
-            self.deliver(owner, Message::Home { shards, origin, gathering, transaction });
+            self.deliver(owner, Message::ShardsReturned { shards, origin, gathering, transaction });
         }
     }
 

@@ -12,7 +12,6 @@ use replication::version::Version;
 use crate::connection::tunnel::outcome::{Outcome, tag_of};
 use crate::context::Context;
 use crate::core::Core;
-use crate::mesh::internal::InternalMessage;
 use crate::mesh::message::Message;
 use crate::mesh::routing::follower_read::{ReadPoint, encode};
 use crate::mesh::routing::outcomes::OutcomeMessage;
@@ -172,5 +171,5 @@ impl Core {
 }
 
 fn send(context: &mut Context, core: u16, message: OutcomeMessage) {
-    context.outbox.send(core, Message::internal(InternalMessage::Outcomes(message)));
+    context.outbox.send(core, Message::Outcomes(Box::new(message)));
 }

@@ -21,7 +21,7 @@ use crate::checkpoint::archiving::Archiving;
 use crate::context::Context;
 use crate::mesh::kinds::ONLINE_SPLIT;
 use crate::mesh::lead::CoordinatorMessage;
-use crate::mesh::split::{CoreStatus, Goal, Order, Parent, PeerStep, Step, Vote};
+use crate::mesh::split::{CoreStatus, Goal, Order, Parent, PeerStep, SplitMessage, Vote};
 use crate::replica::Replication;
 use crate::store::Store;
 
@@ -393,7 +393,7 @@ impl Replication {
 
 fn order(context: &mut Context, order: &Order) {
     for core in 0..context.config.cores as u16 {
-        context.outbox.send(core, Step::Order(order.clone()).into());
+        context.outbox.send(core, SplitMessage::Order(order.clone()).into());
     }
 }
 

@@ -2,8 +2,6 @@
 //!
 //! Gain: cores share no clients, settings or statistics, so requests need no lock.
 
-mod survey;
-
 use base::limits::IDLE_BUFFER_BYTES_MAX;
 use base::resp::write_reply;
 use engine::command::call::reply_too_long;
@@ -105,7 +103,7 @@ impl Core {
     pub(crate) fn on_core_request(&mut self, from: u16, ticket: u64, request: CoreRequest) {
         match self.handle_core_request(&request, Requester { core: from, ticket }, None) {
             CoreResponse::Later => {}
-            response => self.context.outbox.send(from, Message::Told { ticket, answer: response }),
+            response => self.context.outbox.send(from, Message::Response { ticket, response }),
         }
     }
 
@@ -137,7 +135,7 @@ impl Core {
         Requester { core, ticket }: Requester,
         response: CoreResponse,
     ) {
-        self.deliver(core, Message::Told { ticket, answer: response });
+        self.deliver(core, Message::Response { ticket, response });
     }
 
     pub(crate) fn on_core_response(&mut self, ticket: u64, response: CoreResponse) {
@@ -355,7 +353,7 @@ impl Core {
         write_reply(protocol, |reply| match reply_kind {
             ReplyKind::Ok => reply.ok(),
             ReplyKind::Nothing | ReplyKind::ForwardKill(_) => {}
-            ReplyKind::Said(bytes) => reply.raw(bytes),
+            ReplyKind::Encoded(bytes) => reply.raw(bytes),
             ReplyKind::Count => reply.integer(count as i64),
             ReplyKind::CountUpTo(limit) => reply.integer(count.min(*limit) as i64),
             ReplyKind::KillOne | ReplyKind::KillScripts if count > 0 => reply.ok(),
@@ -397,7 +395,7 @@ impl Core {
                 let text = describe_nodes(context, replication, &sum_snapshots(responses).groups);
                 reply.bulk(text.as_bytes());
             }
-            ReplyKind::Members => match first_error(responses) {
+            ReplyKind::Outcome => match first_error(responses) {
                 Some(error) => reply.error(format!("ERR {error}")),
                 None => reply.ok(),
             },
