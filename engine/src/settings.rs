@@ -20,6 +20,8 @@ pub struct Settings {
     pub is_in_script: bool,
     /// Set during a script or transaction that can be undone.
     pub is_in_job: bool,
+    /// Set while a thread runs one step of a transaction or script, which must not block.
+    pub is_in_transaction: bool,
     /// The search indexes that the command sees.
     pub catalog: std::sync::Arc<crate::search::Catalog>,
     /// The dialect of a search query that names none.
@@ -54,17 +56,6 @@ impl Settings {
     pub fn with_blocking(mut self, blocking: crate::tier::Blocking) -> Settings {
         self.tiering.blocking = blocking;
         self
-    }
-
-    /// For a command that a thread runs as one step of a transaction or script.
-    pub fn in_transaction(mut self, is_in_transaction: bool) -> Settings {
-        self.tiering.is_in_transaction = is_in_transaction;
-        self
-    }
-
-    /// Whether a blocking command on a thread must reply at once.
-    pub fn is_in_transaction(&self) -> bool {
-        self.tiering.is_in_transaction
     }
 
     /// Fails if a value of a size that the client chose could not be stored.
@@ -189,6 +180,7 @@ impl Default for Settings {
             entry: EntryLimits::default(),
             is_in_script: false,
             is_in_job: false,
+            is_in_transaction: false,
             catalog: Default::default(),
             search_dialect: 1,
             backfill_spare_bytes: usize::MAX,

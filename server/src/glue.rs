@@ -23,7 +23,10 @@ mod values;
 /// A core that uses the real disk. The core and runtime crates do not depend on each other.
 pub struct DrivenCore(pub Core);
 
-#[deny(clippy::missing_trait_methods)] // A default method would hide the core's own.
+#[deny(clippy::missing_trait_methods)]
+// A default method would hide the core's own.
+// A default method would hide the method of the wrapped machine.
+#[deny(clippy::missing_trait_methods)]
 impl Machine for DrivenCore {
     type Message = Message;
     type LogDone = LogDone;

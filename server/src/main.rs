@@ -60,7 +60,7 @@ fn start(flags: Flags) -> Result<(), StartError> {
         config.set_bytes(&name, &value).map_err(|why| format!("{name}: {}", &*why))?;
     }
     // A rehearsal runs on the spare CPUs, and ignores the result.
-    let placement = Placement::plan(&topology, config.cores, config.cpus());
+    let placement = Placement::plan(&topology, config.cores, &config.cpus);
     if restart::watch::is_probe() {
         placement?;
         return startup::next_start::check(&config);

@@ -18,6 +18,7 @@ use server::config::{Config, Durability};
 use server::core::Core;
 use server::machine::host::Host;
 use server::machine::known_peers::{InMemoryPeers, KnownPeers};
+use server::machine::node::Node;
 use server::startup::starts::deal_out;
 use server::storage::recovery::Recovered;
 use server::storage::replay::{Replayed, empty_shards};
@@ -67,14 +68,24 @@ pub fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
     let peers = Arc::new(InMemoryPeers::new(DirectoryId([id as u8; 16])).begin(0));
     let journal = (cores > 1).then(|| JournalHeader::new(CLUSTER_ID, id, JOURNAL_BYTES, 0));
     let device = Arc::new(Device::new(cores, journal));
-    let host = || -> Box<dyn Host> { Box::new(ModelHost(peers.clone(), device.clone())) };
+    let model_host = ModelHost { peers, device, node: Arc::default() };
+    let host = || -> Box<dyn Host> { Box::new(model_host.clone()) };
     let starts = deal_out(&config, recovered, log, id << 32, host);
     starts.into_iter().map(Core::new).collect()
 }
 
-struct ModelHost(Arc<InMemoryPeers>, Arc<Device>);
+#[derive(Clone)]
+struct ModelHost {
+    peers: Arc<InMemoryPeers>,
+    device: Arc<Device>,
+    node: Arc<Node>,
+}
 
 impl Host for ModelHost {
+    fn node(&self) -> Arc<Node> {
+        self.node.clone()
+    }
+
     fn monotonic_ns(&self) -> u64 {
         clock::virtual_ns()
     }
@@ -86,7 +97,7 @@ impl Host for ModelHost {
     fn sleep_ns(&self, _ns: u64) {}
 
     fn acquaintances(&self) -> Arc<dyn KnownPeers> {
-        self.0.clone()
+        self.peers.clone()
     }
 
     fn available_bytes(&self, _directory: &Path) -> io::Result<u64> {
@@ -94,7 +105,7 @@ impl Host for ModelHost {
     }
 
     fn log_device(&self) -> Option<Arc<Device>> {
-        Some(self.1.clone())
+        Some(self.device.clone())
     }
 
     fn fill_secret(&self, _bytes: &mut [u8]) -> io::Result<()> {

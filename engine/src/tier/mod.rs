@@ -108,8 +108,6 @@ pub struct Tiering {
     /// Replay skips edits of an unreadable value, which is *stale* until the leader logs it again.
     pub skips_unreadable: bool,
     pub blocking: Blocking,
-    /// See [`crate::settings::Settings::is_in_transaction`].
-    pub(crate) is_in_transaction: bool,
 }
 
 impl Default for Tiering {
@@ -124,7 +122,6 @@ impl Default for Tiering {
             accepts_loss: false,
             skips_unreadable: false,
             blocking: Blocking::default(),
-            is_in_transaction: false,
         }
     }
 }

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use base::limits::CORES_MAX;
 use base::machine::audit::AuditQueue;
-use base::machine::busy::BusyNodes;
 use base::machine::file_watch::{FileStamp, FileWatch};
-use base::machine::host::{ClientCounts, Heap, Host, MemoryPressure, RestartObstacle, ShouldMove};
+use base::machine::host::{Heap, Host, MemoryPressure, RestartObstacle, ShouldMove};
 use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
+use base::machine::node::Node;
 use base::machine::tls::{TlsSettings, TlsStats};
 use replication::ids::Lsn;
 use replication::link::channel::Credential;
@@ -43,8 +43,7 @@ pub struct Machine {
     audit: Option<Arc<AuditQueue>>,
     node_tls: Option<Arc<NodeTls>>,
     log_device: Option<Arc<Device>>,
-    client_counts: Arc<ClientCounts>,
-    busy_nodes: Arc<BusyNodes>,
+    node: Arc<Node>,
     file_watch: Option<Arc<FileWatch>>,
 }
 
@@ -59,8 +58,7 @@ impl Machine {
             keyring: None,
             audit: None,
             log_device: None,
-            client_counts: Arc::default(),
-            busy_nodes: Arc::default(),
+            node: Arc::default(),
             file_watch: None,
         }
     }
@@ -69,12 +67,8 @@ impl Machine {
         Machine { log_device: Some(log_device), ..self }
     }
 
-    pub fn with_client_counts(self, client_counts: Arc<ClientCounts>) -> Machine {
-        Machine { client_counts, ..self }
-    }
-
-    pub fn with_busy_nodes(self, busy_nodes: Arc<BusyNodes>) -> Machine {
-        Machine { busy_nodes, ..self }
+    pub fn with_node(self, node: Arc<Node>) -> Machine {
+        Machine { node, ..self }
     }
 
     pub fn with_file_watch(self, file_watch: Option<Arc<FileWatch>>) -> Machine {
@@ -119,6 +113,7 @@ impl Heap for ProcessHeap {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Host for Machine {
     fn monotonic_ns(&self) -> u64 {
         timer::monotonic_ns()
@@ -198,12 +193,8 @@ impl Host for Machine {
         true
     }
 
-    fn client_counts(&self) -> Arc<ClientCounts> {
-        Arc::clone(&self.client_counts)
-    }
-
-    fn busy_nodes(&self) -> Arc<BusyNodes> {
-        Arc::clone(&self.busy_nodes)
+    fn node(&self) -> Arc<Node> {
+        Arc::clone(&self.node)
     }
 
     fn log_device(&self) -> Option<Arc<Device>> {

@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-use base::config::multicore::format_cpu_list;
+use base::config::cpu_list::format_cpu_list;
 
 use super::processors::restrict_thread;
 use super::topology::{Cpu, Topology};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use base::config::multicore::parse_cpu_list;
+use base::config::cpu_list::parse_cpu_list;
 
 use super::cgroups::{self, number, read};
 use super::error::RuntimeError;

@@ -34,7 +34,7 @@ pub fn settle_cluster(
     clients: &mut Reception,
     tls: Option<&Arc<NodeTls>>,
 ) -> Result<(), StartError> {
-    let Some((cluster, token)) = config.cluster.as_ref().zip(config.token_told) else {
+    let Some((cluster, token)) = config.cluster.as_ref().zip(config.given_token) else {
         return Ok(());
     };
     if Identity::exists(&config.dir) {

@@ -119,7 +119,7 @@ pub fn await_cluster(
         auto_init_failure: None,
         peer_status: String::new(),
         archive: ArchiveCheck::start(config)?,
-        awaits_restore: config.options().awaits_restore || is_restore_awaited(&config.dir),
+        awaits_restore: config.awaits_restore || is_restore_awaited(&config.dir),
         restore_notices: BTreeMap::new(),
     };
     tracing::info!(
@@ -175,7 +175,7 @@ fn join_request(config: &Config, directory: DirectoryId, address: SocketAddr) ->
 
 fn capacity(config: &Config) -> Capacity {
     let mut capacity = Capacity::default();
-    if config.join_checks_capacity() {
+    if config.join_checks_capacity {
         capacity.disk_bytes = volume_of(&config.dir).map_or(0, |it| it.available_bytes.max(1));
         capacity.memory_bytes = crate::process::system_bytes();
     }

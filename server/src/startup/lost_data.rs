@@ -87,7 +87,7 @@ impl ArchiveCheck {
 /// Refuses to invent an empty database while a standalone server's volume is missing. A server that
 /// awaits a restore, or that is filled by its primary, may begin empty.
 pub fn check_volume(config: &Config) -> Result<(), StartError> {
-    let is_filled = config.options().awaits_restore || !config.archive.standby.location.is_empty();
+    let is_filled = config.awaits_restore || !config.archive.standby.location.is_empty();
     match Marker::of(config).filter(|_| config.cluster.is_none() && !is_filled) {
         Some(marker) => Ok(marker.check_standalone()?),
         None => Ok(()),

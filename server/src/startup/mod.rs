@@ -61,9 +61,9 @@ use crate::core::{Core, CoreStart};
 use crate::endpoint::Endpoint;
 use crate::glue::DrivenCore;
 use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
-use crate::machine::busy::BusyNodes;
 use crate::machine::file_watch::FileWatch;
-use crate::machine::host::{ClientCounts, Host};
+use crate::machine::host::Host;
+use crate::machine::node::Node;
 use crate::runtime::config::LogSync;
 use crate::runtime::disk::{DataLock, is_copied, is_volatile, list_segments, remove_file};
 use crate::runtime::host::ExitState;
@@ -104,11 +104,9 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let endpoint = Endpoint::open(&config)?;
     runtime::signals::outlive_file_size_limit()?;
     let seeds = random_seeds()?;
-    // Uses separate random seeds, because clients can see the run id.
-    config.run_id = random_seeds()?.map(|part| format!("{:010x}", part >> 24)).concat();
     warn_of_memory_limit(&config);
     // A tenth is left for the kernel and for buffers.
-    config.told.overrides.maxmemory_cap_bytes = Some(crate::process::system_bytes() / 10 * 9);
+    config.overrides.maxmemory_cap_bytes = Some(crate::process::system_bytes() / 10 * 9);
     config.can_spare = Some(crate::process::can_spare);
     // Held until the process ends.
     let (mut lock, mut responder) = (None, None);
@@ -128,17 +126,21 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let descriptors = provide_descriptors(config.cores, config.is_member())? as usize;
     let descriptors = descriptors.saturating_sub(endpoint.as_ref().map_or(0, |it| it.descriptors));
     let descriptors = tls.reserve(descriptors, config.cores);
-    let client_counts = tiering::share_descriptors(&mut config, descriptors);
-    config.keys_loaded = prepared.recovered.shards.held().map(count_keys).sum();
+    let node = Arc::new(Node {
+        // Uses separate random seeds, because clients can see the run id.
+        run_id: random_seeds()?.map(|part| format!("{:010x}", part >> 24)).concat(),
+        keys_loaded: prepared.recovered.shards.held().map(count_keys).sum(),
+        client_counts: tiering::share_descriptors(&mut config, descriptors),
+        ..Node::default()
+    });
     let banner = Banner::new(io, &prepared.recovered);
     let listening = responder.map(ReceptionThread::end).transpose()?.unwrap_or_default();
     let _socket_file = open_unix_socket(&config, &listening)?;
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals.clone()) };
     let exit_state = Arc::new(ExitState::default());
-    let (busy_nodes, node_tls) = (Arc::default(), tls.nodes.clone());
-    let shared = (&client_counts, &busy_nodes);
+    let node_tls = tls.nodes.clone();
     let files = prepared.watch_files(&config)?;
-    let starts = prepared.into_starts(&config, seeds, &exit_state, (&access, &tls), shared, &files);
+    let starts = prepared.into_starts(&config, seeds, &exit_state, (&access, &tls), &node, &files);
     // A failed start must not leave a journal, which earlier releases refuse.
     let remove_journal = || {
         let cores = lock.as_ref().and_then(|_| core_directories(&config.dir).ok());
@@ -155,7 +157,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     access.warn_of_users(&users);
     tls.run(runtime_config, make, |running| {
         endpoint.iter().for_each(|endpoint| endpoint.attach(running.messenger()));
-        watcher::start(&config, running.turn_marks(), busy_nodes, node_tls);
+        watcher::start(&config, running.turn_marks(), node, node_tls);
         banner.announce(running, &config, &users);
         on_ready(running);
     })
@@ -229,7 +231,7 @@ fn open_directory(
     founding::settle_cluster(config, &mut reception, tls.nodes.as_ref())?;
     lost_data::check_standalone(config)?;
     if lost_data::is_restore_awaited(&config.dir) {
-        config.options_mut().awaits_restore = true;
+        config.awaits_restore = true;
     }
     let address = reception.address().ok().map(tracing::field::display);
     tracing::info!(address, "listening; loading data");
@@ -502,7 +504,7 @@ impl InitialState {
         seeds: [u64; 4],
         exit_state: &Arc<ExitState>,
         (access, tls): (&AccessStart, &TlsStart),
-        (client_counts, busy_nodes): (&Arc<ClientCounts>, &Arc<BusyNodes>),
+        node: &Arc<Node>,
         files: &WatchedFiles,
     ) -> Vec<CoreStart> {
         let log = self.identity.map(|identity| identity.log(0));
@@ -514,8 +516,7 @@ impl InitialState {
                 runtime::host::Machine::new(files.known_peers.clone(), Arc::clone(exit_state));
             let machine = machine.with_file_watch(files.watch.clone());
             let machine = machine.with_log_device(Arc::clone(&device));
-            let machine = machine.with_client_counts(Arc::clone(client_counts));
-            let machine = machine.with_busy_nodes(Arc::clone(busy_nodes));
+            let machine = machine.with_node(Arc::clone(node));
             Box::new(
                 access.attach_to_host(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()),
             )

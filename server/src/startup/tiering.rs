@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::config::Config;
 use base::config::shared::TIERING;
 use base::config::shared::node::NodeSettings;
-use base::machine::host::ClientCounts;
+use base::machine::node::ClientCounts;
 use engine::hash::Hasher64;
 use engine::keyspace::Shards;
 use engine::tier::Mode;

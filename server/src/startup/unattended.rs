@@ -40,7 +40,7 @@ pub fn run_auto_init_command(command: &str, cluster: u128) -> Result<(), String>
 /// Removed peers may still run with the old token, so most of `--join` must agree.
 pub fn has_missed_rotation(config: &Config, identity: &Identity, tls: Option<&NodeTls>) -> bool {
     let (Some(join), Some(configured), Some(keys)) =
-        (&config.join, config.token_told, identity.keys)
+        (&config.join, config.given_token, identity.keys)
     else {
         return false;
     };

@@ -15,26 +15,22 @@ use replication::link::proof::{Caller, GREETING_BYTES, Greeting, Keys, Step};
 use super::call::Call;
 use super::join_requests::random_nonce;
 use crate::config::Config;
-use crate::machine::busy::{BusyNodes, TurnWatch};
+use crate::machine::busy::TurnWatch;
+use crate::machine::node::Node;
 use crate::runtime::tls::NodeTls;
 
 struct Watcher {
-    busy_nodes: Arc<BusyNodes>,
+    node: Arc<Node>,
     tls: Arc<NodeTls>,
     /// By peer: the thread that sends its notice. An unreachable peer must not delay the others.
     senders: HashMap<u64, JoinHandle<()>>,
 }
 
 /// Without `tls` the server can have no peer that accepts notices.
-pub(super) fn start(
-    config: &Config,
-    marks: TurnMarks,
-    busy_nodes: Arc<BusyNodes>,
-    tls: Option<Arc<NodeTls>>,
-) {
+pub(super) fn start(config: &Config, marks: TurnMarks, node: Arc<Node>, tls: Option<Arc<NodeTls>>) {
     let Some(tls) = tls else { return };
     let period = Duration::from_nanos(TurnWatch::sample_period_ns(config.election_timeout_ns()));
-    let watcher = Watcher { busy_nodes, tls, senders: HashMap::new() };
+    let watcher = Watcher { node, tls, senders: HashMap::new() };
     let builder = thread::Builder::new().name("watcher".into());
     if let Err(error) = builder.spawn(move || watcher.run(&marks, period)) {
         tracing::warn!("cannot watch the cores, so a long turn may cause a failover: {error}");
@@ -43,7 +39,7 @@ pub(super) fn start(
 
 impl Watcher {
     fn run(mut self, marks: &TurnMarks, period: Duration) {
-        self.busy_nodes.await_cluster();
+        self.node.busy_nodes.await_cluster();
         let mut watches = Vec::new();
         while let Some((now_ns, samples)) = marks.sample() {
             watches.resize(samples.len(), TurnWatch::default());
@@ -60,9 +56,9 @@ impl Watcher {
     }
 
     fn announce(&mut self, now_ns: u64) {
-        let Some((greeting, keys)) = self.busy_nodes.credentials() else { return };
-        self.busy_nodes.record_notice(greeting.node, now_ns);
-        for (to_node, address) in self.busy_nodes.audience() {
+        let Some((greeting, keys)) = self.node.busy_nodes.credentials() else { return };
+        self.node.busy_nodes.record_notice(greeting.node, now_ns);
+        for (to_node, address) in self.node.busy_nodes.audience() {
             if self.senders.contains_key(&to_node) {
                 continue;
             }

@@ -35,10 +35,10 @@ pub fn check(
         return await_operator(&marker, clients);
     }
     // A standalone server needs no peer port, so it starts even if the port is in use.
-    if (config.token_told.is_some() || config.peer_port_told)
+    if (config.given_token.is_some() || config.is_peer_port_given)
         && let Ok(mut peers) = PeerSessions::listen_to_nodes(config, tls)
     {
-        let (token, began) = (config.token_told.unwrap_or_else(|| Token::of("")), Instant::now());
+        let (token, began) = (config.given_token.unwrap_or_else(|| Token::of("")), Instant::now());
         if config.cluster.is_some() {
             tracing::info!(
                 address = %clients.address()?,
@@ -70,7 +70,7 @@ pub fn serve_while_waiting(
             IncomingRequest::Question(_) => {
                 session.say(&JoinResponse::Wait(why.into()).encode())?
             }
-            IncomingRequest::Stranger(_) if config.token_told.is_some() => {}
+            IncomingRequest::Stranger(_) if config.given_token.is_some() => {}
             IncomingRequest::Stranger(_) | IncomingRequest::Nothing => {
                 let greeting = session
                     .exchange

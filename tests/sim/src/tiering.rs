@@ -46,7 +46,7 @@ pub(crate) fn configure(config: &Config, disk: &Disk, rng: &mut Rng) -> Result<C
     }
     // Without a limit, the node can do without its cluster's tiering.
     if IS_ENABLED.get() && tiering.mode == Mode::No && config.maxmemory_bytes == 0 {
-        config.told.overrides.local_settings.push("tiering");
+        config.overrides.local_settings.push("tiering");
     }
     if IS_ENABLED.get() || tiering.mode != Mode::No {
         let seed = rng.next_u64().wrapping_add(disk.operations() << 32);

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use server::config::multicore::format_cpu_list;
+use server::config::cpu_list::format_cpu_list;
 use server::runtime::processors::{allowed, pin_thread};
 use tests::harness::Server;
 use tests::harness::server::binary;

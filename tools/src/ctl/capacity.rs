@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::Result;
-use base::config::totals::disk_bytes_min;
+use base::machine::totals::disk_bytes_min;
 use engine::keyspace::Entry;
 use engine::slot::{SLOT_COUNT, shard_of_slot, slot_of};
 use engine::tier::Tiering;

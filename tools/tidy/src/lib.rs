@@ -175,9 +175,6 @@ fn check_file(path: &str, text: &str, out: &mut Vec<String>) {
     {
         out.push(format!("{path}: only store/custody.rs moves shards, as with {call}"));
     }
-    if path.starts_with("server/") && !path.contains("/config/") && code.contains(".multicore") {
-        out.push(format!("{path}: only config/ names Config::multicore; use an accessor"));
-    }
     check_unsafe(path, text, out);
     if !is_test {
         check_functions(path, &lines, out);

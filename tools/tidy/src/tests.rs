@@ -25,9 +25,6 @@ fn each_rule_finds_what_it_is_for() {
         assert!(found[0].contains(rule), "{found:?}");
     }
     assert_eq!(findings("server/core/src/x.rs", "//! x\nuse std::fs;\n").len(), 1);
-    let carrier = "//! x\nconst X: bool = config.multicore.orders_writes;\n";
-    assert_eq!(findings("server/core/src/x.rs", carrier).len(), 1);
-    assert!(findings("server/base/src/config/x.rs", carrier).is_empty());
     assert!(findings("engine/src/x.rs", "//! x\nfn f() {\n    a();\n}\n").is_empty());
 }
 

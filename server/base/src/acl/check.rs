@@ -25,15 +25,8 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The names in ACL LOG and in INFO, in the order of the variants.
-    pub const NAMES: [(&str, &str); 6] = [
-        ("database", "db"),
-        ("command", "cmd"),
-        ("key", "key"),
-        ("channel", "channel"),
-        ("auth", "auth"),
-        ("tls-cert", "tls_cert"),
-    ];
+    /// The names in ACL LOG, in the order of the variants.
+    pub const NAMES: [&str; 6] = ["database", "command", "key", "channel", "auth", "tls-cert"];
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -72,7 +72,7 @@ impl Entry {
         reply.bulk(b"count");
         reply.integer(self.count);
         for (name, text) in [
-            ("reason", Reason::NAMES[*reason as usize].0.as_bytes()),
+            ("reason", Reason::NAMES[*reason as usize].as_bytes()),
             ("context", context.as_bytes()),
             ("object", object),
             ("username", user),

@@ -116,9 +116,9 @@ impl Flags {
         config.file = self.file.map(|path| std::path::absolute(&path).unwrap_or(path));
         let dir_of_files = config.dir.clone();
         let rows = self.values.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
-        config.told.overrides.flag_names = rows.map(|setting| setting.name).collect();
+        config.overrides.flag_names = rows.map(|setting| setting.name).collect();
         settings::take_all(&mut config, self.values).map_err(ConfigError)?;
-        config.cores = match (config.cores, config.multicore.cpus.len()) {
+        config.cores = match (config.cores, config.cpus.len()) {
             (0, 0) => default_cores(&config).clamp(1, CORES_MAX),
             (0, 1) => {
                 tracing::warn!("cpus names one CPU, so there is one core. For a count, set cores");
@@ -421,12 +421,11 @@ fn check(config: &Config) -> Result<(), ConfigError> {
 impl Config {
     /// Combines the cluster options from the file, environment and flags.
     fn merge_cluster_options(&mut self) -> Result<(), String> {
-        let ClusterOptions { token, join, advertise, nodes, node, overrides } =
-            std::mem::take(&mut self.told);
-        self.told.overrides = overrides;
+        let ClusterOptions { token, join, advertise, nodes, node } =
+            std::mem::take(&mut self.given);
         let token = token.as_deref();
         self.join = Join::parse(token, join.as_deref(), advertise)?;
-        self.token_told = token.map(Token::of);
+        self.given_token = token.map(Token::of);
         // With only a token, the data directory supplies the membership.
         if nodes.is_some() || node.is_some() {
             self.set_cluster(Cluster::parse_for(&self.bind, token, node, nodes.as_deref())?);
@@ -446,7 +445,7 @@ impl Config {
         // An explicit `peer-port` overrides the port in the member list. A node that has joined
         // with port 0 must keep the port that it has announced.
         let has_announced_port = self.join.is_some() && self.peer_port == 0;
-        if self.cluster.is_none() && (!self.peer_port_told || has_announced_port) {
+        if self.cluster.is_none() && (!self.is_peer_port_given || has_announced_port) {
             self.peer_port = cluster.own_port().unwrap_or(self.peer_port);
         }
         self.entry = MEMBER_ENTRY;

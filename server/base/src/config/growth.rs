@@ -24,7 +24,7 @@ impl Config {
                 "a cluster has durability sync only. Run CONFIG SET durability sync first".into()
             }
             // The next startup would listen on another port.
-            _ if self.peer_port_told && port != self.peer_port => {
+            _ if self.is_peer_port_given && port != self.peer_port => {
                 format!("this server was started with --peer-port {}: use that", self.peer_port)
             }
             _ if port == 0 => "the peer port cannot be 0".into(),

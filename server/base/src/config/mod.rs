@@ -2,10 +2,10 @@
 //!
 //! - [`flags`]: the command line and the file.
 //! - [`cluster`], [`join`]: membership. `growth`: a standalone server becomes a cluster.
-//! - [`tls`]: TLS ports. [`access`]: users and logins. [`multicore`]: CPUs and ordered writes.
+//! - [`tls`]: TLS ports. [`access`]: users and logins. [`cpu_list`]: lists of CPUs.
 //! - [`discovery`]: cluster and Sentinel clients. [`healing`]: node names and replacement.
 //! - [`settings`]: the table that defines every setting. [`shared`]: cluster-wide settings.
-//! - [`fixed`]: Redis settings with a fixed value. [`totals`]: statistics that cores share.
+//! - [`fixed`]: Redis settings with a fixed value.
 //! - [`redis_conf`], [`redis_flags`]: Redis's file format and command line.
 //! - `redis_files`: refuses a start beside Redis's data. [`unix_socket`]: its settings.
 //! - [`stored_tls`]: TLS settings that outlast a restart.
@@ -14,9 +14,9 @@
 //! - [`memory_text`], [`output_limits`]: parsers for sizes and buffer limits.
 
 pub mod access;
-mod accessors;
 pub mod archive;
 pub mod cluster;
+pub mod cpu_list;
 pub mod defrag;
 pub mod discovery;
 pub mod encryption;
@@ -28,9 +28,7 @@ pub mod io_backend;
 pub mod join;
 pub mod log_filter;
 pub mod memory_text;
-pub mod multicore;
 pub mod nearest;
-pub mod options;
 pub mod output_limits;
 pub mod redis_conf;
 pub(crate) mod redis_files;
@@ -41,7 +39,6 @@ pub mod shared;
 pub mod stored_tls;
 mod tiering;
 pub mod tls;
-pub mod totals;
 pub mod unix_socket;
 
 use std::net::IpAddr;
@@ -50,6 +47,7 @@ use std::path::PathBuf;
 use cluster::{Cluster, Token};
 use discovery::Discovery;
 use engine::classes::Classes;
+use engine::keyspace::event_stream::EventStreams;
 use engine::settings::{EntryLimits, Eviction, Settings};
 use engine::value::limits::EncodingLimits;
 use io_backend::Io;
@@ -124,7 +122,6 @@ pub struct ClusterOptions {
     pub advertise: Option<String>,
     pub nodes: Option<String>,
     pub node: Option<u64>,
-    pub overrides: LocalOverrides,
 }
 
 /// All settings; each core holds a copy.
@@ -138,11 +135,12 @@ pub struct Config {
     /// The peer port, on the same addresses as the client port.
     pub peer_port: u16,
     /// Whether `peer_port` was set explicitly. The data directory may record another port.
-    pub peer_port_told: bool,
+    pub is_peer_port_given: bool,
     /// Derived from the token given at this startup.
-    pub token_told: Option<Token>,
-    /// The cluster options as given. Startup consumes all fields except `overrides`.
-    pub told: ClusterOptions,
+    pub given_token: Option<Token>,
+    /// The cluster options as given, until startup has combined them.
+    pub given: ClusterOptions,
+    pub overrides: LocalOverrides,
     /// The cluster that the node is part of.
     pub cluster: Option<Cluster>,
     /// The peers to contact while the data directory is empty.
@@ -162,7 +160,22 @@ pub struct Config {
     pub metrics: MetricsPort,
     pub dir: PathBuf,
     pub cores: usize,
-    pub multicore: multicore::Multicore,
+    /// The CPUs for the cores, ascending. Empty: the server chooses.
+    pub cpus: Vec<usize>,
+    /// Whether a core polls for an event that it expects soon.
+    pub polls: bool,
+    /// Whether a connection's writes to different shards survive as a prefix (ADR 90).
+    pub orders_writes: bool,
+    /// Commands for one other core after which a connection moves there (ADR 93). 0: never.
+    pub client_move_threshold: u32,
+    /// Each shard has its own stream of keyspace events.
+    pub event_streams: EventStreams,
+    /// The data needs tiering, which neither this node's file nor its cluster names yet.
+    pub adopts_tiering: bool,
+    pub join_checks_capacity: bool,
+    /// Whether a new database begins incomplete, so that it serves no application.
+    pub awaits_restore: bool,
+    pub unix_socket: unix_socket::UnixSocket,
     /// Shards of a new data directory; an existing one keeps its own.
     pub shards: Option<usize>,
     pub durability: Durability,
@@ -233,14 +246,8 @@ pub struct Config {
     pub stale_reads: StaleReads,
     pub archive: archive::Archive,
     pub encryption: encryption::Encryption,
-    /// 40 digits, unique per run.
-    pub run_id: String,
     /// The address that this node takes while it is the only one of its cluster.
     pub lone_address: Option<std::net::SocketAddr>,
-    /// Keys recovered at startup.
-    pub keys_loaded: usize,
-    /// The time of the first event loop iteration.
-    pub started: crate::machine::io::Now,
 }
 
 /// The ways in which this node may depart from its cluster's settings.
@@ -318,9 +325,10 @@ impl Default for Config {
             of_environment: Vec::new(),
             port: 6379,
             peer_port: 16379,
-            peer_port_told: false,
-            token_told: None,
-            told: ClusterOptions::default(),
+            is_peer_port_given: false,
+            given_token: None,
+            given: ClusterOptions::default(),
+            overrides: LocalOverrides::default(),
             cluster: None,
             join: None,
             discovery: Discovery::default(),
@@ -333,7 +341,15 @@ impl Default for Config {
             metrics: MetricsPort::default(),
             dir: PathBuf::from(DIR_DEFAULT),
             cores: 1,
-            multicore: multicore::Multicore::default(),
+            cpus: Vec::new(),
+            polls: true,
+            orders_writes: true,
+            client_move_threshold: 1000,
+            event_streams: EventStreams::default(),
+            adopts_tiering: false,
+            join_checks_capacity: true,
+            awaits_restore: false,
+            unix_socket: Default::default(),
             shards: None,
             durability: Durability::Sync,
             log_segment_bytes: crate::limits::SEGMENT_BYTES_MOST,
@@ -382,9 +398,6 @@ impl Default for Config {
             archive: archive::Archive::default(),
             encryption: encryption::Encryption::default(),
             lone_address: None,
-            run_id: "0".repeat(40),
-            keys_loaded: 0,
-            started: Default::default(),
         }
     }
 }
@@ -392,14 +405,26 @@ impl Default for Config {
 impl Config {
     /// The socket's path and mode. As in Redis, a relative path starts in `dir`, if that was given.
     pub fn unix_socket(&self) -> Option<(PathBuf, u32)> {
-        let unix_socket::UnixSocket { path, mode } = &self.options().unix_socket;
+        let unix_socket::UnixSocket { path, mode } = &self.unix_socket;
         let has_dir = self.dir.as_os_str() != DIR_DEFAULT;
         (!path.is_empty()).then(|| (if has_dir { self.dir.join(path) } else { path.into() }, *mode))
     }
 
     /// `port 0` closes the plain port if clients have another way in.
     pub fn has_plain_port(&self) -> bool {
-        self.port != 0 || self.tls.port == 0 && self.options().unix_socket.path.is_empty()
+        self.port != 0 || self.tls.port == 0 && self.unix_socket.path.is_empty()
+    }
+
+    /// Unconsumed events may take a quarter of the memory, unless the operator has lowered the
+    /// streams' length.
+    pub fn event_streams_within_memory(&self) -> EventStreams {
+        let streams = self.event_streams;
+        let memory_bytes = match self.maxmemory_bytes {
+            _ if streams.len_max < EventStreams::default().len_max => 0,
+            0 => self.overrides.maxmemory_cap_bytes.unwrap_or(0),
+            bytes => bytes,
+        };
+        EventStreams { unconsumed_bytes_max: memory_bytes as usize / 4, ..streams }
     }
 
     /// Whether the node is part of a cluster, or was.
@@ -488,6 +513,7 @@ impl Config {
             cluster_enabled: self.discovery.cluster_enabled,
             is_in_script: false,
             is_in_job: false,
+            is_in_transaction: false,
             catalog: Default::default(),
             search_dialect: self.discovery.search_default_dialect,
             backfill_spare_bytes: usize::MAX,

@@ -22,7 +22,7 @@ pub fn rewrite(text: &str, config: &Config) -> Result<String, String> {
     }
     let file_values: BTreeMap<String, Spanned<toml::Value>> =
         toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
-    if config.told.overrides.is_password_outdated && file_values.contains_key(settings::PASSWORD) {
+    if config.overrides.is_password_outdated && file_values.contains_key(settings::PASSWORD) {
         return Err("the file has a replaced requirepass, and this node knows only the hash of \
                     the present one. Send CONFIG SET requirepass again first"
             .into());

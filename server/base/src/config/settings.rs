@@ -85,7 +85,7 @@ pub fn is_known(name: &str) -> bool {
 pub fn all(config: &Config) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     let configurable =
         rows().filter(|setting| setting.name != TOKEN).map(|setting| match setting.name {
-            PASSWORD if config.told.overrides.is_password_outdated => (PASSWORD, Vec::new()),
+            PASSWORD if config.overrides.is_password_outdated => (PASSWORD, Vec::new()),
             PASSWORD => (PASSWORD, config.requirepass.clone().unwrap_or_default()),
             name => (name, (setting.get)(config).into_bytes()),
         });
@@ -136,18 +136,18 @@ impl Config {
     /// An empty password removes `requirepass`.
     pub fn set_password(&mut self, password: &[u8]) {
         self.requirepass = (!password.is_empty()).then(|| password.to_owned());
-        self.told.overrides.is_password_outdated = false;
+        self.overrides.is_password_outdated = false;
     }
 
     /// Whether `local-settings` has this name.
     pub fn is_local(&self, name: &str) -> bool {
-        self.told.overrides.local_settings.contains(&name)
+        self.overrides.local_settings.contains(&name)
     }
 
     /// Whether CONFIG REWRITE writes this setting.
     pub fn rewrites(&self, setting: &Setting) -> bool {
         setting.is_changeable()
-            && !(setting.name == PASSWORD && self.told.overrides.is_password_outdated)
+            && !(setting.name == PASSWORD && self.overrides.is_password_outdated)
     }
 
     /// Changes one setting while the server runs. The error is the reason alone.

@@ -10,7 +10,7 @@ impl Config {
     pub fn adopt_tiering(&mut self) -> bool {
         let was_off = self.tiering.mode == Mode::No;
         if was_off {
-            (self.tiering.mode, self.multicore.adopts_tiering) = (Mode::Yes, true);
+            (self.tiering.mode, self.adopts_tiering) = (Mode::Yes, true);
         }
         was_off
     }
@@ -25,7 +25,7 @@ impl Config {
     pub fn shard_catch_up_bytes(&self, shard_count: usize) -> usize {
         let bytes = self.catch_up_memory_bytes;
         let maxmemory_bytes = Some(self.maxmemory_bytes).filter(|bytes| *bytes > 0);
-        let limit_bytes = maxmemory_bytes.or(self.told.overrides.maxmemory_cap_bytes);
+        let limit_bytes = maxmemory_bytes.or(self.overrides.maxmemory_cap_bytes);
         match limit_bytes.filter(|_| bytes == CATCH_UP_MEMORY_BYTES) {
             Some(limit_bytes) => bytes.min(node_catch_up_bytes(limit_bytes) / shard_count),
             None => bytes,
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn default_catch_up_memory_of_all_shards_is_bounded() {
         let mut config = Config::default();
-        config.told.overrides.maxmemory_cap_bytes = Some(2 << 30);
+        config.overrides.maxmemory_cap_bytes = Some(2 << 30);
         assert_eq!([1, 16].map(|count| config.shard_catch_up_bytes(count)), [64 << 20, 5 << 20]);
         config.maxmemory_bytes = 32 << 20;
         for count in [1, 256, 4096] {

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 pub const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct UnixSocket {
+pub struct UnixSocket {
     /// Empty: there is no socket.
     pub path: String,
     /// 0: the umask decides.

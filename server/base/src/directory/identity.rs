@@ -270,7 +270,7 @@ impl Identity {
         if !self.is_grouped() || self.origin.detached {
             return;
         }
-        self.warn_of_token(config.token_told);
+        self.warn_of_token(config.given_token);
         for NodeId(node) in
             config.cluster.iter().flat_map(|it| &it.told).filter(|it| !self.was_ever_member(**it))
         {

@@ -4,7 +4,6 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub use engine::defrag::ShouldMove;
 use replication::ids::Lsn;
@@ -12,10 +11,10 @@ use replication::link::channel::Credential;
 use replication::log::device::Device;
 
 use super::audit::AuditQueue;
-use super::busy::BusyNodes;
 use super::file_watch::{FileStamp, FileWatch};
 use super::keyring::Keyring;
 use super::known_peers::KnownPeers;
+use super::node::Node;
 use super::tls::{TlsSettings, TlsStats};
 
 /// The allocator, as defragmentation needs it.
@@ -66,25 +65,6 @@ impl RestartObstacle {
                  been rewritten from memory yet. The server's log names them"
             }
         }
-    }
-}
-
-/// The clients of a node, over all its cores.
-#[derive(Debug, Default)]
-pub struct ClientCounts {
-    /// Those that count towards `maxclients`.
-    pub served: AtomicUsize,
-    /// Those that other nodes proxy.
-    pub tunnelled: AtomicUsize,
-    /// The connections by which this node proxies its own clients.
-    pub upstreams: AtomicUsize,
-}
-
-impl ClientCounts {
-    /// The file descriptors that clients take.
-    pub fn descriptors(&self) -> usize {
-        let counts = [&self.served, &self.tunnelled, &self.upstreams];
-        counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
     }
 }
 
@@ -181,15 +161,8 @@ pub trait Host: Send {
         None
     }
 
-    /// All cores of a node should share these.
-    fn client_counts(&self) -> Arc<ClientCounts> {
-        Arc::default()
-    }
-
-    /// All cores of a node should share these.
-    fn busy_nodes(&self) -> Arc<BusyNodes> {
-        Arc::default()
-    }
+    /// The state that all cores of the node share.
+    fn node(&self) -> Arc<Node>;
 
     /// Whether the core's driver delivers a [`super::io::MovedClient`].
     fn can_move_clients(&self) -> bool {

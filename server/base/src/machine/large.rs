@@ -217,7 +217,7 @@ impl LargeCommand {
             }
             call.space.uncount_lookups(&before, &attempt);
         }
-        if let Some(block) = call.block.take().filter(|_| self.settings.is_in_transaction()) {
+        if let Some(block) = call.block.take().filter(|_| self.settings.is_in_transaction) {
             block.in_transaction.write(&mut call.reply);
         }
         if let Some(observation) = observation {

@@ -1,10 +1,9 @@
 //! ACL and its subcommands.
 
 use std::path::Path;
-use std::sync::atomic::Ordering::Relaxed;
 
 use base::acl::changes::{Changes, CurrentUsers};
-use base::acl::check::{Reason, Request};
+use base::acl::check::Request;
 use base::acl::commands::{all_categories, categories};
 use base::acl::error::quoting;
 use base::acl::file;
@@ -29,7 +28,6 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::fan_outs::{FanOuts, ReplyKind};
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
-use crate::metrics::stats::CoreStats;
 
 /// The subcommands that change no user.
 pub(crate) fn acl_command(
@@ -115,18 +113,6 @@ pub(crate) fn write_acl_log(context: &Context, reply: &mut Reply<'_>, responses:
     });
     reply.array(entries.clone().count());
     entries.for_each(|entry| entry.write(reply, context.now.unix_us / 1000));
-}
-
-/// Lines of INFO stats.
-pub(crate) fn info_denials(context: &Context, stats: &CoreStats) -> String {
-    let line = |((_, name), count)| format!("acl_access_denied_{name}:{count}\r\n");
-    let denied: String = Reason::NAMES.into_iter().zip(stats.denied).map(line).collect();
-    let audit = context.host.audit_queue().map(|queue| {
-        let [written, dropped] = [&queue.written, &queue.dropped].map(|it| it.load(Relaxed));
-        format!("quoring_audit_lines:{written}\r\nquoring_audit_dropped_lines:{dropped}\r\n")
-    });
-    let (delayed, audit) = (stats.logins_delayed, audit.unwrap_or_default());
-    format!("{denied}quoring_delayed_logins:{delayed}\r\n{audit}")
 }
 
 fn acl_cat(reply: &mut Reply<'_>, name: Option<&[u8]>) -> CommandResult {

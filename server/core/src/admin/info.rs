@@ -2,6 +2,7 @@
 //! The metrics port shows every number of this text; `metrics::prometheus` has their names.
 
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 
 use engine::args::Args;
 
@@ -13,6 +14,7 @@ use crate::context::Context;
 use crate::fan_outs::{FanOuts, ReplyKind};
 use crate::mesh::routing::fan_out::CoreRequest;
 use crate::metrics::calls::info_commandstats;
+use crate::metrics::counters::Counter;
 use crate::metrics::histogram::info_latencystats;
 use crate::metrics::memory_stats::MemoryStats;
 use crate::metrics::rates::PerSecond;
@@ -149,7 +151,7 @@ pub(crate) fn info_text(
                     + &totals.scripts.info_stats()
                     + &totals.defrag.info_stats()
                     + &info_features(context)
-                    + &totals.counters().info("stats")
+                    + &totals.counters.info("stats")
                     + &info_excess(context)
                     + PLACEHOLDER_STATS
             }
@@ -172,7 +174,7 @@ pub(crate) fn info_text(
                 if is_at_core_port { "quoring_at_core_port:1\r\n" } else { "" }
             ),
             "commandstats" => info_commandstats(&totals.calls),
-            "errorstats" => totals.stats.errors.info(),
+            "errorstats" => totals.errors.info(),
             "latencystats" => {
                 info_latencystats(&totals.histograms, &context.config.latency_percentiles)
             }
@@ -184,8 +186,7 @@ pub(crate) fn info_text(
 
 fn info_server(context: &Context, store: &Store, replication: &Replication) -> String {
     let version = context.config.discovery.version_text();
-    let uptime_s =
-        context.now.mono_ns.saturating_sub(context.config.started.mono_ns) / 1_000_000_000;
+    let uptime_s = context.now.mono_ns.saturating_sub(context.started.mono_ns) / 1_000_000_000;
     let unfinished = super::loading::unfinished(context).map_or(String::new(), |work| {
         format!("quoring_unfinished:{}\r\n", String::from_utf8_lossy(work))
     });
@@ -210,7 +211,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
         uptime_s / 86_400,
         context.config.cores,
         store.shards.count(),
-        context.config.run_id,
+        context.shared.run_id,
         std::env::current_exe().unwrap_or_default().display(),
         context.config.file.as_deref().unwrap_or(Path::new("")).display(),
         context.config.discovery.zone,
@@ -247,7 +248,7 @@ fn info_clients(context: &Context, totals: &Snapshot) -> String {
         totals.blocking_keys[0],
         totals.blocking_keys[1],
         totals.pubsub_clients,
-        totals.counters().info("clients"),
+        totals.counters.info("clients"),
         totals.blocked_with_timeout
     )
 }
@@ -269,9 +270,9 @@ fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> Stri
         totals.log_durable,
         totals.log_written_bytes,
         totals.log_payload_bytes,
-        context.config.keys_loaded,
+        context.shared.keys_loaded,
     ) + &info_checkpoints(context, totals)
-        + &totals.counters().info("persistence")
+        + &totals.counters.info("persistence")
         + &info_disk(context, store)
         + &info_device(context)
 }
@@ -297,76 +298,50 @@ fn info_disk(context: &Context, store: &Store) -> String {
 }
 
 fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> String {
-    let (stats, shards) = (&totals.stats, &totals.shards);
+    let Snapshot { counters, shards, .. } = totals;
     let PerSecond([commands, bytes_in, bytes_out, links_in, links_out]) = totals.per_second;
     format!(
-        "# Stats\r\ntotal_connections_received:{}\r\ntotal_commands_processed:{}\r\n\
-         total_net_repl_input_bytes:{}\r\ntotal_net_repl_output_bytes:{}\r\n\
+        "# Stats\r\ninstantaneous_ops_per_sec:{commands:.0}\r\n\
+         instantaneous_input_kbps:{:.2}\r\ninstantaneous_output_kbps:{:.2}\r\n\
          instantaneous_input_repl_kbps:{:.2}\r\ninstantaneous_output_repl_kbps:{:.2}\r\n\
-         total_net_input_bytes:{}\r\ntotal_net_output_bytes:{}\r\nrejected_connections:{}\r\n\
-         instantaneous_ops_per_sec:{:.0}\r\ninstantaneous_input_kbps:{:.2}\r\n\
-         instantaneous_output_kbps:{:.2}\r\ntotal_forks:0\r\nlatest_fork_usec:0\r\n\
-         lazyfreed_objects:{}\r\n\
+         total_forks:0\r\nlatest_fork_usec:0\r\n\
          expired_keys:{}\r\nevicted_keys:{}\r\nkeyspace_hits:{}\r\nkeyspace_misses:{}\r\n\
          pubsub_channels:{}\r\npubsub_patterns:{}\r\npubsubshard_channels:{}\r\n\
-         total_error_replies:{}\r\nturns:{}\r\nforwarded_commands:{}\r\ngathered_operations:{}\r\n\
-         scattered_operations:{}\r\ndelegated_operations:{}\r\nmesh_messages:{}\r\n\
-         quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\nmigrate_cached_sockets:{}\r\n\
-         total_reads_processed:{}\r\ntotal_writes_processed:{}\r\n\
-         client_query_buffer_limit_disconnections:{}\r\n\
-         client_output_buffer_limit_disconnections:{}\r\nquoring_unordered_reads:{}\r\n\
-         quoring_moved_clients:{}\r\n",
-        stats.connections_received,
-        stats.commands,
-        stats.link_bytes_in,
-        stats.link_bytes_out,
-        links_in / 1024.0,
-        links_out / 1024.0,
-        stats.bytes_in,
-        stats.bytes_out,
-        stats.connections_refused,
-        commands,
+         total_error_replies:{}\r\nmigrate_cached_sockets:{}\r\n",
         bytes_in / 1024.0,
         bytes_out / 1024.0,
-        stats.freed,
+        links_in / 1024.0,
+        links_out / 1024.0,
         shards.expired,
         shards.evicted,
-        shards.hits.saturating_sub(stats.repeated_hits),
-        shards.misses.saturating_sub(stats.repeated_misses),
+        shards.hits.saturating_sub(counters.get(Counter::RepeatedHits)),
+        shards.misses.saturating_sub(counters.get(Counter::RepeatedMisses)),
         directory.channel_count(Kind::Channel),
         directory.pattern_count(),
         directory.channel_count(Kind::Shard),
-        stats.errors.total(),
-        stats.turns,
-        stats.forwarded,
-        stats.gathered,
-        stats.scattered,
-        stats.delegated,
-        stats.mesh_messages,
-        stats.tunnelled_commands,
-        stats.clients_evicted,
+        totals.errors.total(),
         totals.migrate_sockets,
-        stats.reads,
-        stats.writes,
-        stats.query_limits_hit,
-        stats.output_limits_hit,
-        stats.unordered_reads,
-        stats.clients_moved,
-    ) + &super::acl_command::info_denials(context, stats)
+    ) + &info_audit(context)
+}
+
+fn info_audit(context: &Context) -> String {
+    let Some(queue) = context.host.audit_queue() else { return String::new() };
+    let [written, dropped] = [&queue.written, &queue.dropped].map(|it| it.load(Relaxed));
+    format!("quoring_audit_lines:{written}\r\nquoring_audit_dropped_lines:{dropped}\r\n")
 }
 
 fn info_features(context: &Context) -> String {
     let config = &context.config;
     format!(
         "event_streams_enabled:{}\r\ntimeseries_cross_slot_rules_seen:{}\r\n",
-        u8::from(config.event_streams().are_on()),
-        u8::from(!config.series_links().is_empty()),
+        u8::from(config.event_streams.are_on()),
+        u8::from(!context.shared.series_links.is_empty()),
     )
 }
 
 fn info_excess(context: &Context) -> String {
     let [current_ms, total_ms] =
-        context.config.totals().time_over_limit_ns(context.now.mono_ns).map(|ns| ns / 1_000_000);
+        context.shared.totals.time_over_limit_ns(context.now.mono_ns).map(|ns| ns / 1_000_000);
     format!(
         "total_eviction_exceeded_time:{total_ms}\r\ncurrent_eviction_exceeded_time:{current_ms}\r\n"
     )

@@ -18,7 +18,7 @@ pub(crate) const LOADING_ERROR: &str = "LOADING Redis is loading the dataset in 
 
 /// The restore or copy that has not ended, as of the committed records.
 pub(crate) fn unfinished(context: &Context) -> Option<&[u8]> {
-    unfinished_work(&context.system.released, context.config.options().awaits_restore)
+    unfinished_work(&context.system.released, context.config.awaits_restore)
         .filter(|_| !Fault::IncompleteDatabaseServes.is_injected())
 }
 

@@ -19,6 +19,7 @@ use crate::connection::session::SessionChange;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
+use crate::metrics::counters::Counter;
 
 const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the \
     default user. Are you sure your configuration is correct?";
@@ -114,7 +115,7 @@ pub(crate) fn login_delay(
     if connection.is_tunnel_busy() {
         return Some(Waiting::for_tunnel(args, TunnelWait::Empty));
     }
-    context.stats.logins_delayed += u64::from(delay_ms > 0);
+    context.counters.add(Counter::LoginsDelayed, u64::from(delay_ms > 0));
     Some(Waiting::Login { command: OwnedArgs::copy_of(args), until_ns })
 }
 

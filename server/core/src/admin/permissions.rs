@@ -120,7 +120,7 @@ pub(crate) fn log_denial(
 ) {
     context.audit_client("denied", connection, |line| {
         let line = line.text("command", spec.full_name);
-        let line = line.text("reason", Reason::NAMES[reason as usize].0);
+        let line = line.text("reason", Reason::NAMES[reason as usize]);
         line.text("object", object).text("context", acl_context)
     });
     report_denial(
@@ -268,7 +268,7 @@ pub(crate) fn report_denial(
         client: truncate(client_line(context, connection, true).as_bytes()),
         address: connection.peer.ip(),
     };
-    context.stats.denied[reason as usize] += 1;
+    context.counters.add(reason.into(), 1);
     record_denial(context, &refusal);
     let (from, ticket, refusal) = (context.id, context.next_ticket(), Arc::new(refusal));
     for core in context.other_cores().filter(|it| *it == COORDINATOR || reason == Reason::Password)

@@ -135,8 +135,7 @@ pub(super) fn info_replication(
         true if replication.leadership.routes_by_slot() => info_leader(&[]),
         true => info_leader(&peers),
         false => {
-            let since_ns =
-                replication.leadership.serving_since_ns.max(context.config.started.mono_ns);
+            let since_ns = replication.leadership.serving_since_ns.max(context.started.mono_ns);
             let unchanged_s = context.now.mono_ns.saturating_sub(since_ns) / 1_000_000_000;
             let priority = replica_priority(context, replication, NodeId(context.node.node));
             info_follower(&peers, leader, groups.applied, unchanged_s, priority)
@@ -168,7 +167,7 @@ pub(super) fn info_replication(
     text += &format!("quoring_unfit_to_lead:{unfit}\r\n");
     text += &format!("quoring_cluster_tokens:{}\r\n", replication.links.token_count());
     let is_outdated =
-        context.config.token_told.is_some_and(|token| !replication.links.is_current_token(token));
+        context.config.given_token.is_some_and(|token| !replication.links.is_current_token(token));
     text += &format!("quoring_started_with_old_token:{}\r\n", u8::from(is_outdated));
     let is_synced = groups.synced.contains(&NodeId(context.node.node));
     text += &format!("quoring_synced:{}\r\n", u8::from(is_synced));

@@ -56,7 +56,7 @@ pub(crate) fn lastsave(fan_outs: &mut FanOuts) {
 /// The time of the last completed checkpoint, or of server start.
 pub(crate) fn last_save_unix_s(context: &Context, totals: &Snapshot) -> i64 {
     match totals.checkpoints.last_unix_s {
-        0 => context.config.started.unix_us / 1_000_000,
+        0 => context.started.unix_us / 1_000_000,
         unix_s => unix_s,
     }
 }

@@ -234,7 +234,7 @@ fn info(context: &Context, topology: &Topology, args: Args<'_>) -> String {
         "# Server\r\nredis_version:{version}\r\nquoring_version:{}\r\nredis_mode:sentinel\r\n\
          run_id:{}\r\ntcp_port:{}\r\n",
         env!("CARGO_PKG_VERSION"),
-        context.config.run_id,
+        context.shared.run_id,
         context.config.discovery.sentinel_port,
     );
     let master = MonitoredMaster::of(&context.config, topology).map(|monitored| monitored.info());

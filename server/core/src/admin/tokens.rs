@@ -11,6 +11,7 @@ use faults::Fault;
 use crate::clients::Clients;
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::metrics::counters::Counter;
 
 /// A verified token.
 pub(super) struct VerifiedToken {
@@ -29,7 +30,7 @@ pub(super) fn delay_until_ns(
         context.auth.users.get(name).filter(|it| it.is_enabled && it.method.takes_token())?;
     let (login, now_ns) = (&mut connection.login, context.now.mono_ns);
     // Logins that have waited are already limited per turn by the waiting room.
-    if !login.has_waited && !context.auth.tokens.admit_check(context.stats.turns) {
+    if !login.has_waited && !context.auth.tokens.admit_check(context.counters.get(Counter::Turns)) {
         return Some(now_ns);
     }
     let Method::Jwt { issuer, .. } = &user.method else { return None };

@@ -464,7 +464,7 @@ impl Archiving {
     }
 
     pub fn is_rehearsal_due(&self, context: &Context) -> bool {
-        let since_ns = self.last_rehearsal_ns.max(context.config.started.mono_ns);
+        let since_ns = self.last_rehearsal_ns.max(context.started.mono_ns);
         let elapsed_ms = context.now.mono_ns.saturating_sub(since_ns) / 1_000_000;
         context.config.archive.rehearse_every_ms.is_some_and(|every_ms| elapsed_ms >= every_ms)
     }

@@ -18,7 +18,7 @@ use super::active::{ActiveCheckpoint, SHARD_UNLOADED};
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::mesh::routing::fan_out::Requester;
-use crate::metrics::stats::CheckpointStats;
+use crate::metrics::checkpoints::CheckpointStats;
 use crate::store::Store;
 
 impl Checkpoints {

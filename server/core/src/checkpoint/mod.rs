@@ -38,8 +38,8 @@ use replication::ids::{Incarnation, Index, ShardId};
 use space::DiskSpace;
 
 use crate::mesh::routing::fan_out::Requester;
+use crate::metrics::checkpoints::CheckpointStats;
 use crate::metrics::counters::Counters;
-use crate::metrics::stats::CheckpointStats;
 
 /// A core's share of the node's checkpoints.
 pub struct Checkpoints {

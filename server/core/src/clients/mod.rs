@@ -17,6 +17,7 @@ pub mod waiting_room;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use base::limits::SENDS_PER_TURN_MAX;
 use base::machine::host::Host;
@@ -30,6 +31,7 @@ use crate::connection::query::QueryBuffer;
 use crate::connection::session::SessionChange;
 use crate::connection::watched::Watched;
 use crate::context::Context;
+use crate::metrics::counters::Counter;
 use crate::metrics::slowlog::SlowCommand;
 
 #[derive(Default)]
@@ -52,7 +54,10 @@ pub struct Clients {
 
 impl Clients {
     pub(crate) fn new(host: &dyn Host) -> Clients {
-        Clients { connections: Connections::new(host.client_counts()), ..Clients::default() }
+        Clients {
+            connections: Connections::new(Arc::clone(&host.node().client_counts)),
+            ..Clients::default()
+        }
     }
 
     /// Adds a SLOWLOG entry for a client's command that ran on another core.
@@ -115,7 +120,7 @@ impl Clients {
         peer: SocketAddr,
         local: SocketAddr,
     ) {
-        context.stats.connections_received += 1;
+        context.counters.add(Counter::ConnectionsReceived, 1);
         let client_id = self.next_client_id(context);
         let login = context.initial_login();
         let mut connection = Connection::new(conn, client_id, peer, local, login, context.now);
@@ -140,7 +145,7 @@ impl Clients {
         }
         let is_refused = is_full || is_barred;
         if is_refused {
-            context.stats.connections_refused += 1;
+            context.counters.add(Counter::ConnectionsRefused, 1);
             connection.closing = true;
         }
         // A stopping server closes silently, since a "max clients" error would mislead operators.
@@ -213,7 +218,7 @@ impl Clients {
         connection: &mut Connection,
     ) {
         if connection.query_bytes() > context.config.query_bytes_max() {
-            context.stats.query_limits_hit += 1;
+            context.counters.add(Counter::QueryLimitsHit, 1);
             self.log_disconnection(context, connection.peer, "client-query-buffer-limit reached");
             connection.closing = true;
             connection.query = QueryBuffer::default();
@@ -228,8 +233,8 @@ impl Clients {
 /// Updates the statistics and idle time of a client that has sent `bytes` bytes.
 #[inline]
 pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: usize) {
-    context.stats.bytes_in += bytes as u64;
-    context.stats.reads += 1;
+    context.counters.add(Counter::BytesIn, bytes as u64);
+    context.counters.add(Counter::Receives, 1);
     connection.bytes_in += bytes as u64;
     context.polling.on_request(context.now.mono_ns);
     // What one turn receives has arrived together.
@@ -253,8 +258,8 @@ pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: 
 pub fn note_sending(context: &mut Context, connection: &mut Connection, bytes: usize) -> bool {
     connection.bytes_out += bytes as u64;
     connection.taken_ns = context.now.mono_ns;
-    context.stats.bytes_out += bytes as u64;
-    context.stats.writes += 1;
+    context.counters.add(Counter::BytesOut, bytes as u64);
+    context.counters.add(Counter::Sends, 1);
     context.polling.on_reply(context.now.mono_ns);
     connection.closing
         || connection.ended

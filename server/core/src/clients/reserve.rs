@@ -12,6 +12,7 @@ use super::Clients;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
+use crate::metrics::counters::Counter;
 
 pub const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 
@@ -23,7 +24,7 @@ const TURN_NS: u64 = 2_000_000_000;
 
 #[cold]
 pub fn refuse(context: &mut Context, connection: &mut Connection) {
-    context.stats.connections_refused += 1;
+    context.counters.add(Counter::ConnectionsRefused, 1);
     connection.behind_tunnel(|connection| {
         connection.reply(|reply| reply.error(TOO_MANY_CLIENTS));
         connection.closing = true;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use base::limits::DEEP_ANSWERS_MAX;
-use base::machine::host::ClientCounts;
 use base::machine::io::ConnId;
 use base::machine::line_rate::LineRate;
+use base::machine::node::ClientCounts;
 
 use crate::connection::Connection;
 

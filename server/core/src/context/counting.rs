@@ -11,6 +11,7 @@ use super::Context;
 use crate::connection::Connection;
 use crate::mesh::message::Message;
 use crate::metrics::calls::CallSlot;
+use crate::metrics::counters::Counter;
 use crate::metrics::hotkeys::{HotkeysRequest, Tracker};
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::{SlowCommand, kept_args};
@@ -68,14 +69,14 @@ impl Context {
     /// Counts a command that is sure to complete. The result is for [`Context::record_outcome`].
     #[inline(always)]
     pub(crate) fn count_started(&mut self, started: Started) -> Option<Timing> {
-        self.stats.commands += 1;
+        self.counters.add(Counter::Commands, 1);
         self.measures.calls.count(started.slot);
         started.timing
     }
 
     /// Counts a command whose cost is not known here.
     pub(crate) fn count_command(&mut self, spec: &'static CommandSpec) {
-        self.stats.commands += 1;
+        self.counters.add(Counter::Commands, 1);
         self.measures.calls.begin(spec);
     }
 
@@ -181,7 +182,7 @@ impl Context {
     /// Counts an error reply, given by its text without the leading `-`.
     #[cold]
     pub(crate) fn count_error(&mut self, text: &[u8]) {
-        self.stats.errors.count(text);
+        self.errors.count(text);
     }
 
     /// Counts the error of a command that has run.
@@ -203,7 +204,7 @@ impl Context {
         let logs = logs.chain([(&mut self.measures.slowlog, slow.duration_us)]);
         for (kind, (log, amount)) in logs.enumerate() {
             if let Some(amount) = amount {
-                log.add(self.config.totals().next_log_id(kind), &slow, amount, connection);
+                log.add(self.shared.totals.next_log_id(kind), &slow, amount, connection);
             }
         }
     }

@@ -24,10 +24,10 @@ use base::config::Config;
 use base::config::shared::node::NodeSettings;
 use base::directory::orders::{StorageOperation, VerifyOrder};
 use base::directory::public_id;
-use base::machine::busy::BusyNodes;
 use base::machine::host::Host;
 use base::machine::io::{Now, Output};
 use base::machine::large::LargeWork;
+use base::machine::node::Node;
 use base::placement::{home_of, shards_of};
 use budget::{Backpressure, Budget, Housekeeping};
 use engine::args::Args;
@@ -48,8 +48,9 @@ use crate::mesh::message::Message;
 use crate::mesh::outbox::Outbox;
 use crate::mesh::routing::fan_out::CoreRequest;
 use crate::mesh::spread::SpreadMessage;
+use crate::metrics::counters::{Counter, Counters};
+use crate::metrics::errors::ErrorCounts;
 use crate::metrics::measure::CommandMetrics;
-use crate::metrics::stats::CoreStats;
 use crate::metrics::turns::TurnMeter;
 
 pub struct Context {
@@ -64,6 +65,10 @@ pub struct Context {
     /// The online split that made these shards.
     pub(crate) splits: base::machine::online_split::SplitHistory,
     pub now: Now,
+    /// The time of the first turn.
+    pub(crate) started: Now,
+    /// The state that all cores of the node share.
+    pub(crate) shared: Arc<Node>,
     pub rng: Rng,
     pub host: Box<dyn Host>,
     last_ticket: u64,
@@ -81,7 +86,8 @@ pub struct Context {
     pub(crate) first_shard_term: replication::ids::Term,
     pub(crate) outcomes: outcomes::AppliedOutcomes,
     pub(crate) authors: authors::Authors,
-    pub stats: CoreStats,
+    pub(crate) counters: Counters,
+    pub(crate) errors: ErrorCounts,
     pub measures: CommandMetrics,
     pub turn_meter: TurnMeter,
 
@@ -100,7 +106,6 @@ pub struct Context {
     pub(crate) has_blocking_clients: bool,
     /// See `Core::disable_ordering`.
     pub(crate) is_ordering_disabled: bool,
-    pub(crate) busy_nodes: Arc<BusyNodes>,
     /// The descriptors that this node reserves for each of `maxclients`, including tunnels.
     pub(crate) descriptors_per_client: usize,
 }
@@ -123,9 +128,10 @@ impl Context {
     pub(crate) fn recently_busy_nodes(&self) -> Vec<u64> {
         match faults::Fault::BusyNoticesIgnored.is_injected() {
             true => Vec::new(),
-            false => {
-                self.busy_nodes.recently_busy(self.now.mono_ns, self.config.election_timeout_ns())
-            }
+            false => self
+                .shared
+                .busy_nodes
+                .recently_busy(self.now.mono_ns, self.config.election_timeout_ns()),
         }
     }
 
@@ -151,14 +157,16 @@ impl Context {
             splits: host.acquaintances().split_history(),
             now: Now::default(),
             rng: Rng::new(seed),
-            busy_nodes: host.busy_nodes(),
+            shared: host.node(),
+            started: Now::default(),
             descriptors_per_client: 1,
             host,
             own_news: Vec::new(),
             last_ticket: 0,
             outputs: Vec::new(),
             outbox: Outbox::new(id, config.cores),
-            stats: CoreStats::default(),
+            counters: Counters::default(),
+            errors: ErrorCounts::default(),
             measures: CommandMetrics::new(&config),
             turn_meter: TurnMeter::default(),
             budget: Budget::default(),
@@ -313,7 +321,7 @@ impl Context {
         if !self.outbox.is_empty() {
             let before = self.outputs.len();
             self.outbox.flush(&mut self.outputs);
-            self.stats.mesh_messages += (self.outputs.len() - before) as u64;
+            self.counters.add(Counter::MeshMessages, (self.outputs.len() - before) as u64);
         }
     }
 

@@ -24,10 +24,8 @@ pub(crate) fn loading_command(core: &mut Core, connection: &mut Connection, args
 }
 
 fn store_work(core: &mut Core, work: Option<&[u8]>) -> CommandResult {
-    let current = unfinished_work(
-        core.context.system.records(),
-        core.context.config.options().awaits_restore,
-    );
+    let current =
+        unfinished_work(core.context.system.records(), core.context.config.awaits_restore);
     if current == work {
         return Ok(());
     }

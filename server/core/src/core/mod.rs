@@ -265,7 +265,7 @@ fn build_links(start: &CoreStart) -> Links {
     let known_peers = start.host.acquaintances();
     let mut links = Links::new(identity, known_peers, start.incarnation, !start.seed);
     let listed_port = start.config.cluster.as_ref().and_then(|cluster| cluster.own_port());
-    let told_port = start.config.peer_port_told.then_some(start.config.peer_port);
+    let told_port = start.config.is_peer_port_given.then_some(start.config.peer_port);
     links.peer_port = told_port.or(listed_port).unwrap_or(0);
     links
 }

@@ -381,7 +381,7 @@ impl Core {
     fn run_periodic_checks(&mut self) {
         self.context.housekeeping.schedule_next(self.context.now.mono_ns);
         self.memory.update_all_usage(&self.context, &self.store, self.clients.connections.bytes());
-        self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
+        self.context.measures.rates.note(self.context.now.mono_ns, &self.context.counters);
         if buggify::takes_rare_path(Point::CheckpointSoon) {
             self.context.local_shards().for_each(|it| self.checkpoints.request_advance(it));
         }
@@ -413,9 +413,8 @@ impl Core {
         let began_ns = self.context.host.monotonic_ns();
         self.context.budget.more_expired = self.expire_slice();
         let ns = self.context.host.monotonic_ns().saturating_sub(began_ns);
-        let (measures, is_full) = (&mut self.context.measures, self.context.budget.more_expired);
-        measures.counters.add_expiry_slice(ns, is_full);
-        measures.note_event("expire-cycle", ns, self.context.now.unix_us / 1_000_000);
+        self.context.counters.add_expiry_slice(ns, self.context.budget.more_expired);
+        self.context.measures.note_event("expire-cycle", ns, self.context.now.unix_us / 1_000_000);
     }
 
     /// Deletes a bounded number of expired keys. Returns whether more are due.

@@ -23,6 +23,7 @@ use crate::mesh::events::EventKind;
 use crate::mesh::message::{GroupMessages, Message};
 use crate::mesh::routing::fan_out::{CoreResponse, Requester};
 use crate::mesh::routing::forward::Answers;
+use crate::metrics::counters::Counter;
 use crate::replica::lead::barrier::Reason;
 use crate::replica::members::hung_disk::has_pending_writes;
 use crate::routes::cold;
@@ -40,15 +41,15 @@ impl Machine for Core {
         }
         let Core { context, replication, .. } = self;
         context.now = now;
-        if context.config.started.mono_ns == 0 {
-            context.config.started = now;
+        if context.started.mono_ns == 0 {
+            context.started = now;
         }
         let is_full = mesh_waiting.iter().any(|waiting| *waiting > MESH_WAITING_MAX);
         // Inject only with Raft groups, whose ticks guarantee a next turn.
         let seems_full = replication.replicas.is_grouped() && takes_rare_path(Point::MeshFull);
         context.backpressure.set_mesh_full(is_full || seems_full || self.pubsub.holds_clients);
         replication.begin_turn(now.mono_ns);
-        context.stats.turns += 1;
+        context.counters.add(Counter::Turns, 1);
         context.begin_turn_meter();
         context.budget.renew();
         if self.searches.is_indexing_behind {
@@ -113,7 +114,7 @@ impl Machine for Core {
             }
             Input::Accepted { conn, port: Port::Peer, peer, .. } => {
                 let context = &self.context;
-                let used = context.host.client_counts().descriptors();
+                let used = context.shared.client_counts.descriptors();
                 let spare = context.client_descriptors().saturating_sub(used);
                 self.replication.links.on_accepted(conn, peer);
                 self.replication.links.limit_unidentified(spare / context.config.cores);
@@ -130,7 +131,7 @@ impl Machine for Core {
                 self.on_link_received(conn, bytes);
             }
             Input::Sent { conn, buffer } if self.replication.links.has(conn) => {
-                self.context.stats.link_bytes_out += buffer.len() as u64;
+                self.context.counters.add(Counter::LinkBytesOut, buffer.len() as u64);
                 self.replication.links.on_sent(conn, buffer);
                 if self.replication.links.has_deferred(conn) {
                     self.on_link_received(conn, b"");
@@ -203,12 +204,12 @@ impl Machine for Core {
 
     #[inline]
     fn awaits_prompt_event(&self) -> bool {
-        self.context.config.options().polls && self.awaits_log_or_core()
+        self.context.config.polls && self.awaits_log_or_core()
     }
 
     #[inline]
     fn next_request_due_ns(&self) -> Option<u64> {
-        self.context.polling.next_request_due_ns().filter(|_| self.context.config.options().polls)
+        self.context.polling.next_request_due_ns().filter(|_| self.context.config.polls)
     }
 
     fn is_light(&self, message: &Message) -> bool {
@@ -525,7 +526,7 @@ impl Core {
     }
 
     pub(crate) fn on_link_received(&mut self, conn: ConnId, bytes: &[u8]) {
-        self.context.stats.link_bytes_in += bytes.len() as u64;
+        self.context.counters.add(Counter::LinkBytesIn, bytes.len() as u64);
         let incoming = self.replication.links.on_received(conn, bytes);
         if let Some((conn, request)) = self.replication.links.take_question() {
             let response =
@@ -534,7 +535,7 @@ impl Core {
         }
         let Some(mut incoming) = incoming else {
             if let Some(node) = self.replication.links.busy_peer.take() {
-                self.context.busy_nodes.record_notice(node.0, self.context.now.mono_ns);
+                self.context.shared.busy_nodes.record_notice(node.0, self.context.now.mono_ns);
             }
             return self.accept_tunnel();
         };

@@ -15,6 +15,7 @@ use replication::link::hello::DirectoryId;
 use replication::version::Version;
 
 use super::Core;
+use crate::metrics::counters::Counter;
 use crate::replica::events::history;
 use crate::replica::shard::ReplicaState;
 use crate::store::custody::Holder;
@@ -59,7 +60,7 @@ impl<'a> Inspection<'a> {
 
     /// Raft messages that arrived for shards without a group.
     pub fn unknown_group_messages(self) -> u64 {
-        self.0.context.stats.group_messages_unknown
+        self.0.context.counters.get(Counter::UnknownPeerMessages)
     }
 
     /// Whether a standalone server has paused commands to become a cluster node.
@@ -182,29 +183,30 @@ impl<'a> Inspection<'a> {
     /// and with each read that it has answered without a read point although it needed one.
     pub fn read_order(self) -> (bool, u64) {
         let leadership = &self.0.replication.leadership;
-        let changes = u64::from(leadership.epoch().0) + self.0.context.stats.unordered_reads;
+        let changes =
+            u64::from(leadership.epoch().0) + self.0.context.counters.get(Counter::UnorderedReads);
         (leadership.needs_read_alignment(), changes)
     }
 
     /// The clients that this core has disconnected in doubt: for the cluster's version, a command
     /// outside the log, a large reply, skipped entries, the lack of a new leader, and a lost reply.
     pub fn doubt_disconnects(self) -> [u64; 6] {
-        self.0.context.measures.counters.doubt_disconnects()
+        self.0.context.counters.doubt_disconnects()
     }
 
     /// Commands that this core has sent to others.
     pub fn forwarded(self) -> u64 {
-        self.0.context.stats.forwarded
+        self.0.context.counters.get(Counter::Forwarded)
     }
 
     /// Bytes that this core has sent to other nodes.
     pub fn link_bytes(self) -> u64 {
-        self.0.context.stats.link_bytes_out
+        self.0.context.counters.get(Counter::LinkBytesOut)
     }
 
     /// Commands that have run on this core.
     pub fn commands(self) -> u64 {
-        self.0.context.stats.commands
+        self.0.context.counters.get(Counter::Commands)
     }
 
     pub fn handover(self) -> HandoverView {

@@ -131,7 +131,7 @@ impl Core {
         let Core { context, store, replication, .. } = self;
         store.shards.in_use().all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
             && context.config.timeout_s == 0
-            && !context.config.event_streams().are_on()
+            && !context.config.event_streams.are_on()
             && self.clients.connections.reserved.is_empty()
             && !self.memory.pressed
             && self.clients.migrations.socket_count() == 0

@@ -26,6 +26,7 @@ use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::mesh::routing::fan_out::CoreRequest;
+use crate::metrics::counters::Counter;
 use crate::routes::tunnel::upstream::half_close_upstream;
 
 impl Core {
@@ -43,7 +44,7 @@ impl Core {
         if self.replication.leadership.is_single_leader() && !connection.is_tunnelled() {
             connection.keep_for_deposition(bytes, self.context.now.mono_ns);
         }
-        if connection.replies.affinity.has_reached(self.context.config.client_move_threshold()) {
+        if connection.replies.affinity.has_reached(self.context.config.client_move_threshold) {
             crate::routes::client_move::offer(self, &mut connection);
         }
         let has_no_backlog = connection.query.is_empty() && !self.context.budget.crowded;
@@ -527,7 +528,7 @@ impl Core {
         while self.clients.connections.bytes() > share_bytes
             && let Some((_, conn, peer)) = by_size.pop()
         {
-            self.context.stats.clients_evicted += 1;
+            self.context.counters.add(Counter::ClientsEvicted, 1);
             self.clients.log_disconnection(&self.context, peer, reason);
             self.close_connection(conn);
         }
@@ -559,7 +560,7 @@ impl Core {
             return false;
         }
         let client = connection.peer;
-        self.context.stats.output_limits_hit += 1;
+        self.context.counters.add(Counter::OutputLimitsHit, 1);
         self.clients.log_disconnection(&self.context, client, reason);
         self.close_connection(conn);
         true

@@ -290,7 +290,7 @@ impl Core {
     ) -> Outcome {
         let (now_ms, classes) = (self.context.now.unix_ms, self.pubsub.wanted_classes());
         let command = Observed { spec, args, db: caller.db, now_ms, client, is_tracked, classes };
-        if self.context.config.event_streams().are_on()
+        if self.context.config.event_streams.are_on()
             && let Err(CommandError(error)) =
                 streams::check(&self.store.shards, &self.context.settings.entry, &command)
         {
@@ -380,7 +380,7 @@ impl Core {
                 call.reply.truncate(start);
                 return Outcome::Large;
             }
-            self.context.stats.errors.count(call.reply.last_error());
+            self.context.errors.count(call.reply.last_error());
             self.context.measures.calls.fail(spec);
         }
         match (call.block, call.shared) {

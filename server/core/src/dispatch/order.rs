@@ -33,7 +33,7 @@ impl Core {
     pub(crate) fn orders_commands(&self) -> bool {
         let Core { context, store, replication, .. } = self;
         store.shards.count() > 1
-            && context.config.orders_writes()
+            && context.config.orders_writes
             && !context.is_ordering_disabled
             && !context.pause.is_read_only()
             && !replication.leadership.routes_by_slot()

@@ -11,9 +11,9 @@ use crate::admin::replication::collect_raft_status;
 use crate::connection::Connection;
 use crate::core::Core;
 use crate::mesh::routing::fan_out::CoreResponse;
+use crate::metrics::checkpoints::CheckpointStats;
 use crate::metrics::counters::Counter;
 use crate::metrics::snapshot::{Snapshot, TtlSums};
-use crate::metrics::stats::CheckpointStats;
 
 impl Core {
     pub(crate) fn stats_snapshot(&mut self) -> Snapshot {
@@ -41,7 +41,9 @@ impl Core {
             input = input.max(client.query.capacity());
             output = output.max(client.replies.unsent_bytes());
         }
-        let (counters, links) = (&mut context.measures.counters, &replication.links.stats);
+        let mut counters = context.counters.clone();
+        counters.merge(&replication.catch_up.counters);
+        let links = &replication.links.stats;
         counters.set(Counter::MemoryExhausted, memory.is_exhausted.into());
         counters.set(Counter::LargestInput, input as u64);
         counters.set(Counter::LargestOutput, output as u64);
@@ -49,10 +51,11 @@ impl Core {
         counters.set(Counter::LinkMessagesSent, links.frames_sent);
         counters.set(Counter::LinkMessagesReceived, links.frames_received);
         counters.set(Counter::LinkOverflows, links.dropped_full);
-        self.checkpoints.report_timing(counters, context.now.mono_ns);
+        self.checkpoints.report_timing(&mut counters, context.now.mono_ns);
         Snapshot {
-            stats: context.stats.clone(),
-            per_second: context.measures.rates.per_second(context.now.mono_ns, &context.stats),
+            counters,
+            errors: context.errors.clone(),
+            per_second: context.measures.rates.per_second(context.now.mono_ns, &context.counters),
             shards,
             clients: self.clients.connections.len(),
             pubsub_clients,
@@ -100,17 +103,15 @@ impl Core {
             scripts: self.scripts.figures(context, &self.jobs),
             groups: collect_raft_status(context, replication),
         }
-        .with_counters(&context.measures.counters)
-        .with_counters(&replication.catch_up.counters)
     }
 
     /// Adds this core's part to the totals of the node.
     pub(crate) fn record_totals(&mut self) {
-        let totals = self.context.config.totals();
+        let totals = &self.context.shared.totals;
         let mut events = EventCounts::default();
         self.store.shards.held_mut().for_each(|shard| events = events + shard.take_event_counts());
-        self.context.measures.counters.add(Counter::TrimmedEvents, events.trimmed);
-        self.context.measures.counters.add(Counter::LostEvents, events.lost);
+        self.context.counters.add(Counter::TrimmedEvents, events.trimmed);
+        self.context.counters.add(Counter::LostEvents, events.lost);
         if events.lost > 0 && totals.events().lost == 0 {
             tracing::warn!(
                 "event streams have lost events. INFO counts them in event_stream_lost_events"
@@ -126,14 +127,15 @@ impl Core {
 
     pub(crate) fn reset_stats(&mut self) {
         self.record_totals();
-        self.context.config.totals().reset_events();
-        self.context.config.totals().reset_excess();
+        self.context.shared.totals.reset_events();
+        self.context.shared.totals.reset_excess();
         self.memory.defrag.reset_stats();
         self.cold.stats = Default::default();
         self.replication.catch_up.counters = Default::default();
         self.scripts.reset_figures();
         self.jobs.large_commands = 0;
-        self.context.stats = Default::default();
+        self.context.counters = Default::default();
+        self.context.errors = Default::default();
         self.context.measures.reset_counts();
         self.context.reset_turn_times();
         self.store.shards.reset_stats();

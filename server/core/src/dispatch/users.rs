@@ -39,7 +39,7 @@ pub(super) fn change_users(
     let changes = changes_of(&core.context, subcommand, args);
     if changes.is_err() && may_repeat {
         let record = core.context.system.records().get(Section::Users, args.at(2));
-        if record.is_some_and(|it| core.context.config.totals().has_user_change(digest(args, it))) {
+        if record.is_some_and(|it| core.context.shared.totals.has_user_change(digest(args, it))) {
             return connection.reply(|reply| reply.ok());
         }
     }
@@ -56,7 +56,7 @@ pub(super) fn change_users(
         audit_users(&core.context, connection, subcommand, args, &edits);
         for record in edits.iter().filter_map(|(_, record)| record.as_ref()).filter(|_| may_repeat)
         {
-            core.context.config.totals().record_user_change(digest(args, record));
+            core.context.shared.totals.record_user_change(digest(args, record));
         }
         Ok(count)
     });

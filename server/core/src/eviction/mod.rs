@@ -330,7 +330,7 @@ impl Memory {
         if self.is_over_limit != (has_limit && self.account.excess_bytes() > 0) {
             self.is_over_limit ^= true;
             if context.is_coordinator() {
-                context.config.totals().record_excess(self.is_over_limit, context.now.mono_ns);
+                context.shared.totals.record_excess(self.is_over_limit, context.now.mono_ns);
             }
         }
         let Some(report) = self.account.next_report() else { return };

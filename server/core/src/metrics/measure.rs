@@ -64,7 +64,6 @@ pub struct CommandMetrics {
     /// By command; `None` without a metrics port.
     pub durations: Option<BTreeMap<&'static str, Durations>>,
     pub rates: Rates,
-    pub(crate) counters: super::counters::Counters,
 }
 
 impl CommandMetrics {
@@ -88,7 +87,6 @@ impl CommandMetrics {
     pub fn reset_counts(&mut self) {
         self.histograms.reset();
         self.calls.reset();
-        self.counters = Default::default();
         self.stages.stats = Default::default();
         self.durations.iter_mut().for_each(BTreeMap::clear);
     }

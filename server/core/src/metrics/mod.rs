@@ -1,7 +1,7 @@
 //! A core's statistics, for INFO, SLOWLOG, LATENCY and the metrics port.
 //!
-//! - [`stats`], [`rates`], [`calls`], [`errors`], [`turns`], [`groups`]: counters. [`snapshot`]:
-//!   all at one moment.
+//! - [`counters`]: the table of counters. [`snapshot`]: all statistics at one moment.
+//! - [`rates`], [`calls`], [`errors`], [`turns`], [`groups`], [`checkpoints`]: further figures.
 //! - [`measure`]: timing, for [`slowlog`], [`events`] and [`histogram`]. [`redact`]: secrets.
 //! - [`hotkeys`]: time and traffic by key.
 //! - [`stages`]: write latency by stage. [`stage_times`]: its histograms.
@@ -11,7 +11,8 @@
 
 pub mod archive;
 pub mod calls;
-pub(crate) mod counters;
+pub mod checkpoints;
+pub mod counters;
 pub mod defrag;
 pub mod durations;
 pub mod errors;
@@ -31,6 +32,5 @@ pub mod snapshot;
 pub mod stage_times;
 pub mod stages;
 pub mod standby;
-pub mod stats;
 pub(crate) mod tiering;
 pub mod turns;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::stats::CoreStats;
+use super::counters::{Counter, Counters};
 
 const WINDOW_NS: u64 = 1_600_000_000;
 
@@ -21,21 +21,21 @@ pub struct Rates {
 
 impl Rates {
     /// Takes a sample. Called several times a second while the core is active.
-    pub fn note(&mut self, now_ns: u64, stats: &CoreStats) {
+    pub fn note(&mut self, now_ns: u64, counters: &Counters) {
         // Keep one sample older than the window, for a core that is idle between queries.
         while self.samples.get(1).is_some_and(|(at_ns, _)| now_ns - at_ns > WINDOW_NS) {
             self.samples.pop_front();
         }
-        self.samples.push_back((now_ns, counts(stats)));
+        self.samples.push_back((now_ns, counts(counters)));
     }
 
-    pub fn per_second(&self, now_ns: u64, stats: &CoreStats) -> PerSecond {
+    pub fn per_second(&self, now_ns: u64, counters: &Counters) -> PerSecond {
         let recent = self.samples.iter().find(|(at_ns, _)| now_ns - at_ns <= WINDOW_NS);
         let Some((at_ns, previous)) = recent.or(self.samples.back()) else {
             return PerSecond::default();
         };
         let seconds = (now_ns - at_ns).max(1_000_000) as f64 / 1e9;
-        let current = counts(stats);
+        let current = counts(counters);
         // CONFIG RESETSTAT may have reset the counters.
         PerSecond(std::array::from_fn(|index| {
             current[index].saturating_sub(previous[index]) as f64 / seconds
@@ -43,8 +43,9 @@ impl Rates {
     }
 }
 
-fn counts(stats: &CoreStats) -> Counts {
-    [stats.commands, stats.bytes_in, stats.bytes_out, stats.link_bytes_in, stats.link_bytes_out]
+fn counts(counters: &Counters) -> Counts {
+    use Counter::{BytesIn, BytesOut, Commands, LinkBytesIn, LinkBytesOut};
+    [Commands, BytesIn, BytesOut, LinkBytesIn, LinkBytesOut].map(|counter| counters.get(counter))
 }
 
 #[cfg(test)]
@@ -54,20 +55,21 @@ mod tests {
     #[test]
     fn rates_cover_only_the_recent_window() {
         let mut rates = Rates::default();
-        let mut stats = CoreStats::default();
+        let mut counters = Counters::default();
         let second = 1_000_000_000;
-        assert_eq!(rates.per_second(second, &stats), PerSecond::default());
+        assert_eq!(rates.per_second(second, &counters), PerSecond::default());
         for tenth in 0..50 {
-            rates.note(tenth * second / 10, &stats);
-            stats.commands += if tenth < 20 { 1_000 } else { 10 };
-            stats.bytes_in += 100;
+            rates.note(tenth * second / 10, &counters);
+            counters.add(Counter::Commands, if tenth < 20 { 1_000 } else { 10 });
+            counters.add(Counter::BytesIn, 100);
         }
         assert!(rates.samples.len() < 20);
-        let PerSecond([commands, bytes_in, bytes_out, ..]) = rates.per_second(5 * second, &stats);
+        let PerSecond([commands, bytes_in, bytes_out, ..]) =
+            rates.per_second(5 * second, &counters);
         assert!((commands - 100.0).abs() < 1.0 && (bytes_in - 1_000.0).abs() < 1.0);
         assert_eq!(bytes_out, 0.0);
         // The core has been idle since.
-        let PerSecond([commands, ..]) = rates.per_second(100 * second, &stats);
+        let PerSecond([commands, ..]) = rates.per_second(100 * second, &counters);
         assert!(commands < 1.0, "{commands}");
     }
 }

@@ -7,19 +7,21 @@ use engine::limits::DATABASE_COUNT;
 
 use super::archive::ArchiveStats;
 use super::calls::CallCounts;
+use super::checkpoints::CheckpointStats;
 use super::counters::Counters;
 use super::durations::Durations;
+use super::errors::ErrorCounts;
 use super::groups::RaftGroupStats;
 use super::histogram::Histogram;
 use super::rates::PerSecond;
 use super::scripts::ScriptStats;
 use super::stage_times::StageStats;
-use super::stats::{CheckpointStats, CoreStats};
 use super::turns::TurnTimes;
 
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    pub stats: CoreStats,
+    pub counters: Counters,
+    pub errors: ErrorCounts,
     pub per_second: PerSecond,
     pub shards: ShardStats,
     pub clients: usize,
@@ -71,9 +73,8 @@ pub struct Snapshot {
 }
 
 /// By database: a number of keys, and the estimated sum of their TTLs in milliseconds.
-/// It also carries the snapshot's counters.
 #[derive(Clone, Debug, Default)]
-pub struct TtlSums([(f64, f64); DATABASE_COUNT], Counters);
+pub struct TtlSums([(f64, f64); DATABASE_COUNT]);
 
 impl TtlSums {
     pub fn of(shards: &engine::keyspace::Shards, now_ms: i64) -> TtlSums {
@@ -99,18 +100,9 @@ impl TtlSums {
 }
 
 impl Snapshot {
-    pub(crate) fn counters(&self) -> &Counters {
-        &self.ttls.1
-    }
-
-    pub(crate) fn with_counters(mut self, counters: &Counters) -> Snapshot {
-        self.ttls.1.merge(counters);
-        self
-    }
-
     pub fn add(&mut self, other: &Snapshot) {
-        self.ttls.1.merge(other.counters());
-        self.stats.add(&other.stats);
+        self.counters.merge(&other.counters);
+        self.errors.add(&other.errors);
         for (sum, addend) in self.per_second.0.iter_mut().zip(other.per_second.0) {
             *sum += addend;
         }

@@ -124,9 +124,9 @@ impl Pubsub {
         self.event_classes = self.listeners.merged_classes(context.config.notified);
         self.observes_keys = has_trackers
             || self.event_classes.has_channel()
-            || context.config.event_streams().are_on();
+            || context.config.event_streams.are_on();
         shards
-            .configure(context.config.series_links(), context.config.event_streams_within_memory());
+            .configure(&context.shared.series_links, context.config.event_streams_within_memory());
         self.observes_commands = has_trackers || !self.listeners.monitors.is_empty();
         shards.want_notices(self.observes_keys);
         self.has_notice_work = true;

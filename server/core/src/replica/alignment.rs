@@ -15,6 +15,7 @@ use crate::links::Links;
 use crate::mesh::alignment::{Alignment, Floor, ShardPosition};
 use crate::mesh::kinds::COMMIT_INDEX_QUERY;
 use crate::mesh::message::Message;
+use crate::metrics::counters::Counter;
 
 impl Replication {
     /// Queries the leader on each tick, until all of this core's shards have their floors.
@@ -96,6 +97,6 @@ pub(super) fn on_floor_message(
                 replica.dependencies.floor = Floor { loaded_ns, index: Index(index) };
             }
         }
-        _ => context.stats.group_messages_unknown += 1,
+        _ => context.counters.add(Counter::UnknownPeerMessages, 1),
     }
 }

@@ -25,6 +25,7 @@ use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::OF_GROUP;
 use crate::mesh::message::GroupMessages;
+use crate::metrics::counters::Counter;
 use crate::replica::leadership::Mode;
 use crate::replica::members::peers::awaited_founder;
 use crate::store::Store;
@@ -62,7 +63,7 @@ impl Replication {
             return;
         }
         let Some(replica) = self.replicas.get_mut(shard) else {
-            context.stats.group_messages_unknown += 1;
+            context.counters.add(Counter::UnknownPeerMessages, 1);
             return;
         };
 
@@ -79,7 +80,7 @@ impl Replication {
             None => replica.group.receive(bytes, can_install),
         };
         if let Err(error) = result {
-            context.stats.group_messages_unknown += 1;
+            context.counters.add(Counter::UnknownPeerMessages, 1);
             tracing::error!(
                 core = context.id,
                 shard,

@@ -16,6 +16,7 @@ use crate::mesh::kinds::{
 };
 use crate::mesh::message::Message;
 use crate::mesh::routing::follower_read::decode;
+use crate::metrics::counters::Counter;
 use crate::store::Store;
 
 impl Replication {
@@ -47,7 +48,7 @@ impl Replication {
             }
             READ_POINT => match decode(from, body, context.shard_count()) {
                 Some(step) => context.outbox.send(COORDINATOR, Message::ReadPoint(Box::new(step))),
-                None => context.stats.group_messages_unknown += 1,
+                None => context.counters.add(Counter::UnknownPeerMessages, 1),
             },
             EVENTS => self.events.on_message(context, from, body),
             SHARD_REPORTS..=CUT | SEARCH_REQUEST | SEARCH_RESULT => {
@@ -68,7 +69,7 @@ impl Replication {
             CHECKPOINT_CHUNK | TRANSFER_PROGRESS | VALUE_BYTES => {
                 self.on_transfer_message(context, checkpoints, (from, shard), kind, body)
             }
-            _ => context.stats.group_messages_unknown += 1,
+            _ => context.counters.add(Counter::UnknownPeerMessages, 1),
         }
     }
 }

@@ -25,6 +25,7 @@ use crate::links::Links;
 use crate::mesh::kinds::SETTINGS;
 use crate::mesh::routing::fan_out::{CoreRequest, Requester};
 use crate::mesh::system::SettingsChange;
+use crate::metrics::counters::Counter;
 use crate::store::Store;
 
 /// Interval for comparing this node's report with the stored one, and for resending a request.
@@ -262,7 +263,7 @@ impl SettingsExchange {
                 context.offer_password(&password);
                 context.broadcast_to_cores(&CoreRequest::OfferedPassword(password));
             }
-            Err(_) => context.stats.group_messages_unknown += 1,
+            Err(_) => context.counters.add(Counter::UnknownPeerMessages, 1),
         }
     }
 

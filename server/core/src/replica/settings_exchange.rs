@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use base::acl::lines::UserLines;
 use base::config::shared::{ARCHIVE, Order, Report};
-use base::config::totals::disk_bytes_min;
+use base::machine::totals::disk_bytes_min;
 use engine::system::{Bytes, Table};
 use engine::tier::Mode;
 use replication::group::NodeId;
@@ -124,7 +124,7 @@ impl SettingsExchange {
         is_spread: bool,
     ) -> Option<JoinResponse> {
         let config = &context.config;
-        let hot_bytes = config.totals().data_bytes();
+        let hot_bytes = context.shared.totals.data_bytes();
         let usage = config.tiering.usage();
         // Records may be compressed.
         let cold_bytes = usage.cold_bytes.min(usage.file_bytes);

@@ -39,7 +39,7 @@ impl StallWarnings {
             return;
         }
         self.next_audience_ns = context.now.mono_ns + AUDIENCE_INTERVAL_NS;
-        context.busy_nodes.record_alive(context.id, context.now.mono_ns);
+        context.shared.busy_nodes.record_alive(context.id, context.now.mono_ns);
         let shares_group = |node: &NodeId| {
             replicas
                 .iter()
@@ -48,7 +48,7 @@ impl StallWarnings {
         let peers = links.peers_supporting(Version::BUSY_NOTICES).into_iter().map(|it| it.0);
         let audience =
             peers.filter(shares_group).filter_map(|it| Some((it.0, links.address_of(it)?)));
-        context.busy_nodes.set_audience(context.id, audience.collect(), links.credentials());
+        context.shared.busy_nodes.set_audience(context.id, audience.collect(), links.credentials());
     }
 
     /// Warns those followers of this core's shards that cannot receive the watcher's notices.

@@ -30,6 +30,7 @@ use crate::links::Links;
 use crate::mesh::kinds::{SCRIPTS, SETTINGS, SYSTEM_CHUNK, SYSTEM_LEASE, SYSTEM_REPORT};
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::system::Freshness;
+use crate::metrics::counters::Counter;
 use crate::replica::leadership::Mode;
 use crate::store::Store;
 
@@ -270,7 +271,7 @@ impl Spread {
     /// shards take no writes then, since a permission or function may have been revoked.
     #[inline]
     pub(crate) fn time_without_lease_ns(&self, context: &Context) -> Option<u64> {
-        let since_ns = context.system.currency.leased_until_ns.max(context.config.started.mono_ns);
+        let since_ns = context.system.currency.leased_until_ns.max(context.started.mono_ns);
         self.lease_check_ns.checked_sub(since_ns)
     }
 }
@@ -366,7 +367,7 @@ impl SystemLeases {
             (SCRIPTS, _) if context.is_coordinator() => {
                 self.script_messages.push((from, body.to_vec()))
             }
-            _ => context.stats.group_messages_unknown += 1,
+            _ => context.counters.add(Counter::UnknownPeerMessages, 1),
         }
     }
 

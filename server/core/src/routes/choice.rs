@@ -29,6 +29,7 @@ use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::dispatch::admission::checks::{Operation, check};
+use crate::metrics::counters::Counter;
 use crate::routes::delegation;
 use crate::routes::scatter;
 use crate::routes::scatter::batch::{BatchPlan, scatter_bytes_max};
@@ -54,7 +55,7 @@ impl Core {
         connection.waiting = Waiting::Trip { command: OwnedArgs::copy_of(args), needed };
         self.waiting.unrouted.push(connection.id);
         self.scatters.is_active = true;
-        self.context.stats.gathered += 1;
+        self.context.counters.add(Counter::Gathered, 1);
     }
 
     /// Routes this turn's operations, and advances scatters and rounds.

@@ -138,7 +138,7 @@ impl Scripts {
         name: &[u8],
         may_repeat: bool,
     ) -> Result<Vec<Edit>, CommandError> {
-        let (totals, digest) = (context.config.totals(), Hash::of(&[b"library ", name].concat()));
+        let (totals, digest) = (&context.shared.totals, Hash::of(&[b"library ", name].concat()));
         if !self.libraries.records.contains_key(name) {
             check(may_repeat && totals.has_user_change(digest), "ERR Library not found")?;
             return Ok(Vec::new());

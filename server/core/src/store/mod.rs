@@ -19,8 +19,11 @@ mod scheduler;
 pub mod shortage;
 pub mod transaction;
 
+use std::sync::Arc;
+
 use base::limits::FREED_PER_TURN_MAX;
 use base::machine::io::ConnId;
+use engine::keyspace::LeadHistory;
 use engine::keyspace::{Shard, Shards};
 use faults::Fault;
 use gate::{Gate, Waiter};
@@ -33,6 +36,7 @@ use transaction::Transactions;
 
 use crate::context::Context;
 use crate::mesh::spread::LocalLeadState;
+use crate::metrics::counters::Counter;
 
 pub struct Store {
     /// This core's shards that are not lent out, and any that it has borrowed.
@@ -119,7 +123,10 @@ impl Store {
         start: u64,
         is_per_shard: bool,
     ) {
-        let history = || context.config.totals().lead_history(context.node.node, start);
+        let history = || {
+            let new = || Arc::new(LeadHistory::new(context.node.node, start));
+            Arc::clone(context.shared.lead_history.get_or_init(new))
+        };
         self.shards.lead_history = is_per_shard.then(history);
         let count = if is_per_shard { self.shards.count() } else { 0 };
         (self.frozen, self.shards.hidden) = (vec![true; count], vec![true; count]);
@@ -182,7 +189,7 @@ impl Store {
         let mut budget = buggify::limit(Point::FreesLittle, FREED_PER_TURN_MAX, 1);
         let mut free = |context: &mut Context, shard: &mut Shard| {
             let freed = shard.free_slice(budget).min(budget);
-            context.stats.freed += freed as u64;
+            context.counters.add(Counter::LazilyFreed, freed as u64);
             budget -= freed;
             freed > 0
         };

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use base::config::multicore::parse_cpu_list;
+use base::config::cpu_list::parse_cpu_list;
 
 use super::*;
 

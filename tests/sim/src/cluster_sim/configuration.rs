@@ -140,7 +140,7 @@ pub fn journal(number: usize, plan: &Plan) -> Journal {
 }
 
 fn configure_features(config: &mut Config, plan: &Plan, number: usize) {
-    config.multicore.orders_writes = Feature::OrderedWrites.selection().unwrap_or(true);
+    config.orders_writes = Feature::OrderedWrites.selection().unwrap_or(true);
     super::feature_probes::configure(config, plan);
     for (name, value) in DEVIATIONS.into_iter().filter(|_| deviates(number)) {
         // That workload counts its steps by the length of an event stream.

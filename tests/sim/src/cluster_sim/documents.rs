@@ -50,7 +50,7 @@ pub const REPLY_COUNT: usize = STEP.len();
 
 pub fn configure(config: &mut server::config::Config, plan: &super::plan::Plan) {
     if plan.documents && !plan.upgrades {
-        config.multicore.event_streams.classes = engine::classes::Classes::TYPE_CHANGED;
+        config.event_streams.classes = engine::classes::Classes::TYPE_CHANGED;
     }
 }
 

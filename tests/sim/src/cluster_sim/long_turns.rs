@@ -43,13 +43,15 @@ impl World {
 
     fn send_busy_notices(&self, from: usize) {
         let Some(sender) = self.machines[from].node() else { return };
-        let audience = sender.busy_nodes.audience().into_values().map(Machine::at);
+        let audience = sender.shared.busy_nodes.audience().into_values().map(Machine::at);
         let is_reachable = |to: &usize| {
             !self.wires.cut.contains(&(from, *to)) && !self.wires.cut.contains(&(*to, from))
         };
         for receiver in audience.filter(is_reachable).chain([from]).map(|it| &self.machines[it]) {
             if let Some(node) = receiver.node() {
-                node.busy_nodes.record_notice(from as u64 + 1, receiver.local_ns(self.now_ns));
+                node.shared
+                    .busy_nodes
+                    .record_notice(from as u64 + 1, receiver.local_ns(self.now_ns));
             }
         }
     }

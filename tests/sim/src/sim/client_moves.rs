@@ -11,7 +11,7 @@ use server::machine::io::{ConnId, Machine};
 /// off for the planted faults of other layers.
 pub fn configure(config: &mut Config, seed: u64) {
     if seed % 13 >= 8 && crate::ordering::is_enabled() {
-        config.multicore.client_move_threshold = 1;
+        config.client_move_threshold = 1;
     }
 }
 

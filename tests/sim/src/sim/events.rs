@@ -38,11 +38,7 @@ pub fn look_for_stream(config: &Config, disk: &Disk) -> Result<(), String> {
     for shard in shards.held() {
         let key = key_of(shard.id().into(), shards.count()).into_bytes();
         if let Some(ValueRef::Stream(stream)) = shard.live_value(0, shards.hash(&key), &key, 0) {
-            check_trimming(
-                stream.entries_added(),
-                stream.len(),
-                config.multicore.event_streams.len_max,
-            )?;
+            check_trimming(stream.entries_added(), stream.len(), config.event_streams.len_max)?;
             Feature::EventStreams.mark_active();
         }
     }

@@ -20,12 +20,12 @@ use replication::log::device::Device;
 use server::config::Config;
 use server::core::Core;
 use server::core::view::Inspection;
-use server::machine::busy::BusyNodes;
 use server::machine::founding::GrowthOrder;
-use server::machine::host::{ClientCounts, Host};
+use server::machine::host::Host;
 use server::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
 use server::machine::keyring::Keyring;
 use server::machine::known_peers::{InMemoryPeers, KnownPeers};
+use server::machine::node::Node as SharedNode;
 use server::mesh::lead::FailoverRequest;
 use server::mesh::members::MembershipChange;
 use server::mesh::message::Message;
@@ -60,8 +60,7 @@ struct SimHost {
     reach: Reach,
     credential: Option<Credential>,
     device: Option<Arc<Device>>,
-    client_counts: Arc<ClientCounts>,
-    busy_nodes: Arc<BusyNodes>,
+    shared: Arc<SharedNode>,
 }
 
 impl Host for SimHost {
@@ -91,12 +90,8 @@ impl Host for SimHost {
         true
     }
 
-    fn client_counts(&self) -> Arc<ClientCounts> {
-        Arc::clone(&self.client_counts)
-    }
-
-    fn busy_nodes(&self) -> Arc<BusyNodes> {
-        Arc::clone(&self.busy_nodes)
+    fn node(&self) -> Arc<SharedNode> {
+        Arc::clone(&self.shared)
     }
 
     fn log_device(&self) -> Option<Arc<Device>> {
@@ -227,7 +222,7 @@ pub struct Node {
     holders: Holders,
     moved: MovedSockets,
     pub(crate) reply_ages: ReplyAges,
-    pub(crate) busy_nodes: Arc<BusyNodes>,
+    pub(crate) shared: Arc<SharedNode>,
     /// The connections that carry a proxied client. TCP never gives up on their data.
     pub(crate) tunnels: BTreeSet<ConnId>,
     pub disk: Disk,
@@ -273,8 +268,8 @@ impl Node {
         world: (TurnClock, Known, Option<Credential>),
         has_peers: bool,
     ) -> Result<Node, Box<RefusedStart>> {
-        let busy_nodes = Arc::default();
-        match Node::recover(config, &mut disk, rng, world, &busy_nodes) {
+        let shared = Arc::default();
+        match Node::recover(config, &mut disk, rng, world, &shared) {
             Ok((sim_cores, keys)) => {
                 let (mesh_waiting, wall_ahead_ms, hosts) = (0, 0, Hosts::default());
                 let mut holders = Holders::default();
@@ -283,7 +278,7 @@ impl Node {
                     holders,
                     moved: MovedSockets::default(),
                     reply_ages: ReplyAges::default(),
-                    busy_nodes,
+                    shared,
                     tunnels: BTreeSet::new(),
                     cores: sim_cores,
                     keys,
@@ -303,7 +298,7 @@ impl Node {
         disk: &mut Disk,
         rng: &mut Rng,
         (clock, peers, credential): (TurnClock, Known, Option<Credential>),
-        busy_nodes: &Arc<BusyNodes>,
+        shared: &Arc<SharedNode>,
     ) -> Result<(Vec<SimCore>, Option<Keys>), String> {
         let seeds = disk.hash_seeds.unwrap_or_else(|| std::array::from_fn(|_| rng.next_u64()));
         let hasher = Hasher64::new(seeds);
@@ -314,22 +309,13 @@ impl Node {
         // Manually stepped tests give every start the same generator.
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
-        let (device, client_counts) = (disk.journal.begin(config.cores), Arc::default());
+        let device = disk.journal.begin(config.cores);
         let host = || -> Box<dyn Host> {
             let (clock, peers) = (clock.clone(), peers.clone());
             let (available, reach) = (disk.available.clone(), disk.reach.clone());
-            let (device, client_counts) = (device.clone(), Arc::clone(&client_counts));
-            let busy_nodes = Arc::clone(busy_nodes);
-            Box::new(SimHost {
-                clock,
-                peers,
-                available,
-                reach,
-                credential,
-                device,
-                client_counts,
-                busy_nodes,
-            })
+            let device = device.clone();
+            let shared = Arc::clone(shared);
+            Box::new(SimHost { clock, peers, available, reach, credential, device, shared })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
         let sim_core = |core| SimCore {
@@ -524,9 +510,8 @@ impl Node {
 
 /// Runs after a turn that has written to the log.
 fn mark_active_features(core: Inspection<'_>) {
-    let is_ordered = core.config().multicore.orders_writes
-        && core.shard_count() > 1
-        && !core.roster().layout.is_spread();
+    let is_ordered =
+        core.config().orders_writes && core.shard_count() > 1 && !core.roster().layout.is_spread();
     Feature::OrderedWrites.mark_active_if(is_ordered && core.commands() > 0);
     Feature::Eviction.mark_active_if(core.keys_gone().1 > 0);
 }

@@ -9,7 +9,7 @@ use super::manual_node::{ManualDriver, config, key};
 fn start(clients: u32) -> ManualDriver {
     let mut config = config(2);
     // A client that has moved forwards nothing.
-    config.multicore.client_move_threshold = 0;
+    config.client_move_threshold = 0;
     let mut driver = ManualDriver::start(config, clients + 1);
     (1..=clients).for_each(|number| driver.send(number, gets(100)));
     driver.settle();

@@ -200,7 +200,7 @@ impl World {
         if plan.encrypts || harness::encryption::is_on() {
             super::encryption::configure(&mut config, plan.seed);
         }
-        config.multicore.orders_writes = crate::ordering::is_enabled()
+        config.orders_writes = crate::ordering::is_enabled()
             && Feature::OrderedWrites.selection().unwrap_or(plan.seed % 17 != 16);
         if Feature::EventStreams.is_selected() {
             super::events::configure(&mut config, plan.seed);
@@ -210,8 +210,7 @@ impl World {
         let mut disk = Disk::default();
         disk.journal = super::journal::Journal::for_seed(plan.seed);
         let node = Node::start(&config, disk, &mut rng).map_err(|refusal| refusal.message)?;
-        let mut checker =
-            Checker::of_shards(if config.multicore.orders_writes { 1 } else { shards });
+        let mut checker = Checker::of_shards(if config.orders_writes { 1 } else { shards });
         checker.may_evict = Feature::Eviction.selection().unwrap_or(rng.below(5) == 0);
         checker.may_refuse = checker.may_evict || !disk_faults.full_ns.is_empty();
         let mut world = World {

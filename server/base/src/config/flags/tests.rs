@@ -188,7 +188,7 @@ fn a_cluster_is_named_in_the_file_or_by_flags_or_in_both() {
     let nodes = ["--nodes", "1=127.0.0.1:7,2=127.0.0.1:8", "--node", "2", "--cores", "1"];
     let config = read(token, &nodes);
     assert!(config.is_member() && config.peer_port == 8);
-    assert!(read(token, &[]).token_told.is_some());
+    assert!(read(token, &[]).given_token.is_some());
 }
 
 #[test]

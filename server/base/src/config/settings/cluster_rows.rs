@@ -20,7 +20,7 @@ pub static CLUSTERS: &[Setting] = &[
         "Shared secret of the cluster's nodes",
         |_| String::new(),
         Text(|c, v| {
-            c.told.token = Some(v.into());
+            c.given.token = Some(v.into());
             Ok(())
         }),
     )
@@ -32,7 +32,7 @@ pub static CLUSTERS: &[Setting] = &[
         "Peer addresses of cluster members, or of the nodes forming a new cluster",
         |c| c.join.as_ref().map_or(String::new(), |join| join.named.join(",")),
         Text(|c, v| {
-            c.told.join = Some(v.into());
+            c.given.join = Some(v.into());
             Ok(())
         }),
     )
@@ -44,7 +44,7 @@ pub static CLUSTERS: &[Setting] = &[
         |c| c.join.as_ref().and_then(|join| join.advertise.clone()).unwrap_or_default(),
         Text(|c, v| {
             // An IPv6 address may be in brackets.
-            c.told.advertise = Some(v.trim_start_matches('[').trim_end_matches(']').into());
+            c.given.advertise = Some(v.trim_start_matches('[').trim_end_matches(']').into());
             Ok(())
         }),
     )
@@ -83,8 +83,8 @@ pub static CLUSTERS: &[Setting] = &[
         "join-checks-capacity",
         "yes|no",
         "Wait instead of joining a cluster whose data does not fit this machine",
-        |c| yes_no(c.multicore.join_checks_capacity),
-        Text(|c, v| put(&mut c.multicore.join_checks_capacity, switch(v))),
+        |c| yes_no(c.join_checks_capacity),
+        Text(|c, v| put(&mut c.join_checks_capacity, switch(v))),
     ),
     Setting::new(
         "auto-init",
@@ -97,8 +97,8 @@ pub static CLUSTERS: &[Setting] = &[
         "awaits-restore",
         "yes|no",
         "A new database answers applications with `LOADING` until a restore or copy has filled it",
-        |c| yes_no(c.options().awaits_restore),
-        Text(|c, v| put(&mut c.options_mut().awaits_restore, switch(v))),
+        |c| yes_no(c.awaits_restore),
+        Text(|c, v| put(&mut c.awaits_restore, switch(v))),
     ),
     Setting::new(
         "auto-rejoin",
@@ -113,7 +113,7 @@ pub static CLUSTERS: &[Setting] = &[
         "Ids and peer addresses of all initial members; identical on each node",
         |c| c.cluster.as_ref().map_or(String::new(), Cluster::nodes_text),
         Text(|c, v| {
-            c.told.nodes = Some(v.into());
+            c.given.nodes = Some(v.into());
             Ok(())
         }),
     )
@@ -123,7 +123,7 @@ pub static CLUSTERS: &[Setting] = &[
         "NUMBER",
         "This node's id in `nodes`",
         |c| c.cluster.as_ref().map_or(String::new(), |cluster| cluster.node.0.to_string()),
-        Text(|c, v| put(&mut c.told.node, number(v, 0, i64::MAX).map(Some))),
+        Text(|c, v| put(&mut c.given.node, number(v, 0, i64::MAX).map(Some))),
     )
     .default_is("none"),
     Setting::new(
@@ -132,7 +132,7 @@ pub static CLUSTERS: &[Setting] = &[
         "Port for peer connections; open only in a cluster",
         |c| c.peer_port.to_string(),
         Text(|c, v| {
-            c.peer_port_told = true;
+            c.is_peer_port_given = true;
             put(&mut c.peer_port, number(v, 0, u16::MAX.into()))
         }),
     ),
@@ -150,8 +150,8 @@ pub static CLUSTERS: &[Setting] = &[
         "local-settings",
         "NAME…",
         "Cluster settings for which this node keeps its own value",
-        |c| c.told.overrides.local_settings.join(" "),
-        Text(|c, v| put(&mut c.told.overrides.local_settings, super::parse_local_settings(v))),
+        |c| c.overrides.local_settings.join(" "),
+        Text(|c, v| put(&mut c.overrides.local_settings, super::parse_local_settings(v))),
     )
     .changes(Always),
     Setting::new(

@@ -4,7 +4,7 @@ use super::row::Change::Always;
 use super::row::Set::Text;
 use super::row::Setting;
 use super::values::{number, put, switch, word, yes_no};
-use crate::config::multicore::{format_cpu_list, parse_cpu_list};
+use crate::config::cpu_list::{format_cpu_list, parse_cpu_list};
 use crate::limits::CORES_MAX;
 
 pub static CORES: &[Setting] = &[
@@ -20,8 +20,8 @@ pub static CORES: &[Setting] = &[
         "cpus",
         "LIST",
         "CPUs to pin the cores to, such as `2-15,18-31`; background work uses the others",
-        |c| format_cpu_list(&c.multicore.cpus),
-        Text(|c, v| put(&mut c.multicore.cpus, parse_cpu_list(v))),
+        |c| format_cpu_list(&c.cpus),
+        Text(|c, v| put(&mut c.cpus, parse_cpu_list(v))),
     )
     .default_is("chosen by the server"),
     Setting::new(
@@ -36,8 +36,8 @@ pub static CORES: &[Setting] = &[
         "client-move-threshold",
         "COUNT",
         "Commands for one other core after which a connection moves to that core; 0: never",
-        |c| c.multicore.client_move_threshold.to_string(),
-        Text(|c, v| put(&mut c.multicore.client_move_threshold, number(v, 0, u32::MAX.into()))),
+        |c| c.client_move_threshold.to_string(),
+        Text(|c, v| put(&mut c.client_move_threshold, number(v, 0, u32::MAX.into()))),
     )
     .changes_everywhere(),
     Setting::new(
@@ -53,8 +53,8 @@ pub static CORES: &[Setting] = &[
         "polling",
         "yes|no",
         "Poll briefly for an event that is expected soon; lowers latency and costs CPU",
-        |c| yes_no(c.options().polls),
-        Text(|c, v| put(&mut c.options_mut().polls, switch(v))),
+        |c| yes_no(c.polls),
+        Text(|c, v| put(&mut c.polls, switch(v))),
     )
     .changes(Always),
     Setting::new(

@@ -61,15 +61,15 @@ static SERVER: &[Setting] = &[
         "unixsocket",
         "PATH",
         "Unix socket for clients",
-        |c| c.options().unix_socket.path.clone(),
-        Text(|c, v| put(&mut c.options_mut().unix_socket.path, Ok(v.into()))),
+        |c| c.unix_socket.path.clone(),
+        Text(|c, v| put(&mut c.unix_socket.path, Ok(v.into()))),
     ),
     Setting::new(
         "unixsocketperm",
         "OCTAL",
         "Mode of that socket, such as 770; 0: by the umask",
-        |c| format!("{:o}", c.options().unix_socket.mode),
-        Text(|c, v| put(&mut c.options_mut().unix_socket.mode, parse_mode(v))),
+        |c| format!("{:o}", c.unix_socket.mode),
+        Text(|c, v| put(&mut c.unix_socket.mode, parse_mode(v))),
     ),
     Setting::new(
         "metrics-port",
@@ -246,8 +246,8 @@ static DISK: &[Setting] = &[
         "ordered-writes",
         "yes|no",
         "A connection's commands keep their order, also through a crash; `no`: only in a shard",
-        |c| yes_no(c.multicore.orders_writes),
-        Text(|c, v| put(&mut c.multicore.orders_writes, switch(v))),
+        |c| yes_no(c.orders_writes),
+        Text(|c, v| put(&mut c.orders_writes, switch(v))),
     )
     .changes_everywhere(),
     Setting::new(
@@ -414,18 +414,16 @@ static MONITORING: &[Setting] = &[
         "event-stream-classes",
         "LETTERS",
         "Classes of keyspace events that are appended to streams, such as x or A",
-        |c| c.multicore.event_streams.classes.to_string(),
-        Text(|c, v| {
-            put(&mut c.multicore.event_streams.classes, super::values::streamed_classes(v))
-        }),
+        |c| c.event_streams.classes.to_string(),
+        Text(|c, v| put(&mut c.event_streams.classes, super::values::streamed_classes(v))),
     )
     .changes_everywhere(),
     Setting::new(
         "event-stream-max-length",
         "COUNT",
         "Entries that each stream of keyspace events keeps",
-        |c| c.multicore.event_streams.len_max.to_string(),
-        Text(|c, v| put(&mut c.multicore.event_streams.len_max, number(v, 1, i64::MAX))),
+        |c| c.event_streams.len_max.to_string(),
+        Text(|c, v| put(&mut c.event_streams.len_max, number(v, 1, i64::MAX))),
     )
     .changes_everywhere(),
     Setting::new(

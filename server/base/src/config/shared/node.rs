@@ -37,7 +37,7 @@ impl NodeSettings {
         let all =
             cluster_rows().map(|setting| (setting.name.to_owned(), setting.shared_value(config)));
         let mut file: Values = all.filter(|(name, value)| value != default_of(name)).collect();
-        if config.multicore.adopts_tiering {
+        if config.adopts_tiering {
             file.remove(TIERING);
         }
         let is_file_unsynced = config.durability == Durability::Interval;
@@ -105,19 +105,19 @@ impl NodeSettings {
     pub fn on_rewritten(&mut self, config: &Config) {
         let written = cluster_rows().filter(|setting| config.rewrites(setting));
         for setting in
-            written.filter(|setting| !config.told.overrides.flag_names.contains(&setting.name))
+            written.filter(|setting| !config.overrides.flag_names.contains(&setting.name))
         {
             self.file.insert(setting.name.into(), setting.shared_value(config));
         }
         self.file.retain(|name, value| value != default_of(name));
-        if !config.told.overrides.flag_names.contains(&"durability") {
+        if !config.overrides.flag_names.contains(&"durability") {
             self.is_file_unsynced = config.durability == Durability::Interval;
         }
     }
 
     /// Puts the cluster's values into the configuration. Returns the changes.
     pub fn apply(&self, config: &mut Config) -> Vec<(&'static str, String)> {
-        config.multicore.adopts_tiering &= config.tiering.mode != Mode::No
+        config.adopts_tiering &= config.tiering.mode != Mode::No
             && self.cluster.value(TIERING).is_none_or(|it| it == OFF);
         let mut changes = Vec::new();
         for setting in cluster_rows().filter(|setting| setting.name != PASSWORD) {
@@ -169,7 +169,7 @@ impl NodeSettings {
             (value_or_default(&self.file, PASSWORD), config.requirepass.as_deref());
         let is_local = config.is_local(PASSWORD)
             && plaintext.is_some()
-            && !config.told.overrides.is_password_outdated;
+            && !config.overrides.is_password_outdated;
         if is_local {
             return;
         }
@@ -183,8 +183,7 @@ impl NodeSettings {
         if !config.is_local(PASSWORD) && (offered.is_some() || hash.is_none()) {
             config.requirepass = offered.cloned();
         }
-        config.told.overrides.is_password_outdated =
-            config.requirepass.as_deref().map(Hash::of) != hash;
+        config.overrides.is_password_outdated = config.requirepass.as_deref().map(Hash::of) != hash;
         users.set_cluster_requirepass(
             hash,
             self.cluster.password_changes.filter(|_| hash_hex == shared),
@@ -201,7 +200,7 @@ impl NodeSettings {
                 && (config.is_local(TIERING) || self.configured_tiering(config) != Some(OFF)),
             ..Report::default()
         };
-        if !self.cluster.is_complete || !config.told.overrides.local_settings.is_empty() {
+        if !self.cluster.is_complete || !config.overrides.local_settings.is_empty() {
             for setting in cluster_rows() {
                 let value = setting.shared_value(config);
                 if config.is_local(setting.name) {
@@ -213,7 +212,7 @@ impl NodeSettings {
                 }
             }
         }
-        if config.multicore.adopts_tiering {
+        if config.adopts_tiering {
             report.changed.insert(TIERING.into(), config.tiering.mode.name().into());
         }
         let limit = self.effective_value(config, MAXMEMORY);
@@ -238,7 +237,6 @@ impl NodeSettings {
         match name {
             MAXMEMORY if self.cluster.standalone.is_none() => capped(
                 config
-                    .told
                     .overrides
                     .maxmemory_cap_bytes
                     .unwrap_or(u64::MAX)
@@ -257,7 +255,7 @@ impl NodeSettings {
     }
 
     fn configured_tiering(&self, config: &Config) -> Option<&str> {
-        let adopted = config.multicore.adopts_tiering.then_some(Mode::Yes.name());
+        let adopted = config.adopts_tiering.then_some(Mode::Yes.name());
         self.cluster.tiering_of_file(&self.file).or(adopted).or(self.cluster.value(TIERING))
     }
 

@@ -163,7 +163,7 @@ fn record_of_other_data_is_ignored() {
 #[test]
 fn small_machine_without_a_key_limits_its_memory_and_reports_both() {
     let mut config = Config::default();
-    config.told.overrides.maxmemory_cap_bytes = Some(60);
+    config.overrides.maxmemory_cap_bytes = Some(60);
     let mut node = NodeSettings::new(&config);
     node.cluster = Nodes::found(&["maxmemory=100 encryption-key=file:k"], false).shared;
     node.apply(&mut config);

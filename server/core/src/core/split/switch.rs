@@ -25,6 +25,7 @@ use crate::mesh::message::{GroupMessages, Message};
 use crate::mesh::split::{Parent, SplitMessage};
 use crate::mesh::spread::SpreadMessage;
 use crate::mesh::standby::StandbyMessage;
+use crate::metrics::counters::Counter;
 use crate::routes::follower_read::state::ReadPoints;
 use crate::store::custody::Loan;
 
@@ -173,7 +174,7 @@ fn keep_early_message(
     let state = &mut replication.split;
     if state.early_messages.bytes() == 0 && !state.is_decided() {
         let Some(split) = context.host.acquaintances().split_history().promised else {
-            return context.stats.group_messages_unknown += 1;
+            return context.counters.add(Counter::UnknownPeerMessages, 1);
         };
         context.outbox.send(COORDINATOR, SplitMessage::Decided(split.point.shards as u16).into());
     }

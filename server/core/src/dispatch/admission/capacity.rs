@@ -79,7 +79,7 @@ impl Core {
             return Some(CommandError::new(READ_ONLY));
         }
         let limits = &self.context.settings.entry;
-        if self.context.config.event_streams().are_on() {
+        if self.context.config.event_streams.are_on() {
             let commands = transaction.commands().iter().map(|it| it.as_args());
             let event_bytes = commands
                 .filter_map(|args| Some(streams::log_bytes(find_command(args).ok()?, args)));

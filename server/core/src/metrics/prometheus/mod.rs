@@ -73,9 +73,10 @@ pub fn add_histograms(page: &mut Page, totals: &Snapshot) {
 }
 
 fn add_number(page: &mut Page, field: &str, value: &str) {
-    match NUMBERS.iter().find(|row| row.0 == field) {
+    let named = NUMBERS.iter().find(|row| row.0 == field).map(|&(_, name, help)| (name, help));
+    match named.or_else(|| super::counters::metric_of(field)) {
         Some(_) if value == "-1" => {}
-        Some((_, name, help)) => page.add(name, help, &[], value),
+        Some((name, help)) => page.add(name, help, &[], value),
         None if NO_NUMBERS.iter().any(|prefix| field.starts_with(prefix)) => {}
         None => page.add("info_field", "Another field of INFO", &[("field", field)], value),
     }

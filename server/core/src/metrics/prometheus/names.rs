@@ -1,5 +1,5 @@
-//! Maps INFO fields to metric names. A numeric field without a row here is exported as
-//! `quoring_info_field`. A metric whose name ends with `_total` is a counter.
+//! Maps the fields of INFO that are not in the table of counters to metric names. A numeric field
+//! without a name is exported as `quoring_info_field`. A name that ends with `_total` is a counter.
 
 /// Field, metric, help text. A value of -1 in INFO means "none", and yields no sample.
 pub const NUMBERS: &[(&str, &str, &str)] = &[
@@ -50,8 +50,6 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("rdb_saves", "checkpoints_total", "Checkpoints, each of one shard"),
     ("checkpoints_failed", "checkpoints_failed_total", "Failed checkpoints"),
     ("checkpoint_bytes_written", "checkpoint_written_bytes_total", "Bytes of checkpoints"),
-    ("event_stream_trimmed_events", "event_stream_trimmed_events_total", "Events trimmed"),
-    ("event_stream_lost_events", "event_stream_lost_events_total", "Events that consumers miss"),
     ("tiering_enabled", "tiering_enabled", "1 if values may move to disk"),
     ("tiered_entries", "tiered_cold_values", "Values that are only on disk"),
     ("tiered_entries_bytes", "tiered_cold_bytes", "Memory that the cold values would take"),
@@ -97,71 +95,12 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("archive_errors", "archive_errors_total", "Failed archive operations"),
     ("archive_rehearsal_in_progress", "archive_rehearsal_in_progress", "1 during a rehearsal"),
     ("archive_rehearsal_time", "archive_rehearsal_timestamp_seconds", "Last test restore"),
-    ("total_connections_received", "connections_total", "Accepted clients"),
-    ("rejected_connections", "connections_rejected_total", "Clients beyond maxclients"),
-    ("total_commands_processed", "commands_total", "Commands run at this node"),
-    ("total_net_input_bytes", "received_bytes_total", "Bytes from clients"),
-    ("total_net_output_bytes", "sent_bytes_total", "Bytes to clients"),
     ("expired_keys", "keys_expired_total", "Keys that expired"),
     ("evicted_keys", "keys_evicted_total", "Keys evicted for maxmemory"),
-    ("evicted_clients", "clients_evicted_total", "Clients closed for lack of memory"),
-    ("quoring_memory_exhausted", "memory_exhausted", "1 while the machine's memory bars writes"),
-    ("quoring_link_messages_sent", "link_messages_sent_total", "Messages to other nodes"),
-    ("quoring_link_messages_received", "link_messages_received_total", "Messages from other nodes"),
-    ("quoring_link_overflows", "link_overflows_total", "Messages dropped at a full send queue"),
-    (
-        "quoring_failover_recovered_writes",
-        "failover_recovered_writes_total",
-        "Replies from the log",
-    ),
-    ("quoring_failover_resent_writes", "failover_resent_writes_total", "Writes that had not run"),
-    ("quoring_failover_lost_replies", "failover_lost_replies_total", "Reads that got an error"),
-    (
-        "quoring_failover_disconnects_version",
-        "failover_disconnects_version_total",
-        "Writers closed because the cluster version is below 11",
-    ),
-    (
-        "quoring_failover_disconnects_unlogged",
-        "failover_disconnects_unlogged_total",
-        "Clients closed because a command acts outside the log",
-    ),
-    (
-        "quoring_failover_disconnects_oversized",
-        "failover_disconnects_oversized_total",
-        "Clients closed because a reply was too large for the log",
-    ),
-    (
-        "quoring_failover_disconnects_skipped",
-        "failover_disconnects_skipped_total",
-        "Writers closed because this node caught up from a checkpoint",
-    ),
-    (
-        "quoring_failover_disconnects_timeout",
-        "failover_disconnects_timeout_total",
-        "Writers closed because no new leader served in time",
-    ),
-    (
-        "quoring_failover_disconnects_reply",
-        "failover_disconnects_reply_total",
-        "Writers closed because their deposed leader lost a reply",
-    ),
     ("keyspace_hits", "keyspace_hits_total", "Reads that found their key"),
     ("keyspace_misses", "keyspace_misses_total", "Reads that did not find their key"),
     ("pubsub_channels", "pubsub_channels", "Channels with subscribers"),
     ("pubsub_patterns", "pubsub_patterns", "Patterns with subscribers"),
-    ("forwarded_commands", "commands_forwarded_total", "Commands run at another core"),
-    ("gathered_operations", "operations_gathered_total", "Commands over several cores"),
-    ("scattered_operations", "operations_scattered_total", "Operations split over their owners"),
-    ("delegated_operations", "operations_delegated_total", "Scripts and EXECs run at their owner"),
-    ("mesh_messages", "mesh_messages_total", "Batches of messages between cores"),
-    ("quoring_tunnelled_commands", "commands_tunnelled_total", "Commands passed to the leader"),
-    ("quoring_unordered_reads", "reads_unordered_total", "Follower reads ordered only by shard"),
-    ("acl_access_denied_auth", "denied_logins_total", "Refused logins"),
-    ("acl_access_denied_cmd", "denied_commands_total", "Commands denied by ACLs"),
-    ("acl_access_denied_key", "denied_keys_total", "Key accesses denied by ACLs"),
-    ("acl_access_denied_channel", "denied_channels_total", "Channel accesses denied by ACLs"),
-    ("quoring_delayed_logins", "delayed_logins_total", "Logins delayed after failures"),
     ("quoring_audit_lines", "audit_lines_total", "Lines written to the audit log"),
     (
         "quoring_audit_dropped_lines",

@@ -253,7 +253,7 @@ impl CatchUp {
             _ => file_bytes,
         };
         let free_bytes = context.host.available_bytes(&context.config.dir).unwrap_or(u64::MAX);
-        if needed_bytes <= free_bytes || !context.config.join_checks_capacity() {
+        if needed_bytes <= free_bytes || !context.config.join_checks_capacity {
             return true;
         }
         let retry_s = self.backoff.on_failed(context.now.mono_ns) / 1_000_000_000;

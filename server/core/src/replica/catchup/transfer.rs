@@ -20,6 +20,7 @@ use crate::context::Context;
 use crate::mesh::kinds::{
     CHECKPOINT_CHUNK, OF_GROUP, TRANSFER_CORRUPT, TRANSFER_DONE, TRANSFER_PROGRESS, VALUE_BYTES,
 };
+use crate::metrics::counters::Counter;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
@@ -73,7 +74,7 @@ impl Replication {
                 self.on_transfer_progress(context, from, shard, Index(index), offset);
             }
             (VALUE_BYTES, Some(bytes), ..) => self.catch_up.announced_values = Some((shard, bytes)),
-            _ => context.stats.group_messages_unknown += 1,
+            _ => context.counters.add(Counter::UnknownPeerMessages, 1),
         }
     }
 

@@ -92,7 +92,7 @@ impl Replication {
             return;
         }
         *next_send_ns = context.now.mono_ns + OBSERVE_INTERVAL_NS / 4;
-        pending.started_us = context.config.started.unix_us;
+        pending.started_us = context.started.unix_us;
         HistoryUpdate::open(&context.system.released).remove_recorded(context.node.node, pending);
         match self.leadership.leader(context).filter(|_| !pending.events.is_empty()) {
             Some(leader) if leader.0 == context.node.node => {

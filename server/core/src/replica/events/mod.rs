@@ -18,6 +18,7 @@ use state::ClusterState;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::events::{ClusterEvent, EventKind};
 use crate::mesh::message::Message;
+use crate::metrics::counters::Counter;
 
 #[derive(Default)]
 pub struct EventRecorder {
@@ -62,7 +63,7 @@ impl EventRecorder {
     pub(super) fn on_message(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
         match serde_json::from_slice(body) {
             Ok(batch) => _ = self.received.insert(from, batch),
-            Err(_) => context.stats.group_messages_unknown += 1,
+            Err(_) => context.counters.add(Counter::UnknownPeerMessages, 1),
         }
     }
 

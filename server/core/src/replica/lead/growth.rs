@@ -121,7 +121,7 @@ impl Growth {
             listen_for_peers(context);
             return Ok(None);
         };
-        if config.token_told.is_some_and(|configured| configured.key != key) {
+        if config.given_token.is_some_and(|configured| configured.key != key) {
             return Err("this server was started with another --cluster-token: use that".into());
         }
         let (version, election_timeout_ms) = (config.applied.most, config.election_timeout_ms);

@@ -30,6 +30,7 @@ use crate::mesh::kinds::HAND_OVER;
 use crate::mesh::lead::{CoordinatorMessage, Drained, FailoverRequest, HandoverStep};
 use crate::mesh::message::Message;
 use crate::mesh::routing::fan_out::CoreRequest;
+use crate::metrics::counters::Counter;
 use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
@@ -229,7 +230,7 @@ impl Replication {
                 }
             }
             Stage::Lingering { deadline_ns, quiet_ns, bytes_in } => {
-                let bytes_in_now = context.stats.bytes_in;
+                let bytes_in_now = context.counters.get(Counter::BytesIn);
                 if bytes_in_now != bytes_in && now_ns < deadline_ns {
                     let quiet_ns = now_ns + HANDOVER_QUIET_NS;
                     self.handover.stage =
@@ -454,7 +455,7 @@ fn lingering_stage(context: &Context) -> Stage {
     Stage::Lingering {
         deadline_ns: context.now.mono_ns + HANDOVER_LINGER_NS_MAX,
         quiet_ns: context.now.mono_ns + HANDOVER_QUIET_NS,
-        bytes_in: context.stats.bytes_in,
+        bytes_in: context.counters.get(Counter::BytesIn),
     }
 }
 

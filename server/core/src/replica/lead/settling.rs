@@ -133,7 +133,8 @@ fn takeover_ticks_max(context: &Context) -> u64 {
 /// A core that is busy with a long turn is excused.
 fn hung_core(context: &Context) -> Option<u16> {
     let age_ns = AUDIENCE_INTERVAL_NS + OVERDUE_TICKS_MIN * context.config.group_tick_ns();
-    let core = context.busy_nodes.core_silent_since(context.now.mono_ns.saturating_sub(age_ns))?;
+    let core =
+        context.shared.busy_nodes.core_silent_since(context.now.mono_ns.saturating_sub(age_ns))?;
     let is_excused = context.is_node_busy(Some(NodeId(context.node.node)));
     (!is_excused && !Fault::HungCoreAwaited.is_injected()).then_some(core)
 }

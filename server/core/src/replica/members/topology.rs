@@ -198,7 +198,7 @@ impl Replication {
             has_majority,
             epoch: discovery.epoch,
             cluster_id: match context.public_id() {
-                0 => context.config.run_id[..32].into(),
+                0 => context.shared.run_id[..32].into(),
                 cluster => format!("{cluster:032x}"),
             },
         }

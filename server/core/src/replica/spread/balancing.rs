@@ -75,7 +75,7 @@ impl Replication {
     /// shrinks, so the largest shard must still fit its part with a quarter to spare.
     fn shards_per_node_max(&self, context: &Context) -> usize {
         let limit_bytes = match context.config.maxmemory_bytes {
-            0 => context.config.told.overrides.maxmemory_cap_bytes.unwrap_or(u64::MAX),
+            0 => context.config.overrides.maxmemory_cap_bytes.unwrap_or(u64::MAX),
             bytes => bytes,
         };
         let largest_bytes =

@@ -20,6 +20,7 @@ use crate::mesh::kinds::{
     CUT, FOLLOWER_READY, PUBLISHED, SEARCH_REQUEST, SEARCH_RESULT, TARGET_PLACEMENT,
 };
 use crate::mesh::spread::{Goal, LeaderClaim, NodeStatus, ShardReport, SpreadMessage};
+use crate::metrics::counters::Counter;
 use crate::replica::Replication;
 use crate::replica::lead::Handover;
 use crate::replica::lead::single_leader::propose_marker;
@@ -135,7 +136,9 @@ impl Replication {
                 },
             ),
         };
-        context.stats.group_messages_unknown += u64::from(decoded.is_none() && kind != PUBLISHED);
+        context
+            .counters
+            .add(Counter::UnknownPeerMessages, u64::from(decoded.is_none() && kind != PUBLISHED));
     }
 
     /// On the coordinator: the nodes that stop, or lack space.

@@ -17,6 +17,7 @@ use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::mesh::message::Message;
 use crate::mesh::routing::client_move::MoveMessage;
+use crate::metrics::counters::Counter;
 use crate::replica::leadership::Admission;
 
 /// A core accepts clients up to almost twice its share plus this number. Otherwise one hot key
@@ -92,7 +93,7 @@ pub(crate) fn on_socket(core: &mut Core, conn: ConnId, client_id: u64) {
     (connection.id, connection.waiting) = (conn, Waiting::Nothing);
     (connection.dirty, connection.runnable, connection.receive_paused) = (false, false, false);
     core.clients.connections.on_moved_in(*connection);
-    core.context.stats.clients_moved += 1;
+    core.context.counters.add(Counter::ClientsMoved, 1);
     match may_stay {
         true => core.clients.mark_runnable(conn),
         false => core.close_connection(conn),

@@ -6,6 +6,7 @@ use engine::tier::{Mode, Task};
 
 use super::{peers, reads, reservations, snapshot};
 use crate::core::Core;
+use crate::metrics::counters::Counter;
 
 const TICK_NS: u64 = 100_000_000;
 const COLLECTION_PERIOD_NS: u64 = 1_000_000_000;
@@ -29,7 +30,7 @@ pub(crate) fn run(core: &mut Core) {
     for shard in shards
         .clone()
         .cycle()
-        .skip(core.context.stats.turns as usize % shards.len().max(1))
+        .skip(core.context.counters.get(Counter::Turns) as usize % shards.len().max(1))
         .take(shards.len())
     {
         if core.store.is_available(shard) {

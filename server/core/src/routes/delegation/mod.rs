@@ -36,6 +36,7 @@ use crate::dispatch::order::{is_writer, may_write};
 use crate::long_jobs::job::Job;
 use crate::mesh::routing::delegation::{Delegation, DelegationResult};
 use crate::mesh::routing::forward::ForwardedHead;
+use crate::metrics::counters::Counter;
 use crate::routes::job::slice::{Halt, JobClient, JobSlice};
 
 /// The way of a delegated operation.
@@ -288,7 +289,7 @@ fn on_result(core: &mut Core, delegation: Delegation) {
             if core.orders_writes() && (is_writer(header.spec) || queued.any(|it| is_writer(it))) {
                 connection.replies.order.record_write(&touched);
             }
-            core.context.stats.delegated += 1;
+            core.context.counters.add(Counter::Delegated, 1);
             connection.commands_total += commands;
             connection.replies.affinity.record_batch(connection.commands_total);
             let Core { context, store, waiting, pubsub, .. } = core;

@@ -195,7 +195,7 @@ impl FrozenClient {
         if !connection.replies.keep_first((last_done - self.answered) as usize, is_refusal) {
             return Err(Unknowable::Withheld);
         }
-        let counters = &mut core.context.measures.counters;
+        let counters = &mut core.context.counters;
         let recovered = done.iter().filter(|it| it.number > self.answered && it.may_write());
         counters.add(Counter::RecoveredWrites, recovered.count() as u64);
         counters.add(Counter::ResentWrites, lost.iter().filter(|it| it.may_write()).count() as u64);

@@ -24,6 +24,7 @@ use crate::connection::order::Seen;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::mesh::routing::follower_read::Fallback;
+use crate::metrics::counters::Counter;
 
 const BEHIND_CLIENT: &str = "CLUSTERDOWN This node has lost its primary, and may be behind what \
     this connection has seen. Connect again to read its copy";
@@ -177,6 +178,6 @@ fn record_read(
         Fallback::Leader => has_cursor(connection, spec),
         Fallback::Unordered => true,
     };
-    core.context.stats.unordered_reads += u64::from(is_unordered);
+    core.context.counters.add(Counter::UnorderedReads, u64::from(is_unordered));
     is_unordered
 }

@@ -21,6 +21,7 @@ use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::routing::forward::Answers;
 use crate::mesh::routing::forward::ForwardedCommands;
 use crate::mesh::routing::forward::ForwardedHead;
+use crate::metrics::counters::Counter;
 use crate::replica::lead::serving::READ_ONLY;
 use crate::routes::job::large;
 
@@ -46,7 +47,7 @@ impl Core {
             add_shard(&mut connection.replies.order.written_shards, shard);
         }
         connection.replies.order.forwarded_shard = Some(shard);
-        self.context.stats.forwarded += 1;
+        self.context.counters.add(Counter::Forwarded, 1);
         self.context.polling.awaits_answers = true;
         connection.replies.affinity.record(core, 1, connection.commands_total);
         let now_ns = self.context.now.mono_ns;

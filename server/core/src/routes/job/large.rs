@@ -300,7 +300,8 @@ pub(crate) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
             is_in_script: long_job.job.run.is_some(),
             is_in_job: true,
             visible_keys,
-            ..core.context.worker_settings().in_transaction(is_step)
+            is_in_transaction: is_step,
+            ..core.context.worker_settings()
         },
         db,
         scope: scope.filter(|_| spec.is_per_endpoint()).map(|(first, end)| first..end),

@@ -380,7 +380,7 @@ impl<'a> JobSlice<'a> {
         // effects.
         let checked_bytes = self.job.written_bytes;
         self.job.written_bytes += bytes_of_words(args);
-        if self.core.context.config.event_streams().are_on() {
+        if self.core.context.config.event_streams.are_on() {
             self.job.written_bytes += streams::log_bytes(spec, args);
         }
         let limits = &self.core.context.settings.entry;
@@ -557,7 +557,7 @@ impl Host for JobSlice<'_> {
 
     fn clock_s(&mut self) -> f64 {
         let context = &self.core.context;
-        context.host.monotonic_ns().saturating_sub(context.config.started.mono_ns) as f64 / 1e9
+        context.host.monotonic_ns().saturating_sub(context.started.mono_ns) as f64 / 1e9
     }
 
     fn seed(&mut self) -> u32 {

@@ -172,14 +172,14 @@ impl<'a> BatchPlan<'a> {
     fn add(&mut self, context: &Context, spec: &'static CommandSpec, args: Args<'a>) -> Option<()> {
         let key_layout = key_layout_of(spec, args)?;
         if self.has_links
-            && context.config.series_links().leaves_shard((spec, args), context.shard_count())
+            && context.shared.series_links.leaves_shard((spec, args), context.shard_count())
         {
             return None;
         }
         let totals = &mut self.totals;
         totals.parts += key_layout.key_count;
         totals.bytes += bytes_of_words(args);
-        if context.config.event_streams().are_on() {
+        if context.config.event_streams.are_on() {
             // Only the stream's shard would refuse its part.
             if key_layout.key_count > 1 && streams::names_stream(spec, args) {
                 return None;

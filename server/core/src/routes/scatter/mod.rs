@@ -37,6 +37,7 @@ use crate::core::Core;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
 use crate::mesh::routing::scatter::{PartReplies, Refusal};
+use crate::metrics::counters::Counter;
 use crate::metrics::measure::Timing;
 
 /// Sends this turn's scatters. Writes accumulate while earlier ones wait for a round. Reads do so
@@ -110,7 +111,7 @@ pub(crate) fn on_scheduled(core: &mut Core, id: u64) {
 }
 
 fn count_commands(context: &mut Context, sent: &mut SentScatter) {
-    context.stats.scattered += sent.layout.batches.len() as u64;
+    context.counters.add(Counter::Scattered, sent.layout.batches.len() as u64);
     for step in &mut sent.layout.steps {
         let args = sent.scatter.args.get(step.arg_range.0, step.arg_range.1);
         let started = context.start_command(step.spec, args);
@@ -155,8 +156,8 @@ impl Core {
                 .for_each(|sent| reply_to_clients(self, sent));
         };
         for PartReplies { lookups: [hits, misses], .. } in sent.replies.drain(..) {
-            self.context.stats.repeated_hits += u64::from(hits);
-            self.context.stats.repeated_misses += u64::from(misses);
+            self.context.counters.add(Counter::RepeatedHits, u64::from(hits));
+            self.context.counters.add(Counter::RepeatedMisses, u64::from(misses));
         }
         match refusal {
             Refusal::Busy => {

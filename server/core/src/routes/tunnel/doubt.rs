@@ -47,7 +47,7 @@ pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection, c
             (Counter::DoubtOfWithheld, "a write has run, but a reply up to it is lost")
         }
     };
-    context.measures.counters.add(counter, 1);
+    context.counters.add(counter, 1);
     tracing::warn!(
         client = %connection.peer,
         last_command = connection.last_command.map(|spec| spec.full_name),
@@ -212,9 +212,9 @@ impl Core {
         };
         let Some(ledger) = tunnel.ledger.as_mut().filter(is_settled) else { return };
         let settlement = tunnel.queue.settle(ledger, connection.replies.begin().0);
-        context.measures.counters.add(Counter::RecoveredWrites, settlement.recovered_count);
-        context.measures.counters.add(Counter::ResentWrites, settlement.resent_count);
-        context.measures.counters.add(Counter::OvertakenCommands, settlement.overtaken_count);
+        context.counters.add(Counter::RecoveredWrites, settlement.recovered_count);
+        context.counters.add(Counter::ResentWrites, settlement.resent_count);
+        context.counters.add(Counter::OvertakenCommands, settlement.overtaken_count);
         connection.replies.order.has_read_ahead |=
             connection.reads_replica || settlement.recovered_count > 0;
         if let Some(cause) = settlement.failure {

@@ -31,6 +31,7 @@ use crate::connection::tunnel::words::write_command;
 use crate::connection::tunnel::{Tunnel, TunnelWait};
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
+use crate::metrics::counters::Counter;
 
 impl Tunnels {
     pub(crate) fn proxy_command(
@@ -121,7 +122,7 @@ impl Tunnels {
             }
         }
         tunnel.queue.push(proxied, session.as_deref(), write);
-        context.stats.tunnelled_commands += 1;
+        context.counters.add(Counter::Tunnelled, 1);
         if !std::mem::replace(&mut tunnel.is_scheduled, true) {
             self.dirty.push(id);
         }

@@ -58,6 +58,7 @@ use crate::connection::{Connection, Transaction};
 use crate::core::{Core, subscribers};
 use crate::dispatch::order::{is_writer, may_write};
 use crate::mesh::message::{Message, Silence};
+use crate::metrics::counters::Counter;
 use crate::replica::lead::Serving;
 use crate::routes::follower_read;
 
@@ -486,7 +487,7 @@ impl Core {
             return context.outputs.push(Output::Close { conn });
         }
         context.outputs.push(Output::AllowBackpressure { conn });
-        context.stats.connections_received += 1;
+        context.counters.add(Counter::ConnectionsReceived, 1);
         let (id, address) = (clients.next_client_id(context), arrival.address);
         let mut login = context.initial_login();
         login.is_proven = true;
@@ -501,7 +502,7 @@ impl Core {
             * replication.membership.other_nodes().count())
         .min(context.client_descriptors().saturating_sub(own_clients));
         if clients.connections.tunnelled_to_node() >= tunnels_max {
-            context.stats.connections_refused += 1;
+            context.counters.add(Counter::ConnectionsRefused, 1);
             out.extend_from_slice(b"-ERR max number of clients reached\r\n");
             connection.closing = true;
         }

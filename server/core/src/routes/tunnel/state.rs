@@ -61,7 +61,7 @@ impl Tunnels {
         let count = self.client_by_upstream.len() + self.pending_dials.len();
         let change = count.wrapping_sub(std::mem::replace(&mut self.published_upstreams, count));
         if change != 0 {
-            context.host.client_counts().upstreams.fetch_add(change, Ordering::Relaxed);
+            context.shared.client_counts.upstreams.fetch_add(change, Ordering::Relaxed);
         }
     }
 
@@ -69,7 +69,7 @@ impl Tunnels {
     /// for that, except just after a change of leader or of members.
     pub(super) fn has_descriptor(&mut self, context: &Context) -> bool {
         self.publish_upstreams(context);
-        context.host.client_counts().descriptors() < context.client_descriptors()
+        context.shared.client_counts.descriptors() < context.client_descriptors()
     }
 
     pub(super) fn wake_by(&mut self, at_ns: u64) {

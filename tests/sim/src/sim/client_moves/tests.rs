@@ -26,7 +26,7 @@ fn ask(driver: &mut ManualDriver, number: u32, commands: &str) -> String {
 
 fn start(clients: u32) -> ManualDriver {
     let mut config = config(CORES.into());
-    config.multicore.client_move_threshold = 2;
+    config.client_move_threshold = 2;
     ManualDriver::start(config, clients)
 }
 

@@ -78,7 +78,7 @@ impl World {
     fn conditions(&self) -> Conditions {
         Conditions {
             now_ns: self.now_ns,
-            keeps_prefix: self.config.multicore.orders_writes && !self.checker.may_refuse,
+            keeps_prefix: self.config.orders_writes && !self.checker.may_refuse,
             leases_hold_ns: 0,
             clock: (!self.checker.may_evict).then_some(0),
         }

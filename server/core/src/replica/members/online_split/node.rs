@@ -22,6 +22,7 @@ use crate::context::Context;
 use crate::mesh::kinds::ONLINE_SPLIT;
 use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::split::{CoreStatus, Goal, Order, Parent, PeerStep, SplitMessage, Vote};
+use crate::metrics::counters::Counter;
 use crate::replica::Replication;
 use crate::store::Store;
 
@@ -385,7 +386,7 @@ impl Replication {
     pub(crate) fn on_split_message(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
         match serde_json::from_slice(body).ok().filter(|_| context.is_coordinator()) {
             Some((revision, step)) => self.split.node.inbox.push((from, revision, step)),
-            None => context.stats.group_messages_unknown += 1,
+            None => context.counters.add(Counter::UnknownPeerMessages, 1),
         }
         self.split.wake();
     }

@@ -3,9 +3,8 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use engine::keyspace::LeadHistory;
 use engine::keyspace::event_stream::EventCounts;
 
 use crate::acl::password::Hash;
@@ -19,8 +18,6 @@ pub struct NodeTotals {
     excess: Mutex<Excess>,
     /// The next id of each log of COMMANDLOG.
     log_ids: [AtomicU64; 3],
-    /// With the number of the start that it belongs to.
-    lead_history: Mutex<Option<(u64, Arc<LeadHistory>)>>,
     user_changes: Mutex<VecDeque<Hash>>,
 }
 
@@ -63,13 +60,6 @@ impl NodeTotals {
 
     pub fn next_log_id(&self, log: usize) -> u64 {
         self.log_ids[log].fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// The history that all cores of this start of this node share.
-    pub fn lead_history(&self, node: u64, start: u64) -> Arc<LeadHistory> {
-        let mut kept = self.lead_history.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.take_if(|(of_start, _)| *of_start != start);
-        Arc::clone(&kept.get_or_insert_with(|| (start, Arc::new(LeadHistory::new(node, start)))).1)
     }
 
     /// Remembers the digest of a change of a user and of its result, or of a library's deletion.

@@ -1,51 +1,7 @@
-//! Settings of a server with several cores or shards, and the syntax of CPU lists.
-
-use std::sync::Arc;
-
-use engine::keyspace::event_stream::EventStreams;
-use engine::types::series::links::LinkTable;
-
-use super::options::Options;
-use super::totals::NodeTotals;
+//! The syntax of CPU lists.
 
 /// Linux supports no more.
 const CPUS_MAX: usize = 8192;
-
-#[derive(Clone, Debug)]
-pub struct Multicore {
-    /// The CPUs for the cores, ascending. Empty: the server chooses.
-    pub cpus: Vec<usize>,
-    /// See `Config::options`.
-    pub(super) options: Options,
-    /// Whether a connection's writes to different shards survive as a prefix (ADR 90).
-    pub orders_writes: bool,
-    /// Commands for one other core after which a connection moves there (ADR 93). 0: never.
-    pub client_move_threshold: u32,
-    /// Each shard has its own stream of keyspace events.
-    pub event_streams: EventStreams,
-    /// The cores of a node share it through their copies of the settings.
-    pub series_links: Arc<LinkTable>,
-    pub totals: Arc<NodeTotals>,
-    /// The data needs tiering, which neither this node's file nor its cluster names yet.
-    pub adopts_tiering: bool,
-    pub join_checks_capacity: bool,
-}
-
-impl Default for Multicore {
-    fn default() -> Multicore {
-        Multicore {
-            cpus: Vec::new(),
-            options: Options::default(),
-            orders_writes: true,
-            client_move_threshold: 1000,
-            event_streams: EventStreams::default(),
-            series_links: Arc::default(),
-            totals: Arc::default(),
-            adopts_tiering: false,
-            join_checks_capacity: true,
-        }
-    }
-}
 
 /// Parses a list as `taskset -c` does, such as `0,4-7,16-31:2`. The result is ascending.
 pub fn parse_cpu_list(text: &str) -> Result<Vec<usize>, String> {

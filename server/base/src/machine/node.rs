@@ -1,0 +1,57 @@
+//! The state that the cores of a node share in memory. It lasts from a start to the next stop.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use engine::keyspace::LeadHistory;
+use engine::types::series::links::LinkTable;
+
+use super::busy::BusyNodes;
+use super::totals::NodeTotals;
+
+pub struct Node {
+    /// 40 digits that identify this run.
+    pub run_id: String,
+    /// The number of keys that the start has recovered.
+    pub keys_loaded: usize,
+    pub client_counts: Arc<ClientCounts>,
+    pub busy_nodes: BusyNodes,
+    pub totals: NodeTotals,
+    /// The compaction rules that connect time series of different slots.
+    pub series_links: Arc<LinkTable>,
+    /// With spread leaders: the shards that this node has led, for the cursors of scans.
+    pub lead_history: OnceLock<Arc<LeadHistory>>,
+}
+
+impl Default for Node {
+    fn default() -> Node {
+        Node {
+            run_id: "0".repeat(40),
+            keys_loaded: 0,
+            client_counts: Arc::default(),
+            busy_nodes: BusyNodes::default(),
+            totals: NodeTotals::default(),
+            series_links: Arc::default(),
+            lead_history: OnceLock::new(),
+        }
+    }
+}
+
+/// The clients of a node, over all its cores.
+#[derive(Debug, Default)]
+pub struct ClientCounts {
+    /// Those that count towards `maxclients`.
+    pub served: AtomicUsize,
+    /// Those that other nodes proxy.
+    pub tunnelled: AtomicUsize,
+    /// The connections by which this node proxies its own clients.
+    pub upstreams: AtomicUsize,
+}
+
+impl ClientCounts {
+    /// The file descriptors that clients take.
+    pub fn descriptors(&self) -> usize {
+        let counts = [&self.served, &self.tunnelled, &self.upstreams];
+        counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+}
