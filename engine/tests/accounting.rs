@@ -51,7 +51,7 @@ impl Fixture {
             bound: call::WorkBound::NONE,
         };
         // Samples repeat the command that creates their key.
-        let may_fail = ValueType::of_command(spec).is_some();
+        let may_fail = ValueType::of_group(spec.group).is_some();
         assert!(
             !call::run(handler, false, &mut call) || may_fail,
             "{}",

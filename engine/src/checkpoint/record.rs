@@ -1,7 +1,7 @@
 //! Encodes and decodes the records of `FORMAT.md`.
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_varint};
-use crate::effect::relay::UPSTREAM;
+use crate::replay::relay::UPSTREAM;
 use crate::system::Section;
 use crate::value::walk::Piece;
 

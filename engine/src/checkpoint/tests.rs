@@ -9,13 +9,13 @@ use crate::args::OwnedArgs;
 use crate::command::call::{self, Call, Run};
 use crate::command::table;
 use crate::command::testing::{Contents as State, contents};
-use crate::effect::apply::apply;
 use crate::hash::Hasher64;
 use crate::keyspace::{Shards, Space};
 use crate::limits::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_PIECE_BYTES, CHECKPOINT_WAITING_BYTES_MAX,
     CHECKPOINT_WHOLE_BYTES_MAX, DATABASE_COUNT,
 };
+use crate::replay::apply::apply;
 use crate::reply::{Protocol, Reply};
 use crate::rng::Rng;
 use crate::settings::Settings;

@@ -6,7 +6,8 @@ use crate::args::Args;
 use crate::error::{CommandError, CommandResult, STRING_TOO_LONG, SYNTAX, invalid_expire};
 use crate::keyspace::Value;
 use crate::keyspace::access::Usage;
-use crate::rdb::{self, RdbError, input::Input};
+use crate::rdb::input::Input;
+use crate::rdb::{self, RdbError};
 
 #[derive(Default)]
 struct Options {
@@ -39,7 +40,7 @@ pub fn restore(call: &mut Call<'_, '_>) -> CommandResult {
     };
     call.bound.admit(args.at(3).len() / crate::limits::ELEMENT_BYTES_USUAL)?;
     let mut value = read_payload(call, args.at(3))?;
-    crate::types::series::fit_version(&mut call.space, key, &mut value);
+    crate::keyspace::series::editing::fit_version(&mut call.space, key, &mut value);
     call.space.check_room_for(key, value.view())?;
     call.space.put(key, value, expires_at_ms);
     if let Some(usage) = usage {

@@ -5,10 +5,10 @@ use super::parse;
 use super::scan::type_of;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
 use crate::keyspace::ValueRef;
-pub use crate::keyspace::value::encoding_of;
 use crate::limits::DATABASE_COUNT;
 use crate::number;
 use crate::types::series;
+pub use crate::types::value::encoding_of;
 
 pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
     call.bound.admit(call.space.elements_to_save(call.args.iter_from(1)))?;
@@ -57,7 +57,7 @@ pub fn rename(call: &mut Call<'_, '_>) -> CommandResult {
         if !call.space.contains(from) {
             return Err(NO_SUCH_KEY);
         }
-    } else if !series::rename(&mut call.space, from, to)? {
+    } else if !crate::command::series::compaction::rename(&mut call.space, from, to)? {
         return Err(NO_SUCH_KEY);
     }
     call.reply.ok();
@@ -83,7 +83,7 @@ pub fn renamenx(call: &mut Call<'_, '_>) -> CommandResult {
     let may_write = from != to && !call.space.contains(to);
     if may_write {
         admit_rename(call, from, to)?;
-        series::rename(&mut call.space, from, to)?;
+        crate::command::series::compaction::rename(&mut call.space, from, to)?;
     }
     call.reply.flag(may_write);
     Ok(())
@@ -215,7 +215,7 @@ fn check_flush_option(call: &Call<'_, '_>) -> CommandResult {
 pub fn flushdb(call: &mut Call<'_, '_>) -> CommandResult {
     check_flush_option(call)?;
     if call.space.db() == 0 {
-        crate::search::drop_all(&mut call.space)?;
+        super::search::drop_all(&mut call.space)?;
     }
     call.space.flush_database();
     call.space.begin_tombstones();
@@ -226,7 +226,7 @@ pub fn flushdb(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn flushall(call: &mut Call<'_, '_>) -> CommandResult {
     check_flush_option(call)?;
-    crate::search::drop_all(&mut call.space)?;
+    super::search::drop_all(&mut call.space)?;
     for db in 0..DATABASE_COUNT as u16 {
         call.space.in_database(db).flush_database();
     }

@@ -263,7 +263,7 @@ fn merge(text: &[u8], registers: &mut Registers) -> CommandResult {
 mod tests {
     use super::*;
     use crate::command::testing::Fixture;
-    use crate::effect::apply::apply;
+    use crate::replay::apply::apply;
     use crate::rng::Rng;
 
     #[test]

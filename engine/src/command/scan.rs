@@ -6,13 +6,13 @@ use super::slots::as_slot;
 use super::{glob, spread_scan};
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, INVALID_CURSOR, SYNTAX};
-pub use crate::keyspace::value::type_name;
 use crate::keyspace::{Entry, Shard, Shards};
 use crate::limits::DATABASE_COUNT;
 use crate::number::{parse_i64, parse_u64};
 use crate::settings::Settings;
 use crate::slot::{first_slot_of, shard_of_slot};
 use crate::tier::Residency;
+pub use crate::types::value::type_name;
 
 /// The error of a STRICT scan.
 pub const HIDES_KEYS: &str = "NOPERM The key patterns of this user may hide keys that match";

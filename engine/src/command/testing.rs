@@ -7,10 +7,10 @@ use super::call::{self, Call, Run};
 use super::spec::flag::WRITE;
 use super::table;
 use crate::args::OwnedArgs;
-use crate::effect::apply::apply;
 use crate::hash::Hasher64;
 use crate::keyspace::{Shard, Shards, Space, ValueRef};
 use crate::limits::DATABASE_COUNT;
+use crate::replay::apply::apply;
 use crate::reply::{Protocol, Reply};
 use crate::rng::Rng;
 use crate::settings::{EntryLimits, Settings};
@@ -157,7 +157,7 @@ impl Fixture {
         }
         let handler = match spec.run {
             Run::Engine(handler) => handler,
-            Run::Server(call::ServerCommand::Search) if spec.has(WRITE) => crate::search::define,
+            Run::Server(call::ServerCommand::Search) if spec.has(WRITE) => super::search::define,
             _ => return None,
         };
         if let Some(catalog) = self.settings.catalog.updated(self.shards.get(0)?.system.records()) {

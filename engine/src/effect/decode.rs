@@ -117,7 +117,7 @@ pub struct PackedEdit<'a>(&'a [u8]);
 
 impl<'a> PackedEdit<'a> {
     /// Estimates the work from the length. A new stream entry counts as one element.
-    pub(super) fn elements(self) -> usize {
+    pub(crate) fn elements(self) -> usize {
         match self.unpack() {
             Edit::Add { .. } => 1,
             _ => self.0.len().div_ceil(crate::limits::ELEMENT_BYTES_USUAL),
@@ -166,7 +166,7 @@ impl<'a> Decoder<'a> {
 
     /// Passes the outcomes before the next effect to `visit`.
     #[inline(always)]
-    pub(super) fn next_effect(
+    pub(crate) fn next_effect(
         &mut self,
         mut visit: impl FnMut(&'a [u8]),
     ) -> Result<Option<Effect<'a>>, DecodeError> {

@@ -208,7 +208,7 @@ impl Arguments<'_> {
         self
     }
 
-    pub(super) fn image(self, value: ValueRef<'_>) {
+    pub(crate) fn image(self, value: ValueRef<'_>) {
         let out = &mut self.0.buffer;
         if let ValueRef::Raw(text) = value {
             put_varint(out, 1 + text.len() as u64);

@@ -8,12 +8,9 @@
 //! - [`relay`]: the effects that a standby copies from its upstream database.
 //! - [`removal`]: one effect for many removed elements.
 
-pub mod apply;
-pub mod cut;
 pub mod decode;
 pub mod log;
 pub mod outcome;
-pub mod relay;
 pub mod removal;
 
 pub use log::EffectLog;
@@ -23,7 +20,7 @@ use crate::args::Args;
 pub const FORMAT_VERSION: u8 = 1;
 
 /// Set in the head byte when database and key are those of the effect before.
-const SAME_KEY: u8 = 0x80;
+pub(crate) const SAME_KEY: u8 = 0x80;
 
 /// The effect codes of `FORMAT.md`. A code is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

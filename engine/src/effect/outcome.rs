@@ -11,7 +11,7 @@ use super::decode::Decoder;
 pub(super) const CODE: u8 = 59;
 
 /// The first byte of a payload that may have outcomes, so that other payloads need no search.
-pub(super) const PAYLOAD_VERSION: u8 = 2;
+pub(crate) const PAYLOAD_VERSION: u8 = 2;
 
 /// Each outcome's place in the payload, and its contents.
 fn find(payload: &[u8]) -> impl Iterator<Item = (Range<usize>, &[u8])> {

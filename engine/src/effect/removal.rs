@@ -7,7 +7,7 @@ use super::decode::Change;
 use super::log::Arguments;
 use crate::codec::{Reader, put_varint};
 
-pub(super) const ID: u8 = 0;
+pub(crate) const ID: u8 = 0;
 
 /// The cluster version from which all nodes can apply a removal.
 pub(crate) const VERSION: u16 = 11;
@@ -42,7 +42,7 @@ impl<'a> Removal<'a> {
         }
     }
 
-    pub(super) fn count(self) -> usize {
+    pub(crate) fn count(self) -> usize {
         let (Removal::Ranks { count, .. } | Removal::Matches { count, .. }) = self;
         count
     }

@@ -2,9 +2,9 @@
 
 use super::entry::Entry;
 use super::key_table::KeyTable;
+use super::series::index::LabelIndex;
 use crate::defrag::relocate_fields;
 use crate::hash::Hasher64;
-use crate::types::series::index::LabelIndex;
 use crate::value::ZSet;
 
 pub struct Database {

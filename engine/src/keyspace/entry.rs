@@ -20,13 +20,13 @@ use std::ptr::NonNull;
 
 use super::access::AccessClock;
 use super::seam::Slot;
-pub use super::value::{Value, ValueMut, ValueRef};
 use crate::defrag::{Defrag, Relocate};
 use crate::limits::{EMBEDDED_HASH_BYTES_MAX, EMBEDDED_STRING_BYTES_MAX};
 use crate::number::parse_i64;
 use crate::rng::Rng;
 use crate::table::Noted;
 use crate::types::Extension;
+pub use crate::types::value::{Value, ValueMut, ValueRef};
 use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
 mod layout;

@@ -3,17 +3,17 @@
 //! Invariant: an event is in the log entry of its change, and is undone with it.
 //! Invariant: an event that a consumer group can no longer receive is counted as lost.
 
-use faults::Fault;
-
 use std::collections::BTreeSet;
+
+use faults::Fault;
 
 use super::entry::{Entry, Value, ValueMut, ValueRef};
 use super::notices::Notice;
 use super::shard::Shard;
-use super::value::STREAMS_VERSION;
 use crate::classes::Classes;
 use crate::effect::Kind;
 use crate::slot::{first_slot_of, shard_of_slot, tag_of_slot};
+use crate::types::value::STREAMS_VERSION;
 use crate::value::limits::EncodingLimits;
 use crate::value::stream::{Edit, Id, Stream, Word, Words, pack};
 

@@ -3,13 +3,13 @@
 
 use super::entry::{Entry, Value, ValueRef};
 use super::seam::Indexes;
+use super::series::index::LabelIndex;
 use super::shard::Database;
 use super::undo_log::Part;
-use super::{collections, strings};
 use crate::limits::{EXTENSION_ELEMENT_BYTES, FREED_AT_ONCE_MAX, FREED_WITH_TABLE_MAX};
 use crate::table::alloc_size;
 use crate::types::Extension;
-use crate::types::series::index::LabelIndex;
+use crate::types::value::{collections, strings};
 
 #[derive(Default)]
 pub struct Garbage {

@@ -5,11 +5,11 @@ use super::entry::{Entry, Value, ValueRef};
 use super::shard::Shard;
 use super::space::Space;
 use super::undo_log::PriorState;
-use super::value::STREAMS_VERSION;
 use crate::effect::{EFFECT_BYTES, Kind};
 use crate::error::{CommandError, CommandResult, version_not_raised};
 use crate::image;
 use crate::limits::EMBEDDED_STRING_BYTES_MAX;
+use crate::types::value::STREAMS_VERSION;
 
 impl Space<'_> {
     /// Deletes a key. Returns whether it was there.

@@ -7,12 +7,12 @@
 use std::ops::Range;
 
 use super::entry::Entry;
+use super::series::index::terms_of;
 use super::shard::Database;
 use crate::defrag::relocate_fields;
 use crate::hash::Hasher64;
 use crate::slot::{shard_of_slot, slot_of};
 use crate::table::{CURSOR_BITS, STOP_STEP, SegmentView, Table, scan_together};
-use crate::types::series::index::terms_of;
 
 pub(crate) struct KeyTable {
     /// Has all keys unless there are parts. Checkpoints read and load only this table.

@@ -12,6 +12,7 @@ use super::garbage::Garbage;
 use super::key_table::KeyTable;
 use super::notices::{Notice, Notices};
 use super::seam::{Export, Indexes, Left, System, Tier, Walker};
+use super::series::links::ShardLinks;
 use super::touched::Touched;
 use super::undo_log::{PriorState, UndoLog};
 use super::waiters::Waiters;
@@ -21,7 +22,6 @@ use crate::effect::{EffectLog, Kind as EffectKind};
 use crate::hash::Hasher64;
 use crate::limits::DATABASE_COUNT;
 use crate::rng::Rng;
-use crate::types::series::links::ShardLinks;
 
 use crate::types::Extension;
 use crate::value::limits::EncodingLimits;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::ShardBits;
-use super::entry::Entry;
-use super::entry::ValueRef;
+use super::entry::{Entry, ValueRef};
 use super::event_stream::EventStreams;
+use super::series::links::LinkTable;
 use super::shard::Shard;
 use crate::args::Args;
 use crate::hash::Hasher64;
@@ -13,7 +13,6 @@ use crate::limits::{PREFETCHED_KEYS_MAX, PREFETCHED_TABLE_LEN_MIN};
 use crate::shared::SharedBytes;
 use crate::slot::{shard_of_slot, slot_of};
 use crate::table::prefetch_lookups;
-use crate::types::series::links::LinkTable;
 
 /// A key's shard and hash, which are the same on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,10 +9,10 @@ use super::access::AccessClock;
 use super::entry::{Entry, ValueRef};
 use super::shard::Shard;
 use super::shards::{KeyPlace, Shards};
-pub use super::value::{StringBytes, StringRef};
 use crate::error::{CommandError, WRONG_TYPE};
 use crate::limits::PREFETCHED_KEYS_MAX;
 use crate::settings::Settings;
+pub use crate::types::value::{StringBytes, StringRef};
 use crate::value::{List, LiveFields, Set, Stream, ZSet};
 
 /// A view of the keyspace for the length of one command.

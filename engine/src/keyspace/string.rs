@@ -3,12 +3,12 @@
 use super::entry::{Entry, Replaced, Value, ValueMut, ValueRef};
 use super::shard::Shard;
 use super::space::{Space, StringBytes, StringRef, string_of};
-pub use super::value::string_encoding;
 use crate::effect::Kind;
 use crate::error::{CommandError, CommandResult, STRING_TOO_LONG, WRONG_TYPE};
 use crate::limits::{STRING_BYTES_CEILING, UNLOGGED_STRING_BYTES_MIN};
 use crate::number::parse_i64;
 use crate::shared::SharedBytes;
+pub use crate::types::value::string_encoding;
 
 /// A rewritten string is compared with the old one, and logged, in blocks of this size.
 const COMPARED_BYTES: usize = 16;

@@ -5,9 +5,9 @@
 use super::entry::{ValueMut, ValueRef};
 use super::shard::{Database, Shard};
 use super::update::Collection;
-use super::{collections, strings};
 use crate::effect::{EffectLog, Kind};
 use crate::limits::{ENTRY_CLOSED_BYTES, TIMERS_PACKED_MAX};
+use crate::types::value::{collections, strings};
 use crate::value::limits::EncodingLimits;
 use crate::value::stream::Edit;
 use crate::value::{ExpiringHash, Stream, ZSet};

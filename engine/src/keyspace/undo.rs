@@ -6,12 +6,12 @@ use super::entry::{Entry, ValueRef};
 use super::shard::Shard;
 use super::shards::Shards;
 use super::space::Space;
-use super::strings;
 use super::undo_log::{Part, PriorState, UndoLog, UndoStep};
 use super::update::{Collection, Missing, Update};
 use crate::codec::Reader;
 use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
 use crate::settings::Settings;
+use crate::types::value::strings;
 use crate::value::{ExpiringHash, Hash, List, Set, ZSet};
 
 impl Shard {

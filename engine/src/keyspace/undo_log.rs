@@ -11,8 +11,8 @@ use super::event_stream::EventCounts;
 use super::seam::System;
 use super::shard::{Database, Shard, ShardStats};
 use super::space::{Space, string_of};
-use super::{collections, strings};
 use crate::limits::{SNAPSHOT_BYTES_USUAL, UNDO_STEPS_SEARCHED_MAX};
+use crate::types::value::{collections, strings};
 
 #[derive(Default)]
 pub(crate) struct UndoLog {

@@ -38,7 +38,7 @@ pub fn skip_value(input: &mut Input<'_>, encoding: Encoding) -> Result<Option<&'
 }
 
 /// Skips the flag of BLESS, and what modules have attached to a key.
-pub(super) fn skip_attributes(input: &mut Input<'_>, version: u16) -> Result<()> {
+pub(crate) fn skip_attributes(input: &mut Input<'_>, version: u16) -> Result<()> {
     while version < VALKEY_9 && matches!(input.rest(), [NO_EVICTION | MODULE_METADATA, ..]) {
         if input.byte()? == MODULE_METADATA {
             read_counted(input, skip_metadata)?;

@@ -55,14 +55,14 @@ impl<'a> Input<'a> {
         if self.expanded_bytes > self.budget_bytes { Err(RdbError::TooLarge) } else { Ok(()) }
     }
 
-    pub(super) fn take(&mut self, len: u64) -> Result<&'a [u8]> {
+    pub(crate) fn take(&mut self, len: u64) -> Result<&'a [u8]> {
         self.rest.split_off(..len as usize).ok_or_else(|| match self.container {
             Some(container) => RdbError::Malformed(container),
             None => RdbError::Truncated { missing_bytes: len - self.rest.len() as u64 },
         })
     }
 
-    pub(super) fn byte(&mut self) -> Result<u8> {
+    pub(crate) fn byte(&mut self) -> Result<u8> {
         Ok(self.take(1)?[0])
     }
 
@@ -76,16 +76,16 @@ impl<'a> Input<'a> {
     }
 
     /// A little-endian integer of 1 to 8 bytes.
-    pub(super) fn unsigned(&mut self, len: u64) -> Result<u64> {
+    pub(crate) fn unsigned(&mut self, len: u64) -> Result<u64> {
         Ok(self.big_endian(len)?.swap_bytes() >> (64 - 8 * len))
     }
 
     /// A little-endian integer of 1 to 8 bytes.
-    pub(super) fn signed(&mut self, len: u64) -> Result<i64> {
+    pub(crate) fn signed(&mut self, len: u64) -> Result<i64> {
         Ok(self.big_endian(len)?.swap_bytes() as i64 >> (64 - 8 * len))
     }
 
-    pub(super) fn length(&mut self) -> Result<u64> {
+    pub(crate) fn length(&mut self) -> Result<u64> {
         match self.byte()? {
             short @ ..0x40 => Ok(u64::from(short)),
             high @ 0x40..LENGTH_32 => Ok(u64::from(high & 0x3f) << 8 | self.unsigned(1)?),
@@ -105,7 +105,7 @@ impl<'a> Input<'a> {
         self.expand(len).map(|()| len)
     }
 
-    pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>> {
+    pub(crate) fn string(&mut self) -> Result<Cow<'a, [u8]>> {
         if let Some(INTEGER_8..=INTEGER_32) = self.rest.first() {
             let len = 1 << (self.byte()? - INTEGER_8);
             return Ok(self.signed(len)?.to_string().into_bytes().into());

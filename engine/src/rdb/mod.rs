@@ -11,22 +11,18 @@
 //! Invariant: a count or length in the input never reserves memory. Only decoded content does.
 //! The trailing zeros of a bitmap are content, within the reader's budget.
 
-pub mod aof;
 mod bitmap;
 mod build;
 pub mod compressed;
-pub mod file;
 pub mod foreign;
 pub mod input;
-pub mod libraries;
 pub mod module;
 mod packed;
 pub mod pieces;
 mod stream;
 pub mod template;
 pub mod walk;
-mod write;
-pub mod writer;
+pub(crate) mod write;
 
 pub use build::build;
 use crc::{CRC_64_REDIS, Crc, Table};
@@ -42,13 +38,13 @@ const REDIS_8_8: u16 = 14;
 const REDIS_8_10: u16 = 15;
 /// Its previews wrote 16, and the release writes 17.
 const REDIS_8_12: u16 = 16;
-const VALKEY_9: u16 = 80;
+pub(crate) const VALKEY_9: u16 = 80;
 
 /// How far beyond the known versions input is read. A changed layout always gets a new type byte.
 const NEWER_VERSIONS_MAX: u16 = 25;
 
 /// The type bytes.
-mod kind {
+pub(crate) mod kind {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
     pub const SET: u8 = 2;
@@ -183,7 +179,7 @@ pub fn unseal(payload: &[u8]) -> Option<(Encoding, &[u8])> {
         .map(|(&kind, value)| (Encoding { kind, version }, value))
 }
 
-fn checked_content(payload: &[u8]) -> Option<(u16, &[u8])> {
+pub(crate) fn checked_content(payload: &[u8]) -> Option<(u16, &[u8])> {
     let (summed, checksum) = payload.split_last_chunk()?;
     let (content, version) = summed.split_last_chunk()?;
     let version = u16::from_le_bytes(*version);
@@ -193,12 +189,12 @@ fn checked_content(payload: &[u8]) -> Option<(u16, &[u8])> {
         .then_some((version, content))
 }
 
-fn is_known(version: u16) -> bool {
+pub(crate) fn is_known(version: u16) -> bool {
     let newest = if version < VALKEY_9 { REDIS_8_8 } else { VALKEY_9 };
     version <= newest + NEWER_VERSIONS_MAX
 }
 
-fn require(holds: bool, part: &'static str) -> Result<()> {
+pub(crate) fn require(holds: bool, part: &'static str) -> Result<()> {
     if holds { Ok(()) } else { Err(RdbError::Malformed(part)) }
 }
 

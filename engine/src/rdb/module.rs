@@ -107,7 +107,7 @@ type Dictionary = (Vec<u8>, Vec<Vec<u8>>);
 
 /// Reads state that a module keeps outside the keys. Returns the dictionaries of search, and skips
 /// all other state.
-pub(super) fn read_state(input: &mut Input<'_>) -> Result<Vec<Dictionary>> {
+pub(crate) fn read_state(input: &mut Input<'_>) -> Result<Vec<Dictionary>> {
     const AFTER_KEYS: u64 = 2;
     let (mut state, mut dictionaries) = (input.clone(), Vec::new());
     skip(input)?;
@@ -132,7 +132,7 @@ pub(super) fn read_state(input: &mut Input<'_>) -> Result<Vec<Dictionary>> {
 
 /// Whether a module's state has search indexes. Their count follows the phase of saving, and in
 /// Valkey the module's version.
-pub(super) fn has_indexes(mut state: Input<'_>) -> Result<bool> {
+pub(crate) fn has_indexes(mut state: Input<'_>) -> Result<bool> {
     let id = state.length()? >> VERSION_BITS << VERSION_BITS;
     let modules = [(REDIS_INDEXES, 1), ("Vk-Search", 2)];
     let Some((_, position)) = modules.into_iter().find(|(name, _)| id_of(name, 0) == id) else {
@@ -149,18 +149,18 @@ pub(super) fn has_indexes(mut state: Input<'_>) -> Result<bool> {
 }
 
 /// The type and encoding version of an id, if they are supported.
-pub(super) fn find(id: u64) -> Option<(&'static ValueType, u16)> {
+pub(crate) fn find(id: u64) -> Option<(&'static ValueType, u16)> {
     let version = (id % (1 << VERSION_BITS)) as u16;
     let kind = TYPES.iter().find(|kind| id_of(kind.name, version) == id)?;
     kind.rdb_versions.contains(&version).then_some((kind, version))
 }
 
-pub(super) fn skip(input: &mut Input<'_>) -> Result<()> {
+pub(crate) fn skip(input: &mut Input<'_>) -> Result<()> {
     walk(input, |input| input.skip_string().map(drop))
 }
 
 /// Skips the indexes of a module. Keeps the strings of Redis's, which end with a zero byte.
-pub(super) fn collect_names(input: &mut Input<'_>, names: &mut BTreeSet<Vec<u8>>) -> Result<()> {
+pub(crate) fn collect_names(input: &mut Input<'_>, names: &mut BTreeSet<Vec<u8>>) -> Result<()> {
     // Valkey saves the contents of its indexes too.
     if input.clone().length()? >> VERSION_BITS != id_of(REDIS_INDEXES, 0) >> VERSION_BITS {
         return skip(input);

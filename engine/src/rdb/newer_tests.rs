@@ -2,11 +2,11 @@
 
 use std::io::Write;
 
-use super::file::{Record, record};
 use super::input::Input;
 use super::template::Templates;
 use super::*;
 use crate::command::testing::Fixture;
+use crate::rdb_file::reader::{Record, record};
 use crate::rng::Rng;
 use crate::value::stream::Word;
 

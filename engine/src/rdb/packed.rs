@@ -4,8 +4,8 @@ use smallvec::SmallVec;
 
 use super::input::Input;
 use super::{Format, RdbError, Result, require};
-use crate::keyspace::value::{StringBytes, StringRef};
 use crate::number::parse_i64;
+use crate::types::value::{StringBytes, StringRef};
 use crate::value::stream::Word;
 
 const END: u8 = 0xff;

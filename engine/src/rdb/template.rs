@@ -50,7 +50,7 @@ impl Templates {
 }
 
 /// Reads a count and that many names, without decoding them.
-pub(super) fn names<'a>(input: &mut Input<'a>) -> Result<&'a [u8]> {
+pub(crate) fn names<'a>(input: &mut Input<'a>) -> Result<&'a [u8]> {
     let start = input.rest();
     require(input.clone().length()? > 0, PART)?;
     read_counted(input, |input| input.skip_string().map(drop))?;

@@ -6,8 +6,9 @@ use super::input::{INTEGER_8, LENGTH_32, LENGTH_64};
 use super::packed::{fits, is_disputed_length, listpack};
 use super::stream::SHARED_FIELDS;
 use super::{REDIS_7_0, REDIS_7_2, REDIS_7_4, REDIS_8_8, VALKEY_9, kind, module, seal};
-use crate::keyspace::{ValueRef, collections, strings};
+use crate::keyspace::ValueRef;
 use crate::number::parse_i64;
+use crate::types::value::{collections, strings};
 use crate::value::LiveFields;
 use crate::value::stream::{Edit, Group, Id, Idempotence, Stream, StreamEntry, UNKNOWN, Word};
 
@@ -26,7 +27,7 @@ pub enum Format {
 
 impl Format {
     /// The format with the oldest encoding that loses nothing of a value.
-    pub(super) fn oldest_for(value: ValueRef<'_>) -> Format {
+    pub(crate) fn oldest_for(value: ValueRef<'_>) -> Format {
         let has_released = |group: &Group| group.released_from(Id::ZERO).next().is_some();
         match value {
             ValueRef::Stream(it) if it.idempotence().is_some() || it.groups().any(has_released) => {
@@ -38,7 +39,7 @@ impl Format {
         }
     }
 
-    pub(super) fn version(self) -> u16 {
+    pub(crate) fn version(self) -> u16 {
         match self {
             Format::Redis70 => REDIS_7_0,
             Format::Redis72 => REDIS_7_2,
@@ -94,7 +95,7 @@ pub fn dump_as(format: Format, value: ValueRef<'_>) -> Vec<u8> {
     out.bytes
 }
 
-pub(super) struct Output {
+pub(crate) struct Output {
     pub bytes: Vec<u8>,
     pub format: Format,
     /// Fields that have expired by then are left out.

@@ -21,13 +21,13 @@ const INDEX: u8 = b'i';
 const ALIAS: u8 = b'a';
 
 /// Redis's spelling varies with the command, and clients compare it exactly.
-pub(super) const UNKNOWN: &str = "Unknown index name";
-pub(super) const UNKNOWN_TO_DROP: &str = "Unknown Index name";
+pub(crate) const UNKNOWN: &str = "Unknown index name";
+pub(crate) const UNKNOWN_TO_DROP: &str = "Unknown Index name";
 
 /// The parsed definitions of one state of the system keyspace.
 #[derive(Default)]
 pub struct Catalog {
-    pub(super) table: Table,
+    pub(crate) table: Table,
     schemas: BTreeMap<Vec<u8>, Arc<Schema>>,
     pub(super) prefixes: Arc<Prefixes>,
 }
@@ -94,7 +94,7 @@ impl Catalog {
     }
 
     /// Each alias, with the name of its index.
-    pub(super) fn aliases(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         of_kind(&self.table, ALIAS)
     }
 
@@ -302,7 +302,7 @@ fn edits(table: &Table, command: &str, name: &[u8], words: &[&[u8]]) -> search::
 }
 
 /// Removes an index, with its aliases and synonyms.
-pub(super) fn removal(table: &Table, name: &[u8]) -> Vec<Edit> {
+pub(crate) fn removal(table: &Table, name: &[u8]) -> Vec<Edit> {
     let aliases = of_kind(table, ALIAS).filter(|(_, index)| *index == name);
     let sets = [GROUPS_BY_WORD, WORDS_BY_GROUP].map(|kind| PairSet { table, kind, owner: name });
     let synonyms = sets.into_iter().flat_map(PairSet::parts).map(|(name, _)| (name, None));

@@ -24,10 +24,9 @@ use smallvec::SmallVec;
 use super::catalog::Prefixes;
 use super::documents::Keys;
 use super::{Catalog, LEXICON_VERSION};
-use crate::keyspace::Entry;
-use crate::keyspace::Shard;
 use crate::keyspace::key_table::Children;
 use crate::keyspace::shard::Database;
+use crate::keyspace::{Entry, Shard};
 use crate::system::Table;
 
 /// With a longer queue, as at a follower that catches up, a backfill (reindexing all keys) is
@@ -96,7 +95,7 @@ pub struct ShardQuery {
     scan: Option<Box<Scan>>,
     scans_done: usize,
     result: Partial,
-    labels: crate::types::series::query::Progress,
+    labels: crate::command::series::query::Progress,
 }
 
 impl Indexes {

@@ -5,29 +5,24 @@
 //! - `commands`: handlers that hold all shards. `replies`, `info`, `profile`: replies of queries.
 //! - `lexicon`: synonyms and dictionaries, in the system keyspace. `temporary`: idle indexes.
 
-mod catalog;
-mod commands;
+pub(crate) mod catalog;
 mod documents;
 mod indexes;
 mod info;
-mod lexicon;
+pub(crate) mod lexicon;
 mod profile;
 mod replies;
-pub(crate) mod rows;
 mod temporary;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use catalog::record_version;
 pub use catalog::{Catalog, definition_edits, write_edit_reply};
-pub(crate) use commands::drop_all;
-pub use commands::{command_of, define, deletes_documents, new_default_dialect};
 pub(crate) use documents::is_document;
 pub(crate) use indexes::Indexes;
 pub use indexes::{BACKFILL_OOM, ShardQuery};
 pub use info::cursor_counts;
 pub use replies::{Cursor, write_result};
-pub(crate) use rows::COMMANDS;
 pub use temporary::IdleTimers;
 
 /// The cluster version that added index definitions.

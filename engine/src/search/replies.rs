@@ -35,7 +35,7 @@ pub fn write_result(
     elapsed_ns: u64,
     budget: &mut Budget,
 ) -> search::Result<Option<Cursor>> {
-    if let Some(query) = request.payload::<crate::types::series::query::Query>() {
+    if let Some(query) = request.payload::<crate::command::series::query::Query>() {
         return query.merge(reply, (request, partial), budget).map(|()| None);
     }
     let mut stages = Vec::new();

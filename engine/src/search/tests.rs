@@ -4,14 +4,14 @@ use search::Budget;
 use search::request::{Command, Request};
 use search::scan::Cutoff;
 
-use super::commands::scan_all;
-use super::{IdleTimers, ShardQuery, command_of, write_result};
+use super::{IdleTimers, ShardQuery, write_result};
 use crate::args::OwnedArgs;
+use crate::command::search::{command_of, scan_all};
 use crate::command::table::find_command;
 use crate::command::testing::Fixture;
 use crate::effect::EffectLog;
-use crate::effect::relay::required_version;
 use crate::keyspace::Space;
+use crate::replay::relay::required_version;
 use crate::reply::{Protocol, Reply};
 use crate::system::Section;
 
@@ -400,7 +400,7 @@ fn a_key_reaches_the_indexes_of_all_its_prefixes_as_they_come_and_go() {
 /// The records are Redis 7.4's: dictionaries before the keys, indexes, and dictionaries after them.
 #[test]
 fn dictionaries_are_read_from_the_files_of_redis() {
-    use crate::rdb::file::{Record, record};
+    use crate::rdb_file::reader::{Record, record};
     let bytes = b"\xf7\x81\xb1\xc7m\xca\x97\xb4\xd0\x01\x02\x01\0\
         \xf7\x81~\xdf\xe2\x9d\xd7\xb1\xd0\x17\x02\x01\x02\0\0\
         \xf7\x81\xb1\xc7m\xca\x97\xb4\xd0\x01\x02\x02\x02\x01\x05\x02d\0\x02\x02\

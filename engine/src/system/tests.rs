@@ -1,8 +1,8 @@
 use super::*;
 use crate::checkpoint::{Loader, Progress};
-use crate::effect::apply::apply;
 use crate::hash::Hasher64;
 use crate::keyspace::Shards;
+use crate::replay::apply::apply;
 
 fn new_shard() -> Box<Shard> {
     Box::new(Shard::new(0, Hasher64::new([1, 2, 3, 4])))

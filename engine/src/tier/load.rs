@@ -109,7 +109,7 @@ impl Shard {
 
     /// Makes the unchanged values of earlier commands cold again, once they exceed the shard's
     /// share of the limit on loads.
-    pub(super) fn drop_thread_loads(
+    pub(crate) fn drop_thread_loads(
         &mut self,
         bytes_max: usize,
         is_needed: impl Fn(RecordId) -> bool,
@@ -132,7 +132,7 @@ impl Shard {
     }
 
     /// Blocks.
-    pub(super) fn load_for_use(
+    pub(crate) fn load_for_use(
         &mut self,
         reads: Vec<Read>,
         limits: &EncodingLimits,

@@ -14,16 +14,15 @@
 //! - `repair`: unreadable values.
 
 mod appender;
-mod commands;
 mod fixed;
 mod load;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
-mod needs;
+pub(crate) mod needs;
 mod offload;
 mod read;
 mod record;
-mod reference;
+pub(crate) mod reference;
 mod repair;
 mod reservation;
 mod state;
@@ -36,7 +35,6 @@ mod upkeep;
 use std::sync::Arc;
 
 pub use appender::Appender;
-pub use commands::needs_values;
 pub use needs::Residency;
 pub use offload::can_store;
 pub use read::{Read, read_sorted};

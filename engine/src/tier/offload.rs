@@ -14,7 +14,7 @@ use super::task::{Task, Work};
 use super::{Blocking, Mode, Tiering, record};
 use crate::image;
 use crate::keyspace::access::{AccessClock, UNKNOWN};
-use crate::keyspace::{Entry, Shard, ValueRef, collections, strings};
+use crate::keyspace::{Entry, Shard, ValueRef};
 use crate::limits::{
     TIER_BATCH_BYTES, TIER_BATCH_VALUES, TIER_SLICE_SEGMENTS, TIERED_COLLECTION_BYTES_MAX,
     TIERED_KEY_BYTES_MAX, TIERED_STRING_BYTES_MAX,
@@ -22,6 +22,7 @@ use crate::limits::{
 use crate::settings::Settings;
 use crate::shared::SharedBytes;
 use crate::types::series::Series;
+use crate::types::value::{collections, strings};
 
 /// Sweeping stops when values take less than this part of a shard's memory.
 const EXHAUSTED_DIVISOR: usize = 50;

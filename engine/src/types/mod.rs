@@ -7,10 +7,8 @@
 //! - `extension`: a value in memory. `editor`: access for command handlers.
 //! - `image`: whole images, and the pieces of a checkpoint. `bitmap`: copy-on-write pages.
 
-mod bitmap;
+pub(crate) mod bitmap;
 pub mod bloom;
-mod commands;
-mod editor;
 mod extension;
 pub(crate) mod image;
 pub mod json;
@@ -19,13 +17,11 @@ pub mod sketch;
 pub mod suggestions;
 #[cfg(test)]
 mod tests;
+pub(crate) mod value;
 
-pub use commands::may_take_long;
-pub use editor::Editor;
 pub use extension::{Extension, Object};
 
 use crate::classes::Classes;
-use crate::command::spec::CommandSpec;
 use crate::rdb;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 
@@ -58,7 +54,8 @@ pub struct ValueType {
     pub cluster_version: u16,
     /// The ACL category of all its commands.
     pub category: &'static str,
-    pub commands: &'static [CommandSpec],
+    /// The group of all its commands in the command table.
+    pub group: &'static str,
     pub event_class: Classes,
     /// The keyspace event of a command that has changed a key.
     pub event: fn(command: &'static str) -> Option<&'static str>,
@@ -89,8 +86,8 @@ impl ValueType {
         if self.id == suggestions::TYPE.id { "suggestions" } else { self.category }
     }
 
-    /// The type that provides a command or subcommand.
-    pub fn of_command(spec: &CommandSpec) -> Option<&'static ValueType> {
-        TYPES.iter().copied().find(|kind| kind.commands[0].group == spec.group)
+    /// The type that provides a group of commands.
+    pub fn of_group(group: &str) -> Option<&'static ValueType> {
+        TYPES.iter().copied().find(|kind| kind.group == group)
     }
 }

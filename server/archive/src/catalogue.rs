@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use engine::effect::cut::CutEffect;
+use engine::replay::cut::CutEffect;
 use faults::Fault;
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use crc32c::crc32c;
-use engine::effect::cut::CutEffect;
+use engine::replay::cut::CutEffect;
 use faults::Fault;
 
 use crate::Result;

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use engine::effect::cut::CutEffect;
+use engine::replay::cut::CutEffect;
 
 use crate::catalogue::Catalogue;
 use crate::limits::WAITING_CUTS_MAX;

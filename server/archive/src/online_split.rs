@@ -4,7 +4,7 @@
 //! later objects have the new shards, whose indexes lie above all old ones. No entry is missing in
 //! between, so a restore can divide its shards at that cut, and so can a standby.
 
-use engine::effect::cut::CutEffect;
+use engine::replay::cut::CutEffect;
 use faults::Fault;
 use replication::log::record::RecordHeader;
 use serde::{Deserialize, Serialize};

@@ -145,7 +145,7 @@ fn search(
 
 #[cfg(test)]
 mod tests {
-    use engine::effect::cut::CutEffect;
+    use engine::replay::cut::CutEffect;
 
     use super::*;
     use crate::object::seal;

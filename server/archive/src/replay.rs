@@ -3,9 +3,9 @@
 //! It loads the shard's image (snapshot), then applies log entries up to the cut (restore point).
 
 use engine::checkpoint::{Contents, Loader};
-use engine::effect::apply::replay_batch;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
+use engine::replay::apply::replay_batch;
 use engine::settings::Settings;
 use engine::shared::SharedBytes;
 

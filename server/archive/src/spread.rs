@@ -11,17 +11,16 @@
 
 use std::collections::VecDeque;
 
-use engine::effect::cut::CutEffect;
+use engine::replay::cut::CutEffect;
 
-use crate::Result;
 use crate::archiver::{Archiver, Need};
 use crate::catalogue::{Catalogue, Cut, End, Head, Point, Request, log_name};
 use crate::draft::Draft;
 use crate::joint_base::{JointBase, Preparation};
 use crate::limits::{OBJECT_CUTS_MAX, WAITING_CUTS_MAX};
 use crate::node::{NodeFiles, Share, StepInput};
-use crate::object;
 use crate::store::ObjectStore;
+use crate::{Result, object};
 
 #[derive(Default)]
 pub struct Spread {

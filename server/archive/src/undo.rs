@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::effect::apply::apply_effects;
 use engine::effect::decode::{Change, Decoder, Effect};
 use engine::keyspace::digest::digest_of_value;
 use engine::keyspace::event_stream::{PREFIX, TOOL_PREFIX};
 use engine::keyspace::tombstones::is_tombstone;
 use engine::keyspace::{Entry, Shard, Shards};
 use engine::limits::DATABASE_COUNT;
+use engine::replay::apply::apply_effects;
 use engine::settings::Settings;
 use engine::system::{Section, tombstones};
 

@@ -5,9 +5,9 @@
 
 use std::ops::Deref;
 
-use engine::effect::apply::replay_batch;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
+use engine::replay::apply::replay_batch;
 use engine::settings::Settings;
 use engine::shared::SharedBytes;
 use replication::group::restart::Restart;

@@ -4,7 +4,8 @@
 //! never causes a panic, and the result does not depend on how the input is chunked.
 
 use engine::args::Args;
-use engine::rdb::{RdbError, aof};
+use engine::rdb::RdbError;
+use engine::rdb_file::aof;
 use engine::reply::{Protocol, Reply};
 
 use crate::differential::random::Random;

@@ -17,10 +17,11 @@ use archive::standby::role::{Source, Standby};
 use archive::store::MemoryStore;
 use engine::checkpoint::packer::Packer;
 use engine::command::testing::Fixture;
-use engine::effect::apply::apply;
+use engine::hash::Hasher64;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use engine::keyspace::{Shard, Shards};
-use engine::{hash::Hasher64, settings::Settings};
+use engine::replay::apply::apply;
+use engine::settings::Settings;
 use serde_json::{Value, json};
 
 use crate::differential::random::Random;

@@ -6,10 +6,11 @@
 use std::sync::LazyLock;
 
 use engine::command::testing::Fixture;
-use engine::rdb::file::{self, Record};
+use engine::rdb;
 use engine::rdb::input::Input;
 use engine::rdb::template::Templates;
-use engine::rdb::{self, walk::walk};
+use engine::rdb::walk::walk;
+use engine::rdb_file::reader::{self, Record};
 
 use super::memory::within;
 use crate::differential::random::Random;
@@ -135,9 +136,9 @@ fn compressed_case(random: &mut Random) {
 
 fn read_file(bytes: &[u8]) -> rdb::Result<()> {
     let (mut input, mut templates) = (Input::new(bytes, BUDGET_BYTES as u64), Templates::default());
-    let version = file::header(&mut input)?;
+    let version = reader::header(&mut input)?;
     loop {
-        match file::record(&mut input, version)? {
+        match reader::record(&mut input, version)? {
             Record::Template { id, names } => templates.add(id, names)?,
             Record::Key { mut encoding, .. } => match templates
                 .resolve(&mut input, &mut encoding)?

@@ -6,7 +6,8 @@
 use std::sync::LazyLock;
 
 use engine::args::{Args, OwnedArgs};
-use engine::rdb::{libraries, seal};
+use engine::rdb::seal;
+use engine::rdb_file::libraries;
 use engine::reply::{Protocol, Reply};
 use engine::system::library::Library;
 use lua::limits::MEMORY_BYTES_MAX;

@@ -66,7 +66,7 @@ fn generated_commands_obey_the_law_of_effects() {
     }
     // The generator has no commands of modules. `engine::types` checks theirs in the same way.
     let writes = table::all()
-        .filter(|spec| ValueType::of_command(spec).is_none())
+        .filter(|spec| ValueType::of_group(spec.group).is_none())
         .filter(|spec| spec.has(WRITE) && matches!(spec.run, Run::Engine(_)))
         .map(|spec| spec.name.to_owned());
     let never: Vec<String> = writes.filter(|name| !changed.contains(name)).collect();

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engine::command::testing::Fixture;
-use engine::effect::apply::apply;
 use engine::keyspace::digest::{Digest, digest_of_database};
+use engine::replay::apply::apply;
 use engine::value::stream::{Element, Word, pack};
 use serde_json::{Value as Json, json};
 use tests::differential::generate::seed_steps;

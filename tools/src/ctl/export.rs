@@ -18,11 +18,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use draft::Draft;
-use engine::checkpoint::{Contents, values::Values};
+use engine::checkpoint::Contents;
+use engine::checkpoint::values::Values;
 use engine::hash::Hasher64;
 use engine::number::parse_i64;
-use engine::rdb::writer::{Counts, FileWriter};
 use engine::rdb::{Format, has_disputed_length};
+use engine::rdb_file::writer::{Counts, FileWriter};
 use indicatif::{ProgressBar, ProgressStyle};
 use session::{Refusal, Session};
 

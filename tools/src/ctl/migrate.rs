@@ -23,7 +23,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use engine::rdb::file::Record;
+use engine::rdb_file::reader::Record;
 use feed::Feed;
 use indexes::Indexes;
 pub use options::Options;

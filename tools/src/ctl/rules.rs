@@ -5,8 +5,8 @@ use std::io::Write;
 
 use anyhow::{Context, Result};
 use engine::keyspace::Entry;
+use engine::keyspace::series::links::rules_of;
 use engine::slot::{shard_of_slot, slot_of};
-use engine::types::series::links::rules_of;
 
 use super::access::{SCAN_PROBE, require_visible};
 use super::client::{Link, Server, Value, command, unless_transient};

@@ -15,7 +15,8 @@ use super::spec::CommandSpec;
 use crate::args::Args;
 use crate::classes::Classes;
 use crate::keyspace::notices::{Client, Notice};
-use crate::keyspace::{Shards, ValueRef, strings};
+use crate::keyspace::{Shards, ValueRef};
+use crate::types::value::strings;
 
 #[derive(Clone, Copy)]
 pub struct Observed<'a> {

@@ -16,7 +16,7 @@ impl Observed<'_> {
         after: Option<Shape>,
         mut emit: impl FnMut(Classes, &'static str),
     ) {
-        if let Some(kind) = ValueType::of_command(self.spec) {
+        if let Some(kind) = ValueType::of_group(self.spec.group) {
             if key.before.is_none() {
                 emit(Classes::NEW, "new");
             }

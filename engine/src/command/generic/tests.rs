@@ -200,9 +200,9 @@ fn removal_beyond_an_entry_is_logged_as_one_effect() {
         reference.run(command);
         assert_eq!(contents(fixture.shards()), contents(reference.shards()), "{command}");
         assert!(payload.len() < 50, "{command}");
-        assert_eq!(crate::effect::relay::required_version(payload), 11);
+        assert_eq!(crate::replay::relay::required_version(payload), 11);
         let shard = fixture.shards().get(0).unwrap();
-        assert!(crate::effect::apply::implied_elements(shard, payload) > 200, "{command}");
+        assert!(crate::replay::apply::implied_elements(shard, payload) > 200, "{command}");
     }
 }
 

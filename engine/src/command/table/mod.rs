@@ -6,26 +6,35 @@
 mod acl;
 mod admin;
 mod bitmap;
+mod bloom;
 mod cluster;
+mod count_min;
+mod cuckoo;
 mod debug;
 mod generic;
 mod geo;
 mod hash;
 mod hash_expiry;
 mod hyperloglog;
+mod json;
 mod list;
 #[cfg(test)]
 mod page;
 mod profiling;
 mod pubsub;
 mod redis;
-pub(crate) mod row;
+mod row;
 mod script;
+mod search;
+mod series;
 mod server;
 mod set;
 mod stream;
 mod string;
+mod suggestions;
 pub mod syntax;
+mod t_digest;
+mod top_k;
 mod transaction;
 mod transfer;
 mod zset;
@@ -37,11 +46,15 @@ use super::spec::CommandSpec;
 use crate::args::Args;
 use crate::error::{CommandError, c_text};
 use crate::reply::Reply;
-use crate::types::TYPES;
 
 /// All commands, family by family.
 pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
-    FAMILIES.iter().copied().chain(TYPES.iter().map(|kind| kind.commands)).flatten()
+    FAMILIES.iter().copied().flatten()
+}
+
+/// The commands of a group, such as `json`.
+pub fn of_group(group: &str) -> impl Iterator<Item = &'static CommandSpec> {
+    all().filter(move |spec| spec.group == group)
 }
 
 static FAMILIES: &[&[CommandSpec]] = &[
@@ -68,7 +81,15 @@ static FAMILIES: &[&[CommandSpec]] = &[
     redis::COMMANDS,
     cluster::COMMANDS,
     profiling::COMMANDS,
-    crate::search::COMMANDS,
+    search::COMMANDS,
+    json::COMMANDS,
+    bloom::COMMANDS,
+    suggestions::COMMANDS,
+    cuckoo::COMMANDS,
+    count_min::COMMANDS,
+    top_k::COMMANDS,
+    t_digest::COMMANDS,
+    series::COMMANDS,
 ];
 
 /// Longest name of a command or subcommand.

@@ -5,16 +5,16 @@
 //!
 //! JUSTIFICATION: see the parent module. Keys without a record pay no byte for it.
 
-use faults::Fault;
-
 use std::alloc::dealloc;
 use std::mem::ManuallyDrop;
+
+use faults::Fault;
 
 use super::layout::{HAS_SLOT, has_payload, payload_size};
 use super::{Entry, Kind, Value, ValueRef};
 use crate::error::CommandError;
 use crate::keyspace::seam::{COLD, Flag, Slot};
-use crate::keyspace::value::type_name;
+use crate::types::value::type_name;
 
 impl Entry {
     pub(crate) fn cold(key: &[u8], slot: Slot, expires_at_ms: Option<i64>) -> Entry {

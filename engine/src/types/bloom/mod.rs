@@ -3,10 +3,8 @@
 //! - `commands`, `rows`: the BF commands. `filter`: sizing and hashing.
 //! - `encoding`: edits, RDB and SCANDUMP.
 
-mod commands;
-mod encoding;
-mod filter;
-pub(crate) mod rows;
+pub(crate) mod encoding;
+pub(crate) mod filter;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +20,7 @@ pub static TYPE: ValueType = ValueType {
     module: ("bf", 20802),
     cluster_version: 8,
     category: "bloom",
-    commands: rows::COMMANDS,
+    group: "bf",
     event_class: Classes::MODULE,
     // Redis has no events for filters. These are Valkey's.
     event: |command| match command {

@@ -6,18 +6,11 @@
 //!   `commands`: what they share.
 //! - `replies`: values as text and as RESP. `rows`: the command table.
 
-mod change;
-mod commands;
 mod rdb;
-mod read;
-mod replies;
-pub(crate) mod rows;
-mod stored;
+pub(crate) mod stored;
 #[cfg(test)]
 mod tests;
-mod write;
 
-pub use commands::may_be_large;
 pub use stored::root;
 
 use super::ValueType;
@@ -29,7 +22,7 @@ pub static TYPE: ValueType = ValueType {
     module: ("ReJSON", 20803),
     cluster_version: 8,
     category: "json",
-    commands: rows::COMMANDS,
+    group: "json",
     event_class: Classes::MODULE,
     event: |command| Some(if command == "json.forget" { "json.del" } else { command }),
     apply: stored::apply,

@@ -26,11 +26,11 @@ const NO_SAMPLE: Sample = Sample { time: -1, value: 0.0 };
 
 #[derive(Clone)]
 pub struct Series {
-    pub(super) options: Options,
+    pub(crate) options: Options,
     /// `None` in place of the default, which saves memory.
     details: Option<Box<Details>>,
     sealed: Option<Arc<Sealed>>,
-    pub(super) tail: Encoder,
+    pub(crate) tail: Encoder,
     last: Sample,
 }
 
@@ -123,7 +123,7 @@ impl Series {
         Series { options, details: None, sealed: None, tail: Encoder::default(), last: NO_SAMPLE }
     }
 
-    pub(super) fn of(value: &Extension) -> &Series {
+    pub(crate) fn of(value: &Extension) -> &Series {
         value.as_object().expect("the type was checked")
     }
 
@@ -137,7 +137,7 @@ impl Series {
         !self.details().labels.is_empty() || self.details().linked_keys().next().is_some()
     }
 
-    pub(super) fn details(&self) -> &Details {
+    pub(crate) fn details(&self) -> &Details {
         static DEFAULT: Details = Details {
             ignored: (0, 0.0),
             labels: Vec::new(),
@@ -157,18 +157,18 @@ impl Series {
         }
     }
 
-    pub(super) fn last(&self) -> Option<Sample> {
+    pub(crate) fn last(&self) -> Option<Sample> {
         Some(self.last).filter(|last| last.time >= 0)
     }
 
     /// The earliest time that retention keeps.
-    pub(super) fn horizon(&self) -> i64 {
+    pub(crate) fn horizon(&self) -> i64 {
         let retention_ms = self.options.retention_ms;
         if retention_ms == 0 { 0 } else { (self.last.time - retention_ms).max(0) }
     }
 
     /// The time from which no sample has expired, also under an earlier retention.
-    pub(super) fn complete_from(&self) -> i64 {
+    pub(crate) fn complete_from(&self) -> i64 {
         self.horizon().max(self.details().expired_before)
     }
 
@@ -178,22 +178,22 @@ impl Series {
         self.set_expired_before(time.max(self.details().expired_before));
     }
 
-    pub(super) fn set_expired_before(&mut self, time: i64) {
+    pub(crate) fn set_expired_before(&mut self, time: i64) {
         self.details.iter_mut().for_each(|it| it.expired_before = time);
     }
 
     /// The number of samples, including those that retention hides.
-    pub(super) fn stored_count(&self) -> usize {
+    pub(crate) fn stored_count(&self) -> usize {
         let sealed = self.sealed.as_ref().map_or(0, |sealed| sealed.sample_count);
         sealed + usize::from(self.tail.count) + self.last().iter().len()
     }
 
-    pub(super) fn chunk_count(&self) -> usize {
+    pub(crate) fn chunk_count(&self) -> usize {
         self.sealed.as_ref().map_or(0, |sealed| sealed.chunks.len())
     }
 
     /// The sealed chunks that end at or after `time`.
-    pub(super) fn chunks_from(&self, time: i64) -> impl Iterator<Item = &Chunk> {
+    pub(crate) fn chunks_from(&self, time: i64) -> impl Iterator<Item = &Chunk> {
         self.sealed.iter().flat_map(move |sealed| sealed.chunks.iter_from(&time))
     }
 
@@ -204,7 +204,7 @@ impl Series {
     }
 
     /// The first time after the sealed chunks. Negative for an empty series.
-    pub(super) fn open_time(&self) -> i64 {
+    pub(crate) fn open_time(&self) -> i64 {
         self.tail.first_time().unwrap_or(self.last.time)
     }
 
@@ -217,7 +217,7 @@ impl Series {
     }
 
     /// Adds a sample, or replaces the one of its time. Only a new last sample updates the rules.
-    pub(super) fn put(&mut self, sample: Sample) {
+    pub(crate) fn put(&mut self, sample: Sample) {
         if sample.time > self.last.time {
             let last = self.last();
             let rules = self.details.iter_mut().flat_map(|details| &mut details.rules);
@@ -231,7 +231,7 @@ impl Series {
     }
 
     /// As [`Series::put`] for each of the samples, which ascend. Rewrites each chunk once.
-    pub(super) fn merge(&mut self, mut new: &[Sample]) {
+    pub(crate) fn merge(&mut self, mut new: &[Sample]) {
         while let Some(first) = new.first().filter(|first| first.time < self.last.time) {
             let end = self.chunks_from(first.time).next().map_or(self.last.time, |it| it.last_time);
             let (part, rest) = new.split_at(new.partition_point(|it| it.time <= end));

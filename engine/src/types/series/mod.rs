@@ -7,40 +7,22 @@
 //! - `index`: series by label. `links`: the shards that rules connect.
 //! - `editing`: logged changes. `edits`, `rdb`: the log and dumps. `replay`: the cost of an entry.
 
-mod batch;
 mod bits;
-mod chunk;
-mod compaction;
-mod data;
+pub(crate) mod chunk;
+pub(crate) mod data;
 mod decimal;
-mod editing;
-mod edits;
-mod filter;
+pub(crate) mod edits;
 mod gorilla;
-pub(crate) mod index;
-mod late;
-pub mod links;
-mod options;
-pub mod query;
 mod rdb;
-mod read;
-mod replay;
-pub(crate) mod rows;
-mod rule;
-mod scan;
-mod stats;
+pub(crate) mod rule;
+pub(crate) mod scan;
+pub(crate) mod stats;
 #[cfg(test)]
 mod tests;
-mod write;
 
-pub(crate) use compaction::rename;
-pub use compaction::{destinations, dry_run_deletion};
 pub(crate) use data::Series;
-pub(crate) use editing::fit_version;
 pub use edits::{Change, describe};
 pub(crate) use edits::{changes_labels_or_rules, image_version, required_version};
-pub use read::without_block;
-pub use replay::rewrite_elements;
 
 use super::ValueType;
 use crate::classes::Classes;
@@ -51,7 +33,7 @@ macro_rules! error {
         $crate::error::CommandError::new(concat!("ERR TSDB: ", $text))
     };
 }
-use error;
+pub(crate) use error;
 
 pub static TYPE: ValueType = ValueType {
     id: 8,
@@ -59,7 +41,7 @@ pub static TYPE: ValueType = ValueType {
     module: ("timeseries", 81000),
     cluster_version: 9,
     category: "timeseries",
-    commands: rows::COMMANDS,
+    group: "timeseries",
     event_class: Classes::MODULE,
     event: |command| match command {
         // Their handlers name an event for each of the two keys.

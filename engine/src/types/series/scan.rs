@@ -172,7 +172,7 @@ impl Series {
     }
 
     /// As [`Series::for_each_run`], but aggregates them.
-    pub(super) fn stats(&self, times: (i64, i64), aggregation: Aggregation) -> Stats {
+    pub(crate) fn stats(&self, times: (i64, i64), aggregation: Aggregation) -> Stats {
         let (mut cursor, range) = (Cursor::new(times, false), Range::new(times.0, times.1));
         let mut stats = Stats::EMPTY;
         while cursor.unread.is_some() {
@@ -185,19 +185,19 @@ impl Series {
     }
 
     /// The nearest number before or after `time`.
-    pub(super) fn neighbor(&self, time: i64, is_before: bool) -> Option<Sample> {
+    pub(crate) fn neighbor(&self, time: i64, is_before: bool) -> Option<Sample> {
         let (all, budget) = (Range::new(0, i64::MAX), &mut Budget(usize::MAX));
         Search::new(self, time, is_before).run(self, &all, budget).flatten()
     }
 
-    pub(super) fn value_at(&self, time: i64) -> Option<f64> {
+    pub(crate) fn value_at(&self, time: i64) -> Option<f64> {
         let mut found = None;
         self.for_each_run((time, time), |run| found = run.first().map(|it| it.value));
         found
     }
 
     /// The values at these ascending times. Decodes each chunk once.
-    pub(super) fn values_at(&self, times: impl Iterator<Item = i64>) -> Vec<Option<f64>> {
+    pub(crate) fn values_at(&self, times: impl Iterator<Item = i64>) -> Vec<Option<f64>> {
         let (mut cursor, all) = (Cursor::new((0, i64::MAX), false), Range::new(0, i64::MAX));
         let value_at = |time| {
             if cursor.unread.is_some_and(|(from, _)| from <= time) {
@@ -210,18 +210,18 @@ impl Series {
         times.map(value_at).collect()
     }
 
-    pub(super) fn count_between(&self, times: (i64, i64)) -> u64 {
+    pub(crate) fn count_between(&self, times: (i64, i64)) -> u64 {
         Aggregation::CountAll.input_count(&self.stats(times, Aggregation::CountAll))
     }
 
-    pub(super) fn first(&self) -> Option<Sample> {
+    pub(crate) fn first(&self) -> Option<Sample> {
         let mut cursor = Cursor::new((self.horizon(), i64::MAX), false);
         cursor.load(self, &Range::new(0, i64::MAX), |_| None);
         cursor.peek()
     }
 
     /// The latest stored sample that retention hides.
-    pub(super) fn last_expired(&self) -> Option<Sample> {
+    pub(crate) fn last_expired(&self) -> Option<Sample> {
         let mut cursor = Cursor::new((0, self.horizon() - 1), true);
         cursor.load(self, &Range::new(0, i64::MAX), |_| None);
         cursor.peek()

@@ -9,7 +9,6 @@
 
 pub mod count_min;
 pub mod cuckoo;
-mod draft;
 pub mod t_digest;
 #[cfg(test)]
 mod tests;
@@ -22,13 +21,13 @@ use super::{Edits, Extension, Object, ValueType};
 use crate::codec::{Reader, put_bytes, put_varint};
 use crate::error::{CommandError, CommandResult, wrong_arity};
 use crate::hash::murmur2;
-use crate::limits::{BLOOM_PAGE_BYTES as PAGE_BYTES, SKETCH_BYTES_MAX};
+pub(crate) use crate::limits::{BLOOM_PAGE_BYTES as PAGE_BYTES, SKETCH_BYTES_MAX};
 use crate::number::{parse_f64, parse_i64};
 use crate::rdb::module::ModuleWriter;
 use crate::rdb::{self, RdbError};
 use crate::reply::Reply;
 
-type Fields = [u64; 8];
+pub(crate) type Fields = [u64; 8];
 
 /// Cells that grow gradually do so in steps of this size, which divides a page.
 const GROWTH_BYTES: u64 = 240;
@@ -37,19 +36,19 @@ const MALFORMED: RdbError = RdbError::Malformed("sketch");
 
 /// Invariant: the fields of a stored sketch are valid, and determine the length of its cells.
 #[derive(Clone)]
-struct Sketch {
-    fields: Fields,
-    cells: Bitmap,
+pub(crate) struct Sketch {
+    pub(crate) fields: Fields,
+    pub(crate) cells: Bitmap,
 }
 
 /// The differences between the types that shared code needs.
-struct Kind {
-    value_type: &'static ValueType,
+pub(crate) struct Kind {
+    pub(crate) value_type: &'static ValueType,
     /// The length of the cells, which is positive and saturates. `None` for invalid fields.
-    cell_bytes: fn(&Fields) -> Option<u64>,
-    missing_error: &'static str,
+    pub(crate) cell_bytes: fn(&Fields) -> Option<u64>,
+    pub(crate) missing_error: &'static str,
     /// The beginning of the error for an exceeded limit.
-    limit_error: &'static str,
+    pub(crate) limit_error: &'static str,
 }
 
 impl Kind {
@@ -95,7 +94,7 @@ impl Kind {
         }
     }
 
-    fn check_limit(&self, name: &str, value: u64, max: u64) -> CommandResult {
+    pub(crate) fn check_limit(&self, name: &str, value: u64, max: u64) -> CommandResult {
         let text =
             || format!("{}: {name} would be {value}, and the limit is {max}", self.limit_error);
         if value <= max { Ok(()) } else { Err(CommandError::from_text(text())) }
@@ -103,7 +102,7 @@ impl Kind {
 }
 
 impl Sketch {
-    fn of(value: &Extension) -> &Sketch {
+    pub(crate) fn of(value: &Extension) -> &Sketch {
         value.as_object().expect("the type was checked")
     }
 
@@ -152,7 +151,7 @@ fn edits(value: &Extension) -> Edits {
     Box::new(std::iter::once(create).chain(writes))
 }
 
-fn begin_edit(len: usize, old: &Fields, new: &Fields) -> Vec<u8> {
+pub(crate) fn begin_edit(len: usize, old: &Fields, new: &Fields) -> Vec<u8> {
     let (mut edit, changed) = (Vec::with_capacity(96), (0..8).filter(|at| old[*at] != new[*at]));
     put_varint(&mut edit, len as u64);
     edit.push(changed.clone().fold(0, |mask, at| mask | 1 << at));
@@ -160,18 +159,18 @@ fn begin_edit(len: usize, old: &Fields, new: &Fields) -> Vec<u8> {
     edit
 }
 
-fn put_write(edit: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+pub(crate) fn put_write(edit: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     put_varint(edit, offset as u64);
     put_bytes(edit, bytes);
 }
 
 /// The index of an item's counter in each row of a count-min or top-k sketch.
-fn positions(item: &[u8], width: u64, depth: u64) -> impl Iterator<Item = usize> {
+pub(crate) fn positions(item: &[u8], width: u64, depth: u64) -> impl Iterator<Item = usize> {
     (0..depth).map(move |row| (row * width + u64::from(murmur2(item, row as u32)) % width) as usize)
 }
 
 /// The first `N` little-endian words.
-fn words<const N: usize>(bytes: &[u8]) -> [u32; N] {
+pub(crate) fn words<const N: usize>(bytes: &[u8]) -> [u32; N] {
     std::array::from_fn(|at| u32::from_le_bytes(bytes.as_chunks().0[at]))
 }
 
@@ -180,18 +179,18 @@ fn little_endian(bytes: &[u8]) -> u64 {
 }
 
 /// Writes entries of a map.
-fn reply_pairs(reply: &mut Reply<'_>, pairs: &[(&str, u64)]) {
+pub(crate) fn reply_pairs(reply: &mut Reply<'_>, pairs: &[(&str, u64)]) {
     for (name, value) in pairs {
         reply.simple(name);
         reply.integer(*value as i64);
     }
 }
 
-fn integer(word: &[u8], error: &'static str) -> Result<i64, CommandError> {
+pub(crate) fn integer(word: &[u8], error: &'static str) -> Result<i64, CommandError> {
     parse_i64(word).ok_or(CommandError::new(error))
 }
 
-fn within(
+pub(crate) fn within(
     word: &[u8],
     range: impl RangeBounds<u64>,
     error: &'static str,
@@ -200,14 +199,14 @@ fn within(
     number.filter(|it| range.contains(it)).ok_or(CommandError::new(error))
 }
 
-fn double(word: &[u8], error: &'static str) -> Result<f64, CommandError> {
+pub(crate) fn double(word: &[u8], error: &'static str) -> Result<f64, CommandError> {
     parse_f64(word).ok_or(CommandError::new(error))
 }
 
-fn require(holds: bool, error: &'static str) -> CommandResult {
+pub(crate) fn require(holds: bool, error: &'static str) -> CommandResult {
     if holds { Ok(()) } else { Err(CommandError::new(error)) }
 }
 
-fn require_arity(fits: bool, command: &str) -> CommandResult {
+pub(crate) fn require_arity(fits: bool, command: &str) -> CommandResult {
     if fits { Ok(()) } else { Err(wrong_arity(command)) }
 }

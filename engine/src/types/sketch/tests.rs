@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
+use crate::command::modules::Module;
 use crate::command::testing::Fixture;
-use crate::modules::Module;
 use crate::rdb;
 use crate::rng::Rng;
 

@@ -3,13 +3,11 @@
 //! - `commands`, `rows`: the commands. `completion`: finds and ranks. `tree`: the memory.
 //! - `encoding`: edits and RDB.
 
-mod commands;
-mod completion;
-mod encoding;
-pub(crate) mod rows;
+pub(crate) mod completion;
+pub(crate) mod encoding;
 #[cfg(test)]
 mod tests;
-mod tree;
+pub(crate) mod tree;
 
 use super::ValueType;
 use crate::classes::Classes;
@@ -23,7 +21,7 @@ pub static TYPE: ValueType = ValueType {
     module: MODULE,
     cluster_version: 9,
     category: "search",
-    commands: rows::COMMANDS,
+    group: "suggestion",
     event_class: Classes::MODULE,
     // As in Redis.
     event: |_| None,

@@ -9,7 +9,7 @@
 //! A stamp identifies a shard's position and changes with each batch. A token marks a planned
 //! switch in the logs. A seal is the object that a forced promotion leaves in the source.
 
-use engine::effect::relay::required_version;
+use engine::replay::relay::required_version;
 use engine::settings::EntryLimits;
 use engine::system::Records;
 use faults::Fault;

@@ -5,8 +5,8 @@
 
 use engine::effect::EffectLog;
 use engine::effect::decode::{Change, Decoder};
-use engine::effect::relay::{UPSTREAM, relay};
 use engine::keyspace::Shards;
+use engine::replay::relay::{UPSTREAM, relay};
 use engine::settings::Settings;
 use engine::shared::SharedBytes;
 use engine::system::{SYSTEM_SHARD, Section};

@@ -3,8 +3,8 @@
 
 use engine::checkpoint::values::Values;
 use engine::effect::decode::{Change, Decoder};
-use engine::effect::relay::UPSTREAM;
 use engine::hash::Hasher64;
+use engine::replay::relay::UPSTREAM;
 use engine::system::{SYSTEM_SHARD, Section};
 
 use super::progress::Progress;

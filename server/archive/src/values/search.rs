@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use engine::checkpoint::values::Values;
-use engine::effect::apply::apply_effects;
 use engine::effect::decode::{Change, Decoder};
 use engine::hash::Hasher64;
 use engine::image;
 use engine::keyspace::{Shard, Shards, Space};
 use engine::limits::DATABASE_COUNT;
+use engine::replay::apply::apply_effects;
 use engine::settings::Settings;
 use engine::slot::{shard_of_slot, slot_of};
 

@@ -3,10 +3,10 @@
 use std::sync::LazyLock;
 
 use engine::args::Args;
+use engine::command::modules::Module;
 use engine::command::spec::flag::{ADMIN, BLOCKING, FAST, PROTECTED, PUBSUB, READONLY, WRITE};
 use engine::command::spec::{CommandSpec, category};
 use engine::command::table;
-use engine::modules::Module;
 
 use super::error::{ARGUMENT_OF_SUBCOMMAND, SYNTAX, UNKNOWN_NAME, Why, check_word, push_bounded};
 

@@ -26,7 +26,7 @@ pub struct Refusal {
 #[derive(Clone, Debug)]
 pub struct Entry {
     last: Refusal,
-    count: i64,
+    pub count: i64,
     id: i64,
     created_ms: i64,
     updated_ms: i64,

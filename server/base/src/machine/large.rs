@@ -10,10 +10,10 @@ use engine::command::call::{self, Call, Run, ServerCommand, WorkBound};
 use engine::command::events::{Observation, Observed};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{BLOCKING, WRITE};
-use engine::effect::apply::{ApplyError, apply};
 use engine::error::CommandError;
 use engine::keyspace::notices::Client;
 use engine::keyspace::{Shards, Space};
+use engine::replay::apply::{ApplyError, apply};
 use engine::reply::{Protocol, Reply};
 use engine::rng::Rng;
 use engine::settings::Settings;
@@ -185,7 +185,7 @@ impl LargeCommand {
         }
         let handler = match spec.run {
             Run::Engine(handler) => handler,
-            Run::Server(ServerCommand::Search) => engine::search::define,
+            Run::Server(ServerCommand::Search) => engine::command::search::define,
             _ => {
                 let mut space = Space::new(&mut self.shards, &self.settings, db, now_ms);
                 return self.packed = Some(RestoreBatch::dump(&mut space, args));

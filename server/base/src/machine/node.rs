@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use engine::keyspace::LeadHistory;
-use engine::types::series::links::LinkTable;
+use engine::keyspace::series::links::LinkTable;
 
 use super::busy::BusyNodes;
 use super::totals::NodeTotals;

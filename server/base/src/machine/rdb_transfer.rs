@@ -9,8 +9,9 @@ use engine::checkpoint::Contents;
 use engine::checkpoint::values::Values;
 use engine::hash::Hasher64;
 use engine::number::parse_i64;
-use engine::rdb::writer::FileWriter;
-use engine::rdb::{RdbError, aof};
+use engine::rdb::RdbError;
+use engine::rdb_file::aof;
+use engine::rdb_file::writer::FileWriter;
 
 use super::io::ConnId;
 

@@ -4,10 +4,10 @@ use base::acl::commands::categories;
 use engine::args::Args;
 use engine::command::glob;
 use engine::command::keys::{key_positions, keys_with_flags};
+use engine::command::modules::Module;
 use engine::command::spec::flag::{self, NO_MANDATORY_KEYS, PROTECTED};
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use engine::command::table::{self, find_command};
-use engine::modules::Module;
 use engine::reply::Reply;
 
 use super::docs::write_docs;

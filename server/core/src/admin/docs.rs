@@ -1,10 +1,10 @@
 //! COMMAND DOCS, generated from the command table.
 
 use engine::args::Args;
+use engine::command::modules::Module;
 use engine::command::spec::CommandSpec;
 use engine::command::table;
 use engine::command::table::syntax::{Argument, arguments_of};
-use engine::modules::Module;
 use engine::reply::Reply;
 
 use super::command_command::find_by_full_name;

@@ -1,9 +1,10 @@
 //! Lists the built-in modules.
 
+use engine::command::modules::Module;
+use engine::reply::Reply;
+
 use crate::context::Context;
 use crate::metrics::snapshot::Snapshot;
-use engine::modules::Module;
-use engine::reply::Reply;
 
 /// The list in the replies of MODULE LIST and HELLO.
 pub fn write_modules(reply: &mut Reply<'_>) {

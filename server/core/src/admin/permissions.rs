@@ -221,7 +221,8 @@ pub(super) fn forbidden_destination<'a>(
     user: &User,
 ) -> Option<&'a [u8]> {
     let source = request.args.get(1).filter(|_| deletes_in_destinations(request.spec))?;
-    series::destinations(shards, request.db, source).find(|key| !request.may_write(user, Some(key)))
+    engine::command::series::compaction::destinations(shards, request.db, source)
+        .find(|key| !request.may_write(user, Some(key)))
 }
 
 /// Checks the keys that a command reaches through an index or a pattern.

@@ -31,7 +31,9 @@ impl CostClass {
         match () {
             _ if properties.has(Property::EditsLexicon) => CostClass::Proportional,
             _ if !matches!(spec.run, Run::Engine(_)) => CostClass::Small,
-            _ if properties.has(Property::UnboundedWork) || types::may_take_long(spec, args) => {
+            _ if properties.has(Property::UnboundedWork)
+                || engine::command::extension::may_take_long(spec, args) =>
+            {
                 CostClass::Unknown
             }
             _ if spec.has(WRITE) && spec.keys.len() > 1 => CostClass::Unknown,

@@ -199,7 +199,7 @@ impl Context {
         let min_elements = self.config.large.command_elements;
         min_elements > 0
             && !self.lifecycle.is_draining()
-            && engine::effect::apply::has_elements(effects, min_elements)
+            && engine::replay::apply::has_elements(effects, min_elements)
     }
 
     /// As [`Context::is_large_entry`] for work of a known size.

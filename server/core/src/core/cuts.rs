@@ -10,7 +10,7 @@
 
 use archive::spread::MadeCut;
 use base::refusal::RefusalKind;
-use engine::effect::cut::CutEffect;
+use engine::replay::cut::CutEffect;
 use engine::system::SYSTEM_SHARD;
 use faults::Fault;
 use replication::group::NodeId;

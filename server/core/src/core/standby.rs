@@ -208,7 +208,7 @@ fn apply_batch(core: &mut Core, batch: Batch) {
             && it.residency_for(&batch.payload) >= engine::tier::Residency::Cold
     };
     let rewrites_much = |it: &Shard| {
-        core.context.is_large_work(engine::effect::apply::implied_elements(it, &batch.payload))
+        core.context.is_large_work(engine::replay::apply::implied_elements(it, &batch.payload))
     };
     let is_large = core.context.is_large_entry(&batch.payload)
         || core

@@ -11,6 +11,7 @@ use base::resp::is_of_a_browser;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::export;
+use engine::command::search::{deletes_documents, new_default_dialect};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
     ALLOW_BUSY, BLOCKING, INDEX, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR, WRITE,
@@ -37,7 +38,6 @@ use crate::replica::leadership::Admission;
 use crate::routes::trip::alignment::are_aligned;
 use crate::routes::tunnel::redirect::redirect_to_core;
 use crate::routes::tunnel::session;
-use engine::search::{deletes_documents, new_default_dialect};
 
 impl Core {
     /// One command of a client: checked, then run here, sent to where it runs, or queued.

@@ -188,13 +188,15 @@ impl Core {
             return false;
         }
         match waiting.leave(&mut connection) {
-            Waiting::Key(blocked) => match series::without_block(blocked.command.as_args()) {
-                Some(command) if error.is_none() => {
-                    waiting.unregister_blocked(context, store, connection.db, &blocked);
-                    waiting.enter(&mut connection, Waiting::Release { command });
+            Waiting::Key(blocked) => {
+                match engine::command::series::read::without_block(blocked.command.as_args()) {
+                    Some(command) if error.is_none() => {
+                        waiting.unregister_blocked(context, store, connection.db, &blocked);
+                        waiting.enter(&mut connection, Waiting::Release { command });
+                    }
+                    _ => waiting.end_key_wait(context, store, &mut connection, &blocked, error),
                 }
-                _ => waiting.end_key_wait(context, store, &mut connection, &blocked, error),
-            },
+            }
             Waiting::Nodes(wait) => {
                 end_node_wait(context, replication, &mut connection, &wait, error)
             }

@@ -9,10 +9,9 @@ use std::sync::Arc;
 
 use base::limits::APPLIED_BYTES_PER_TURN_MAX;
 use bytes::Bytes;
-use engine::effect::apply::apply_with_outcomes;
-use engine::effect::apply::implied_elements;
 use engine::effect::outcome::for_each_outcome;
 use engine::keyspace::Shard;
+use engine::replay::apply::{apply_with_outcomes, implied_elements};
 use engine::tier::Residency;
 use faults::Fault;
 use replication::buggify::{self, Point};

@@ -7,7 +7,7 @@ use engine::args::Args;
 use engine::command::glob::matches;
 use engine::command::table::unknown_or_arity;
 use engine::error::{CommandError, CommandResult};
-use engine::rdb::libraries;
+use engine::rdb_file::libraries;
 use engine::reply::Reply;
 use engine::system::library::Library;
 use engine::system::{Bytes, Edit};

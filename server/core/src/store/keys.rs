@@ -3,30 +3,29 @@
 //! A core holds the shards that it owns or has borrowed, except those lent out. A held shard is
 //! available unless it is reserved for a cross-core transaction.
 
-use base::placement::{ShardSet, add_shard};
 use std::ops::Range;
 
+use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServedBy, ServerCommand};
 use engine::command::keys::{key_of_patterns, key_positions, needs_all_shards};
 use engine::command::property::Property;
-use engine::command::scan;
+use engine::command::series::compaction::dry_run_deletion;
 use engine::command::spec::flag::{
     ALL_SHARDS, LINKED_KEYS, PATTERN_KEYS, PUBSUB, SHARD_CURSOR, SYSTEM,
 };
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
-use engine::command::spread_scan;
+use engine::command::{scan, spread_scan};
+use engine::keyspace::waiters::{Cause, Reading};
 use engine::keyspace::{Shard, ValueRef};
 use engine::limits::DATABASE_COUNT;
 use engine::system::SYSTEM_SHARD;
-use engine::types::series::dry_run_deletion;
+use faults::Fault;
 
 use super::Store;
 use crate::connection::Connection;
 use crate::connection::waiting::{BlockedCommand, Waiting};
 use crate::context::Context;
-use engine::keyspace::waiters::{Cause, Reading};
-use faults::Fault;
 
 impl Store {
     /// The shard of a command that has one key.
@@ -262,7 +261,7 @@ impl Store {
         if let [Reading::Samples { count: 1.., .. }] = blocked.readings[..]
             && let Some((_, None)) = self.peek_value(context, connection.db, keys.clone().next()?)
         {
-            return engine::types::series::without_block(blocked.command.as_args());
+            return engine::command::series::read::without_block(blocked.command.as_args());
         }
         keys.enumerate().any(can_serve).then(|| {
             self.narrow_to_held_keys(context, connection.db, blocked)

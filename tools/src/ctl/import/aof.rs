@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use engine::rdb::aof;
+use engine::rdb_file::aof;
 
 use super::replay::sequence::{Command, Sequence};
 use super::replay::{HOLD_MS_DEFAULT, Replay};

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
-use engine::rdb::file::{self, Record, SearchState};
 use engine::rdb::input::Input;
 use engine::rdb::template::Templates;
 use engine::rdb::walk::{skip_packed, walk};
 use engine::rdb::{self, CHECKSUM, Encoding, RdbError, compressed};
+use engine::rdb_file::reader::{self, Record, SearchState};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::ctl::memory::DataFile;
@@ -106,7 +106,7 @@ impl Source {
     }
 
     pub fn property<T: FromStr>(&self, name: &str) -> Result<T> {
-        let value = file::property(&self.first_bytes()?, name).and_then(|text| text.parse().ok());
+        let value = reader::property(&self.first_bytes()?, name).and_then(|text| text.parse().ok());
         value.with_context(|| format!("the snapshot lacks its {name}"))
     }
 
@@ -158,7 +158,7 @@ impl Source {
         let bar = ProgressBar::new(self.len).with_style(style).with_message(activity);
         let (mut window, mut digest) = (self.first_bytes()?, CHECKSUM.digest());
         let mut input = Input::new(&window, 0);
-        let header = self.expansion.unwrap_or(Ok(())).and_then(|()| file::header(&mut input));
+        let header = self.expansion.unwrap_or(Ok(())).and_then(|()| reader::header(&mut input));
         let version = header.map_err(|error| Unreadable { offset: 0, error, key: None })?;
         let (mut window_offset, mut at, mut database) = (0, input.offset(), 0);
         let mut templates = Templates::default();
@@ -169,7 +169,7 @@ impl Source {
             let unread = self.len.saturating_sub(window_offset + window.len() as u64);
             let mut key = None;
             let command_count = self.search.commands.len();
-            let record = file::record_with_search(&mut input, version, &mut self.search);
+            let record = reader::record_with_search(&mut input, version, &mut self.search);
             let parsed = record.and_then(|mut record| {
                 let Record::Key { encoding, name, .. } = &mut record else {
                     return Ok(Some((record, Cow::default(), 0)));

@@ -9,8 +9,10 @@ use anyhow::Result;
 use engine::args::OwnedArgs;
 use engine::keyspace::Shard;
 use engine::limits::DATABASE_COUNT;
+use engine::rdb;
+use engine::rdb::input::Input;
 use engine::rdb::pieces::PieceLimit;
-use engine::rdb::{self, file::Record, input::Input};
+use engine::rdb_file::reader::Record;
 use engine::search::{Catalog, definition_edits};
 use engine::settings::Settings;
 use engine::system::Section;
@@ -170,7 +172,7 @@ impl Support {
                 format!("it has {longest} bytes, and the server takes {}", self.pieces.bytes_max)
             }
             true => "the target cannot have its dictionary".into(),
-            false => self.version_refusal(ValueType::of_command(spec)?)?,
+            false => self.version_refusal(ValueType::of_group(spec.group)?)?,
         };
         Some(format!("the command {} ({cause})", spec.name.to_uppercase()))
     }

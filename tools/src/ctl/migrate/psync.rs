@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
 use engine::command::keys::key_positions;
-use engine::rdb::file::Record;
+use engine::rdb_file::reader::Record;
 
 use super::feed::{Feed, lock};
 use super::receiver::Spool;

@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use engine::rdb::{self, file::Record};
+use engine::rdb;
+use engine::rdb_file::reader::Record;
 use engine::types::{TYPES, ValueType};
 
 use super::events::{self, Events, Name};
@@ -228,7 +229,10 @@ impl Pass {
     /// has run.
     fn keys_without_events(&mut self, kind: &ValueType) -> Result<Vec<Name>> {
         let mut names = Vec::new();
-        if super::survey::has_run(&mut self.link, kind.commands.iter().map(|spec| spec.name))? {
+        if super::survey::has_run(
+            &mut self.link,
+            engine::command::table::of_group(kind.group).map(|spec| spec.name),
+        )? {
             self.unscanned = first_cursors(&mut self.link)?;
         }
         while !self.unscanned.is_empty() {
@@ -276,7 +280,9 @@ impl Pass {
             return Ok(Vec::new());
         }
         let payload = self.link.ask(&["FUNCTION", "DUMP"]).context("FUNCTION DUMP")?.bytes()?;
-        let sources = rdb::libraries::sources(&payload).ok().context("unsupported: a library")?;
+        let sources = engine::rdb_file::libraries::sources(&payload)
+            .ok()
+            .context("unsupported: a library")?;
         Ok(sources.into_iter().map(Vec::from).collect())
     }
 }

@@ -40,7 +40,11 @@ impl Support {
         let (has_bloom, has_field_ttls) = (has("BF.LOADCHUNK")?, has("HPEXPIREAT")?);
         let mut type_ids = Vec::new();
         for kind in TYPES.iter().filter(|kind| has_bloom || kind.module != bloom::TYPE.module) {
-            type_ids.extend(has(kind.commands[0].name)?.then_some(kind.id));
+            if let Some(spec) = engine::command::table::of_group(kind.group).next()
+                && has(spec.name)?
+            {
+                type_ids.push(kind.id);
+            }
         }
         let format = match has_field_ttls {
             true if info.text("valkey_version").is_ok() && !has_bloom => Format::Valkey9,

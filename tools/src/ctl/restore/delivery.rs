@@ -7,7 +7,7 @@ use engine::checkpoint::Contents;
 use engine::checkpoint::record::Head;
 use engine::keyspace::Entry;
 use engine::rdb::Format;
-use engine::rdb::writer::FileWriter;
+use engine::rdb_file::writer::FileWriter;
 use engine::system::Records;
 
 use crate::ctl::archive::time;

@@ -1,7 +1,7 @@
 //! Tests queries by labels, and their index.
 
 use super::*;
-use crate::types::series::query::{Progress, Query};
+use crate::command::series::query::{Progress, Query};
 
 #[test]
 fn a_label_query_has_one_limit_for_all_shards() {

@@ -1,9 +1,9 @@
 //! Tests what the log says about a series to followers and earlier releases.
 
 use super::*;
-use crate::effect::relay::required_version;
+use crate::replay::relay::required_version;
+use crate::replay::series::rewrite_elements;
 use crate::types::series::chunk::CHUNK_ELEMENTS;
-use crate::types::series::rewrite_elements;
 
 #[test]
 fn a_raised_retention_keeps_the_expired_samples_of_a_closed_bucket() {

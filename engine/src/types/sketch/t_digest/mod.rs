@@ -1,8 +1,6 @@
 //! Merging t-digests (Dunning and Ertl, 2019): sorted centroids, then a buffer of unmerged ones.
 
-mod commands;
-mod estimate;
-pub(crate) mod rows;
+pub(crate) mod estimate;
 
 use std::f64::consts::TAU;
 
@@ -19,7 +17,7 @@ pub static TYPE: ValueType = ValueType {
     module: bloom::TYPE.module,
     cluster_version: 9,
     category: "tdigest",
-    commands: rows::COMMANDS,
+    group: "tdigest",
     event_class: Classes::MODULE,
     event: Some,
     apply: |value, edit, removed| KIND.apply(value, edit, removed),
@@ -37,7 +35,7 @@ pub static TYPE: ValueType = ValueType {
     ],
 };
 
-static KIND: Kind = Kind {
+pub(crate) static KIND: Kind = Kind {
     value_type: &TYPE,
     cell_bytes,
     missing_error: "ERR T-Digest: key does not exist",
@@ -45,43 +43,43 @@ static KIND: Kind = Kind {
 };
 
 /// The fields. `NODES` and `WEIGHT` include the buffer, and `PASSES` counts its merges.
-const COMPRESSION: usize = 0;
-const MIN: usize = 1;
-const MAX: usize = 2;
-const NODES: usize = 3;
-const WEIGHT: usize = 4;
-const MERGED_NODES: usize = 5;
+pub(crate) const COMPRESSION: usize = 0;
+pub(crate) const MIN: usize = 1;
+pub(crate) const MAX: usize = 2;
+pub(crate) const NODES: usize = 3;
+pub(crate) const WEIGHT: usize = 4;
+pub(crate) const MERGED_NODES: usize = 5;
 const MERGED_WEIGHT: usize = 6;
 const PASSES: usize = 7;
 
-const NODE_BYTES: usize = 16;
-const WEIGHT_MAX: u64 = i64::MAX as u64;
+pub(crate) const NODE_BYTES: usize = 16;
+pub(crate) const WEIGHT_MAX: u64 = i64::MAX as u64;
 
 #[derive(Clone, Copy)]
-struct Centroid {
-    mean: f64,
-    weight: f64,
+pub(crate) struct Centroid {
+    pub(crate) mean: f64,
+    pub(crate) weight: f64,
 }
 
 impl Centroid {
-    fn encode(self) -> [[u8; 8]; 2] {
+    pub(crate) fn encode(self) -> [[u8; 8]; 2] {
         [self.mean, self.weight].map(f64::to_le_bytes)
     }
 }
 
-fn empty(compression: u64) -> Fields {
+pub(crate) fn empty(compression: u64) -> Fields {
     [compression, f64::MAX.to_bits(), f64::MIN.to_bits(), 0, 0, 0, 0, 0]
 }
 
-fn capacity(fields: &Fields) -> u64 {
+pub(crate) fn capacity(fields: &Fields) -> u64 {
     10 + 6 * fields[COMPRESSION]
 }
 
-fn extremes(fields: &Fields) -> [f64; 2] {
+pub(crate) fn extremes(fields: &Fields) -> [f64; 2] {
     [fields[MIN], fields[MAX]].map(f64::from_bits)
 }
 
-fn widen(fields: &mut Fields, [low, high]: [f64; 2]) {
+pub(crate) fn widen(fields: &mut Fields, [low, high]: [f64; 2]) {
     let [min, max] = extremes(fields);
     fields[MIN] = if low < min { low } else { min }.to_bits();
     fields[MAX] = if high > max { high } else { max }.to_bits();
@@ -96,11 +94,14 @@ fn cell_bytes(fields: &Fields) -> Option<u64> {
 }
 
 /// The result that a merge of the buffer would have.
-fn flushed(digest: &Sketch) -> (Fields, Vec<Centroid>) {
+pub(crate) fn flushed(digest: &Sketch) -> (Fields, Vec<Centroid>) {
     compress(digest.fields, |len| digest.bytes(0, len))
 }
 
-fn compress(mut fields: Fields, read: impl FnOnce(usize) -> Vec<u8>) -> (Fields, Vec<Centroid>) {
+pub(crate) fn compress(
+    mut fields: Fields,
+    read: impl FnOnce(usize) -> Vec<u8>,
+) -> (Fields, Vec<Centroid>) {
     let cells = read(fields[NODES] as usize * NODE_BYTES);
     let pairs = cells.as_chunks().0.as_chunks().0.iter().map(|it| it.map(f64::from_le_bytes));
     let mut centroids: Vec<_> = pairs.map(|[mean, weight]| Centroid { mean, weight }).collect();
@@ -135,7 +136,7 @@ fn blend(low: f64, high: f64, share: f64) -> f64 {
     (low * (1.0 - share) + high * share).min(high).max(low)
 }
 
-fn encode(centroids: &[Centroid]) -> Vec<u8> {
+pub(crate) fn encode(centroids: &[Centroid]) -> Vec<u8> {
     centroids.iter().flat_map(|it| it.encode()).flatten().collect()
 }
 

@@ -169,6 +169,9 @@ fn has_capacity(core: &mut Core, operation: Operation<'_>) -> bool {
 fn may_meet_cold_value(core: &Core, scatter: &Scatter) -> bool {
     core.context.settings.tiering.may_have_cold_values()
         && scatter.parts.iter().any(|it| {
-            engine::tier::needs_values(it.spec, scatter.args.get(it.args_ref.0, it.args_ref.1))
+            engine::command::needs::needs_values(
+                it.spec,
+                scatter.args.get(it.args_ref.0, it.args_ref.1),
+            )
         })
 }

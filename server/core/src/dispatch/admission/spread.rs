@@ -3,11 +3,14 @@
 //!
 //! A copy is a shard that this node only follows. Clients of the replica port may read it.
 
+use std::sync::Arc;
+
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::keys::{KeyPositions, key_of_patterns, key_positions, needs_all_shards};
 use engine::command::place::Place;
 use engine::command::property::Property;
+use engine::command::series::compaction::dry_run_deletion;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
     ADMIN, ALL_SHARDS, MAY_REPLICATE, READONLY, SHARD_CURSOR, SYSTEM, WRITE,
@@ -16,7 +19,6 @@ use engine::command::spread_scan::{self, ScanStep};
 use engine::command::table::find_command;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::system::SYSTEM_SHARD;
-use engine::types::series::dry_run_deletion;
 use faults::Fault;
 use replication::group::NodeId;
 
@@ -34,7 +36,6 @@ use crate::replica::spread::admission::RoutingDecision;
 use crate::replica::spread::limits::LEADER_WAIT_NS_MAX;
 use crate::routes::tunnel::follower::execution_site;
 use crate::routes::tunnel::redirect::{SHARD_DOWN, moved_to};
-use std::sync::Arc;
 
 pub(crate) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 const NOT_IN_TRANSACTIONS: &str =
@@ -89,7 +90,7 @@ pub(super) fn admit_by_slot(
         Ok(())
             if is_node_wide(spec)
                 && connection.transaction.is_none()
-                && engine::search::command_of(spec).is_none() =>
+                && engine::command::search::command_of(spec).is_none() =>
         {
             // Never forwarded, since the set of shards depends on this core's view.
             let needed = core.store.shards_needed(spec, args);

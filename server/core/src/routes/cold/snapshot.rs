@@ -5,16 +5,16 @@
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Call, Run, WorkBound};
+use engine::command::needs::needs_values;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::WRITE;
 use engine::keyspace::{Entry, Shard, Shards, Space};
 use engine::reply::Reply;
-use engine::tier::{Read, UNREADABLE, needs_values};
+use engine::tier::{Read, UNREADABLE};
 use faults::Fault;
 
 use super::state::{Fence, Waiter};
-use crate::connection::Connection;
-use crate::connection::CostClass;
+use crate::connection::{Connection, CostClass};
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::core::lead::IN_DOUBT;

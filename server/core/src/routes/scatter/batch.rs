@@ -192,7 +192,7 @@ impl<'a> BatchPlan<'a> {
         totals.unsized_replies += if is_brief { 0 } else { key_layout.key_count };
         totals.may_be_large |=
             key_layout.merge == Merge::Unsplit && CostClass::of(spec, args) > CostClass::Small;
-        totals.may_be_large |= self.may_be_cold && engine::tier::needs_values(spec, args);
+        totals.may_be_large |= self.may_be_cold && engine::command::needs::needs_values(spec, args);
         let earlier = &self.waking_keys[..self.earlier_waking_keys];
         if totals.parts > SCATTER_PARTS_MAX
             || totals.bytes > scatter_bytes_max(context)

@@ -18,11 +18,12 @@ use std::sync::Arc;
 
 use engine::args::Args;
 use engine::command::property::Property;
+use engine::command::search::command_of;
 use engine::command::spec::{CommandSpec, flag};
 use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Shard;
 use engine::reply::Reply;
-use engine::search::{Catalog, command_of, definition_edits, write_edit_reply};
+use engine::search::{Catalog, definition_edits, write_edit_reply};
 use engine::system::{SYSTEM_SHARD, Section};
 use engine::tier::Mode;
 use faults::Fault;

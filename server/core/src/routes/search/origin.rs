@@ -53,7 +53,7 @@ pub(crate) fn needs_all_shards(
 ) -> bool {
     spec.is(Property::QueriesLabels)
         && core.store.shards.links().is_some()
-        && series::links::wants_latest(args)
+        && engine::keyspace::series::links::wants_latest(args)
         && Request { spec, args, db: connection.db }.may_read(connection.login.user(), None)
 }
 
@@ -200,7 +200,9 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
                     }
                     is_permitted
                 };
-                if let Err(text) = series::query::check_keys(&query.request, &mut found, may_read) {
+                if let Err(text) =
+                    engine::command::series::query::check_keys(&query.request, &mut found, may_read)
+                {
                     let key = denied_key.into_inner().unwrap_or_default();
                     log_denial(&mut core.context, client, spec, (Reason::Key, "toplevel"), &key);
                     return finish(core, id, Err(text.into()));
@@ -243,7 +245,7 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
 }
 
 fn check_size(query: &Query, bytes: usize) -> search::Result<()> {
-    series::query::check_size(&query.request, bytes)?;
+    engine::command::series::query::check_size(&query.request, bytes)?;
     if bytes > RESULT_BYTES_MAX { Err(search::scan::too_large()) } else { Ok(()) }
 }
 

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::args::OwnedArgs;
+use engine::command::search::command_of;
 use engine::command::table::find_command;
-use engine::search::command_of;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 use search::rows::{Cell, Cells, Partial};

@@ -7,7 +7,8 @@ use engine::command::spec::{CommandSpec, flag};
 use engine::command::table::find_command;
 use engine::limits::DATABASE_COUNT;
 use engine::number::parse_i64;
-use engine::rdb::{RdbError, aof};
+use engine::rdb::RdbError;
+use engine::rdb_file::aof;
 
 use super::target::describe;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use base::refusal::rollback_in;
 use engine::args::Args;
-use engine::rdb::aof;
+use engine::rdb_file::aof;
 use engine::types::bloom;
 
 use crate::ctl::client::{Link, Refusal, Server, Value, encode, is_transient, unless_transient};

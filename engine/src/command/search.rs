@@ -1,0 +1,361 @@
+//! The FT commands that the engine runs. Queries come here only from transactions and scripts,
+//! which hold all shards. Otherwise the server sends them to the shards' cores.
+
+use search::Budget;
+use search::aggregate::OVER_BUDGET;
+use search::limits::{
+    CURSOR_IDLE_MS_MAX, MEMORY_CHECK_BYTES, RESULT_BYTES_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT,
+};
+use search::request::{Command, Request};
+use search::rows::Partial;
+use search::scan::Cutoff;
+use search::schema::KeyType;
+
+use crate::args::Args;
+use crate::command::call::Call;
+use crate::command::spec::CommandSpec;
+use crate::effect::EFFECT_BYTES;
+use crate::error::{CommandError, CommandResult};
+use crate::keyspace::Space;
+use crate::number::parse_i64;
+use crate::search::catalog::{UNKNOWN_TO_DROP, removal};
+use crate::search::lexicon::{DICTIONARY, GROUPS_BY_WORD, PairSet};
+use crate::search::{BACKFILL_OOM, ShardQuery, definition_edits, write_edit_reply, write_result};
+use crate::system::{SYSTEM_SHARD, Section};
+use crate::tier::{Blocking, COLD, UNREADABLE};
+
+/// The work that counts as one element of a large command.
+const ELEMENT_NS: usize = 100;
+
+/// A scan loads at most a quarter as many bytes in this time.
+const SLICE_NS: usize = 10_000_000;
+
+/// The kind of query, if the command reads an index on all shards.
+pub fn command_of(spec: &CommandSpec) -> Option<Command> {
+    Some(match spec.name {
+        "ft.search" => Command::Search,
+        "ft.aggregate" => Command::Aggregate,
+        "ft.hybrid" => Command::Hybrid,
+        "ft.info" => Command::Info,
+        "ft.tagvals" => Command::TagValues,
+        "ft.spellcheck" => Command::SpellCheck,
+        "ft.profile" => Command::Profile,
+        "ts.mget" | "ts.mrange" | "ts.mrevrange" | "ts.queryindex" | "ts.querylabels" => {
+            Command::Labels
+        }
+        _ => return None,
+    })
+}
+
+/// Whether this is FT.DROPINDEX with DD, which runs as FT.DROP.
+pub fn deletes_documents(spec: &CommandSpec, args: Args<'_>) -> bool {
+    spec.name == "ft.dropindex" && args.len() == 3 && args.is(2, "dd")
+}
+
+/// The valid value of FT.CONFIG SET DEFAULT_DIALECT, which runs as CONFIG SET.
+pub fn new_default_dialect<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
+    let is_set = spec.name == "ft.config" && args.len() == 4 && args.is(1, "set");
+    args.get(3).filter(|it| is_set && args.is(2, "default_dialect") && matches!(it, [b'1'..=b'4']))
+}
+
+pub fn query(call: &mut Call<'_, '_>, command: Command) -> CommandResult {
+    let settings = call.space.settings;
+    let request = settings.search_request(command, call.space.db(), call.args)?;
+    let mut request = request.with_memory_check(settings.can_spare);
+    // Other clients wait, and a transaction does not stop when its own client leaves.
+    if request.timeout_ms > u32::MAX.into() {
+        request.timeout_ms = TIMEOUT_MS_DEFAULT;
+    }
+    if request.cursor.is_some() {
+        return Err(CommandError::new("WITHCURSOR is not supported in transactions and scripts"));
+    }
+    within_bound(call, &request, |call, budget| {
+        let statistics = if request.needs_statistics() {
+            scan_all(&mut call.space, &request, &[], budget)?.counts
+        } else {
+            Vec::new()
+        };
+        let partial = scan_all(&mut call.space, &request, &statistics, budget)?;
+        write_result(&mut call.reply, &request, &partial, 0, budget).map(drop)
+    })
+}
+
+/// Runs a command that edits definitions. The server must hold the reply until all nodes have them.
+pub fn define(call: &mut Call<'_, '_>) -> CommandResult {
+    let (name, db) = (String::from_utf8_lossy(call.args.at(0)).to_lowercase(), call.space.db());
+    let shard = call.space.shards.get_mut(SYSTEM_SHARD.into()).expect("the command holds shard 0");
+    let edits = definition_edits(shard, db, &name, call.args)?;
+    write_edit_reply(&mut call.reply, shard, &name, &edits);
+    shard.edit_system(call.space.settings, Section::Indexes, edits)
+}
+
+/// FT.DROP deletes an index together with its documents.
+pub fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
+    if call.space.shards.are_spread() {
+        return Err(CommandError::new(
+            "DD is not supported while leaders are spread: delete the keys separately",
+        ));
+    }
+    let settings = call.space.settings;
+    let schema = settings
+        .catalog
+        .find(call.args.at(1))
+        .filter(|_| call.space.db() == 0)
+        .ok_or(CommandError::new(UNKNOWN_TO_DROP))?;
+    let query: &[u8] = match call.args.get(2) {
+        None | Some(b"") if schema.spares_documents => {
+            return Err(CommandError::new(
+                "The documents of an index with SKIPINITIALSCAN cannot be deleted with it, since \
+                 they may be older than the index: drop the index alone, and delete the keys \
+                 separately",
+            ));
+        }
+        Some(_) if call.args.is(2, "iftemporary") && schema.spares_documents => b"",
+        None | Some(b"") => b"*",
+        // The name may have passed to another index since FT.DROPINDEX was admitted.
+        _ if call.args.is(2, "iftemporary") && schema.idle_ms.is_some() => b"*",
+        _ if call.args.is(2, "keepdocs") || call.args.is(2, "iftemporary") => b"",
+        _ => return Err(CommandError::new("Unknown argument")),
+    };
+    let request = Request::parse(schema.clone(), Command::Aggregate, &[query])
+        .map_err(CommandError::from_text)?;
+    let partial = within_bound(call, &request, |call, budget| {
+        scan_all(&mut call.space, &request, &[], budget)
+    })?;
+    let (_, rows) = partial.best(&request);
+    settings.entry.check_words(rows.iter().map(|row| row.key.len() + EFFECT_BYTES).sum())?;
+    let system_shard =
+        call.space.shards.get_mut(SYSTEM_SHARD.into()).expect("the command holds all shards");
+    system_shard.edit_system(
+        settings,
+        Section::Indexes,
+        removal(system_shard.system.records().table(Section::Indexes), &schema.name),
+    )?;
+    rows.iter().for_each(|row| _ = call.space.delete(row.key));
+    call.reply.ok();
+    Ok(())
+}
+
+/// As in Redis, a flush of database 0 drops the indexes.
+pub fn drop_all(space: &mut Space<'_>) -> CommandResult {
+    let settings = space.settings;
+    let Some(system_shard) = space.scoped_shards().find(|shard| shard.id() == SYSTEM_SHARD) else {
+        return Ok(());
+    };
+    let edits = system_shard
+        .system
+        .records()
+        .table(Section::Indexes)
+        .keys()
+        .map(|name| (name.clone(), None))
+        .collect();
+    system_shard.edit_system(settings, Section::Indexes, edits)
+}
+
+/// FT.GET and FT.MGET: the fields of the hashes that the index covers.
+pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
+    let Call { args, space, reply, bound, .. } = call;
+    let schema = space.settings.catalog.find(args.at(1)).filter(|_| space.db() == 0);
+    let (schema, mut count) = (schema.ok_or(CommandError::new(UNKNOWN_TO_DROP))?, 0);
+    if args.is(0, "ft.mget") {
+        reply.array(args.len() - 2);
+    }
+    for key in args.iter_from(2) {
+        let is_covered = schema.key_type == KeyType::Hash && schema.covers(key);
+        space.load(key)?;
+        let Some(hash) = space.hash(key).ok().flatten().filter(|_| is_covered) else {
+            reply.null();
+            continue;
+        };
+        count += hash.len();
+        bound.admit(count)?;
+        reply.array(2 * hash.len());
+        hash.iter().flat_map(<[_; 2]>::from).for_each(|text| reply.bulk(text));
+    }
+    Ok(())
+}
+
+pub fn list(call: &mut Call<'_, '_>) -> CommandResult {
+    let schemas = call.space.settings.catalog.schemas();
+    call.reply.set(schemas.len());
+    schemas.for_each(|schema| call.reply.bulk(&schema.name));
+    Ok(())
+}
+
+pub fn list_aliases(call: &mut Call<'_, '_>) -> CommandResult {
+    let catalog = &call.space.settings.catalog;
+    call.reply.map(catalog.aliases().count());
+    catalog.aliases().flat_map(<[_; 2]>::from).for_each(|name| call.reply.bulk(name));
+    Ok(())
+}
+
+pub fn explain(call: &mut Call<'_, '_>) -> CommandResult {
+    let parse = |command| call.space.settings.search_request(command, call.space.db(), call.args);
+    let request =
+        parse(Command::Search).or_else(|error| parse(Command::Aggregate).map_err(|_| error))?;
+    let mut lines = request.query.explain(&request.schema);
+    lines.push(String::new());
+    if call.args.is(0, "ft.explain") {
+        call.reply.bulk(lines.join("\n").as_bytes());
+    } else {
+        call.reply.array(lines.len());
+        lines.iter().for_each(|line| call.reply.bulk(line.as_bytes()));
+    }
+    Ok(())
+}
+
+/// Reports Redis's settings. SET accepts only their present values, except for
+/// [`new_default_dialect`].
+pub fn config(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
+    let mut all = vec![
+        ("DEFAULT_DIALECT", call.space.settings.search_dialect.to_string()),
+        ("ON_TIMEOUT", "fail".into()),
+        ("TIMEOUT", TIMEOUT_MS_DEFAULT.to_string()),
+        ("MAXSEARCHRESULTS", RESULTS_MAX.to_string()),
+        ("CURSOR_MAX_IDLE", CURSOR_IDLE_MS_MAX.to_string()),
+    ];
+    all.retain(|(name, _)| args.at(2) == b"*" || args.at(2).eq_ignore_ascii_case(name.as_bytes()));
+    match &all[..] {
+        [(_, value)] if args.is(1, "set") && args.len() == 4 && args.is(3, value) => {
+            call.reply.ok()
+        }
+        _ if args.is(1, "get") => {
+            if call.reply.is_resp3() {
+                call.reply.map(all.len())
+            } else {
+                call.reply.array(all.len())
+            }
+            for (name, value) in &all {
+                if !call.reply.is_resp3() {
+                    call.reply.array(2);
+                }
+                call.reply.simple(name);
+                call.reply.bulk(value.as_bytes());
+            }
+        }
+        [("DEFAULT_DIALECT", _)] if args.is(1, "set") && args.len() == 4 => {
+            return Err(CommandError::new(match parse_i64(args.at(3)) {
+                None => "Could not convert argument to expected type",
+                Some(..1) => "Value is outside acceptable bounds",
+                Some(5..) => "Default dialect version cannot be higher than 4",
+                Some(_) => "FT.CONFIG SET in a script is not supported",
+            }));
+        }
+        _ => return Err(CommandError::new("FT.CONFIG SET is supported only for DEFAULT_DIALECT")),
+    }
+    Ok(())
+}
+
+/// Work that exceeds the call's bound makes the command large, so that it runs again on a thread.
+fn within_bound<T>(
+    call: &mut Call<'_, '_>,
+    request: &Request,
+    work: impl FnOnce(&mut Call<'_, '_>, &mut Budget) -> search::Result<T>,
+) -> Result<T, CommandError> {
+    let mut budget = Budget(
+        call.bound
+            .elements_max
+            .saturating_mul(ELEMENT_NS)
+            .min(request.timeout_ms as usize * 1_000_000),
+    );
+    let result = work(call, &mut budget);
+    if result.is_err() && budget.is_spent() {
+        call.bound.admit(usize::MAX)?;
+    }
+    result.map_err(CommandError::from_text)
+}
+
+pub(super) fn scan_all(
+    space: &mut Space<'_>,
+    request: &Request,
+    statistics: &[f64],
+    budget: &mut Budget,
+) -> search::Result<Partial> {
+    let (mut all, count, now_ms) = (Partial::default(), space.shards.count(), space.now_ms());
+    let (mut cutoff, mut spare_bytes) = (Cutoff::default(), space.settings.backfill_spare_bytes);
+    for shard in space.shards.held_mut() {
+        let (mut query, earlier_bytes) = (ShardQuery::default(), all.bytes());
+        all.merge(loop {
+            // Free memory is checked between slices. FT.INFO collects no rows, and would answer
+            // after its first slice.
+            let is_info = request.command == Command::Info;
+            let slice_ns = if is_info { budget.0 } else { budget.0.min(SLICE_NS) };
+            let (mut slice, bytes_before) = (Budget(slice_ns), query.memory_bytes());
+            let result = query.run(
+                (&mut *shard, count),
+                &space.settings.catalog,
+                (request, statistics, &mut cutoff),
+                now_ms,
+                (&mut slice, &mut spare_bytes),
+            );
+            let reads = Vec::from_iter(shard.awaited_documents().filter_map(|it| it.begin_read()));
+            if !reads.is_empty() && spare_bytes > 0 && matches!(result, Ok(None)) {
+                if space.settings.tiering.blocking == Blocking::Never {
+                    return Err(COLD.into());
+                }
+                shard.load_now(reads, &space.settings.encoding).map_err(|_| UNREADABLE)?;
+                continue;
+            }
+            budget.spend(slice_ns - slice.0);
+            let [before, after] = [bytes_before, query.memory_bytes()].map(|it| earlier_bytes + it);
+            if after / MEMORY_CHECK_BYTES > before / MEMORY_CHECK_BYTES {
+                request.check_memory(after)?;
+            }
+            match result? {
+                Some(partial) => break partial,
+                None if budget.is_spent() => return Err(OVER_BUDGET.into()),
+                None if !slice.is_spent() => return Err(BACKFILL_OOM.into()),
+                None => {}
+            }
+        });
+        if all.bytes() > RESULT_BYTES_MAX {
+            return Err(search::scan::too_large());
+        }
+    }
+    Ok(all)
+}
+
+pub fn dump_dictionary(call: &mut Call<'_, '_>) -> CommandResult {
+    let (table, owner) = (&call.space.settings.catalog.table, call.args.at(1));
+    let set = PairSet { table, kind: DICTIONARY, owner };
+    call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
+    let words: std::collections::BTreeSet<_> = set.pairs().map(|(_, word)| word).collect();
+    call.reply.set(words.len());
+    words.into_iter().for_each(|word| call.reply.bulk(word));
+    Ok(())
+}
+
+pub fn dump_synonyms(call: &mut Call<'_, '_>) -> CommandResult {
+    let catalog = &call.space.settings.catalog;
+    let schema =
+        catalog.find(call.args.at(1)).ok_or(CommandError::new(crate::search::catalog::UNKNOWN))?;
+    let set = PairSet { table: &catalog.table, kind: GROUPS_BY_WORD, owner: &schema.name };
+    call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
+    let mut pairs = Vec::from_iter(set.pairs());
+    pairs.sort_unstable();
+    let words = pairs.chunk_by(|a, b| a.0 == b.0);
+    call.reply.map(words.clone().count());
+    for groups in words {
+        call.reply.bulk(groups[0].0);
+        call.reply.array(groups.len());
+        groups.iter().for_each(|(_, group)| call.reply.bulk(group));
+    }
+    Ok(())
+}
+
+impl crate::settings::Settings {
+    /// Parses a search query of a client of database `db`.
+    pub fn search_request(
+        &self,
+        command: search::request::Command,
+        db: u16,
+        args: crate::args::Args<'_>,
+    ) -> Result<search::request::Request, CommandError> {
+        if command == search::request::Command::Labels {
+            let query = super::series::query::Query::parse(db, args)?;
+            return Ok(search::request::Request::for_labels(db, query));
+        }
+        self.catalog.request_in(self.search_dialect, command, db, args)
+    }
+}
