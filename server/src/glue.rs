@@ -1,22 +1,22 @@
 //! Connects a core to the runtime: translates its storage requests and their results.
 
+use base::directory::orders::StorageOperation;
+use base::machine::io::{ConnId, Input, Machine, Now, Output};
 use replication::checkpoint::FileOperation;
 use replication::link::channel::Channel;
 use replication::log::{BlockBuffer, LogOperation};
-
-use crate::core::Core;
-use crate::machine::io::{ConnId, Input, Machine, Now, Output};
-use crate::mesh::message::Message;
-use crate::runtime::Drives;
-use crate::runtime::exchange::carry_out;
-use crate::runtime::file::prepare::PrepareSegment;
-use crate::runtime::file::{Done, Operation, SideOperation, Write};
-use crate::runtime::growth::prepare_growth;
-use crate::runtime::names::look_up;
-use crate::storage::checkpoint_files::{read_piece, verify_checkpoint};
-use crate::storage::orders::{LogDone, StorageOperation};
-use crate::storage::rebuild_files::rebuild_shard;
-use crate::storage::segments::read_log_piece;
+use runtime::Drives;
+use runtime::exchange::carry_out;
+use runtime::file::prepare::PrepareSegment;
+use runtime::file::{Done, Operation, SideOperation, Write};
+use runtime::growth::prepare_growth;
+use runtime::names::look_up;
+use server_core::completion::LogDone;
+use server_core::core::Core;
+use server_core::mesh::message::Message;
+use storage::checkpoint_files::{read_piece, verify_checkpoint};
+use storage::rebuild_files::rebuild_shard;
+use storage::segments::read_log_piece;
 
 mod values;
 
@@ -141,28 +141,28 @@ impl Drives for DrivenCore {
                 Box::new(LogDone::GrowthPrepared(Box::new(prepare_growth(&request))))
             })),
             StorageOperation::Archive(mut step) => Operation::Job(Box::new(move || {
-                crate::storage::archive::run(&mut step);
+                storage::archive::run(&mut step);
                 Box::new(LogDone::Archived(step))
             })),
             StorageOperation::Standby(mut step) => Operation::Job(Box::new(move || {
-                crate::storage::archive::source::run(&mut step);
+                storage::archive::source::run(&mut step);
                 Box::new(LogDone::StandbyStepDone(step))
             })),
             StorageOperation::Rehearse(min_indexes, archive) => {
                 Operation::Job(Box::new(move || {
-                    let result = crate::storage::archive::rehearsal::spawn(&min_indexes, &archive);
+                    let result = storage::archive::rehearsal::spawn(&min_indexes, &archive);
                     Box::new(LogDone::Rehearsed(result))
                 }))
             }
             StorageOperation::Keys(request) => Operation::Job(Box::new(move || {
-                let result = crate::storage::keys::obey(&request);
+                let result = storage::keys::obey(&request);
                 Box::new(LogDone::Keys { asker: request.asker, result })
             })),
             StorageOperation::InspectKeys(settings, requester) => {
                 Operation::Job(Box::new(move || {
                     Box::new(LogDone::KeysInspected {
                         asker: requester,
-                        result: crate::storage::keys::inspect(&settings),
+                        result: storage::keys::inspect(&settings),
                     })
                 }))
             }

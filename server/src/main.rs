@@ -5,17 +5,17 @@
 use std::io::Write;
 use std::process::ExitCode;
 
+use base::config::flags::Flags;
+use base::config::log_filter::{log_filter, log_targets};
+use base::config::{Durability, stored_tls};
+use base::directory::error::StartError;
+use runtime::log_output::LogOutput;
 use runtime::placement::Placement;
 use runtime::topology::Topology;
-use server::config::flags::Flags;
-use server::config::log_filter::{log_filter, log_targets};
-use server::config::{Durability, stored_tls};
-use server::runtime::log_output::LogOutput;
-use server::runtime::{purger, restart, supervisor};
+use runtime::{purger, restart, supervisor};
 use server::startup;
-use server::storage::archive::rehearsal;
-use server::storage::error::StartError;
-use server::storage::segments::core_directories;
+use storage::archive::rehearsal;
+use storage::segments::core_directories;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
@@ -47,7 +47,7 @@ fn init_logging() -> Result<(), StartError> {
 }
 
 fn start(flags: Flags) -> Result<(), StartError> {
-    if let Err(error) = runtime::arguments::hide_secrets(server::config::settings::is_secret) {
+    if let Err(error) = runtime::arguments::hide_secrets(base::config::settings::is_secret) {
         tracing::warn!("secret flags stay visible in the process list: {error}");
     }
     let topology = Topology::of_this_process()?;

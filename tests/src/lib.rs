@@ -1,7 +1,7 @@
 //! End-to-end tests: the real binary, crashes, the protocol as clients see it.
 //!
 //! # Layout
-//! - [`harness`], [`sim`], [`cluster_sim`], [`planted`]: re-exported from their own crates.
+//! - The crates `harness` and `simulator` start real servers and simulated ones.
 //! - [`differential`]: random commands to Redis and Quoring, and where they differ.
 //! - [`transcript`]: replies of real servers, recorded and replayed.
 //! - [`fuzz`]: seeded fuzzers for network and disk input.
@@ -12,6 +12,3 @@
 pub mod differential;
 pub mod fuzz;
 pub mod transcript;
-
-pub use harness;
-pub use simulator::{cluster_sim, planted, sim, tiering};

@@ -81,7 +81,7 @@ pub fn replay(lines: &[Line], address: SocketAddr) -> Result<Vec<Line>> {
 /// Splits a command at spaces. Supports `"…"` quoting and escapes such as `\xNN`.
 pub(crate) fn words(command: &str) -> Result<Words> {
     let (mut bytes, mut ranges) = (Vec::new(), Vec::new());
-    if !server::resp::inline::split_words(command.as_bytes(), &mut bytes, &mut ranges) {
+    if !base::resp::inline::split_words(command.as_bytes(), &mut bytes, &mut ranges) {
         bail!("unbalanced quotes: {command}");
     }
     let word = |range: &engine::args::ArgRange| {

@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use engine::rng::Rng;
-use tests::harness::cases::check;
-use tests::harness::client::encode;
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::server::{binary, ctl};
-use tests::harness::site::Site;
-use tests::harness::volume::{Kind, Volume};
-use tests::harness::{Client, Cluster, Server, Value};
+use harness::cases::check;
+use harness::client::encode;
+use harness::cluster::STEADY_MS;
+use harness::server::{binary, ctl};
+use harness::site::Site;
+use harness::volume::{Kind, Volume};
+use harness::{Client, Cluster, Server, Value};
 
 /// Time limit for accepting writes again once there is space, even on a busy machine.
 const SERVICE_MAX: Duration = Duration::from_secs(40);

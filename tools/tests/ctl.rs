@@ -7,12 +7,12 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use base::directory::identity::Identity;
 use engine::rng::Rng;
 use harness::ports::Port;
 use harness::{Cluster, Server, Value};
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Key;
-use storage::identity::Identity;
 
 /// Runs `quoring-ctl`. Returns its exit code and output.
 fn ctl(arguments: &[&str]) -> (i32, String) {

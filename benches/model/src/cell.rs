@@ -35,7 +35,7 @@ pub fn run(options: &Options, workload: &Workload, cores: usize, rate: Option<f6
     }
     let total_clients = if options.shared { Some(1) } else { options.total_clients };
     let clients = total_clients.map_or(usize::from(options.clients) * cores, usize::from);
-    for core in server::placement::client_cores(cores).cycle().take(clients) {
+    for core in base::placement::client_cores(cores).cycle().take(clients) {
         cell.clients.connect(&mut cell.world, first_core + core);
     }
     if !workload.operations[workload.loader()].commands.is_empty() {

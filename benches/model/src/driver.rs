@@ -5,14 +5,15 @@
 use std::collections::VecDeque;
 
 use anyhow::{Result, bail};
+use base::directory::orders::StorageOperation;
+use base::machine::io::{ConnId, Input, Machine, Now, Output, Port};
+use base::machine::limits::CORES_MAX;
 use replication::log::LogOperation;
 use replication::log::backoff::Backoff;
-use server::core::Core;
-use server::machine::io::{ConnId, Input, Machine, Now, Output, Port};
-use server::machine::limits::CORES_MAX;
-use server::mesh::message::Message;
-use server::runtime::limits::{AWAITED_POLL_NS, RECEIVE_BUFFER_BYTES, TURN_COMPLETIONS_MAX};
-use server::storage::orders::{LogDone, StorageOperation};
+use runtime::limits::{AWAITED_POLL_NS, RECEIVE_BUFFER_BYTES, TURN_COMPLETIONS_MAX};
+use server_core::completion::LogDone;
+use server_core::core::Core;
+use server_core::mesh::message::Message;
 
 use crate::clock;
 use crate::node::{address_of, node_at};

@@ -5,9 +5,9 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use server::machine::io::{ConnId, Input, Port};
-use server::mesh::message::Message;
-use server::storage::orders::LogDone;
+use base::machine::io::{ConnId, Input, Port};
+use server_core::completion::LogDone;
+use server_core::mesh::message::Message;
 
 use crate::options::{Costs, Hardware, Options};
 

@@ -10,13 +10,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Context;
+use base::machine::io::{ConnId, Input, Machine, Now, Output};
 use memchr::memmem::Finder;
-use server::machine::io::{ConnId, Input, Machine, Now, Output};
-use server::runtime::disk::AlignedBytes;
-use server::runtime::file::call::LogBuffer;
-use server::runtime::file::{Done, Operation};
-use server::runtime::signals::Signals;
-use server::runtime::{Config, Drives, run};
+use runtime::disk::AlignedBytes;
+use runtime::file::call::LogBuffer;
+use runtime::file::{Done, Operation};
+use runtime::signals::Signals;
+use runtime::{Config, Drives, run};
 
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result, bail, ensure};
-use server::machine::tls::TlsSettings;
-use server::runtime::tls::client::Connector;
+use base::machine::tls::TlsSettings;
+use runtime::tls::client::Connector;
 
 const HOST: &str = "127.0.0.1";
 /// Concurrent connections.

@@ -266,7 +266,7 @@ fn within_bound<T>(
     result.map_err(CommandError::from_text)
 }
 
-pub(super) fn scan_all(
+pub(crate) fn scan_all(
     space: &mut Space<'_>,
     request: &Request,
     statistics: &[f64],

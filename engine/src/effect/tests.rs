@@ -136,7 +136,13 @@ fn relayed_values_are_equal_whole_and_in_steps() {
             let (key, expires_at_ms) = (entry.key(), entry.expires_at_ms());
             let head = crate::checkpoint::record::Head { db, key, expires_at_ms };
             EffectLog::default().create(head, entry.try_value().unwrap(), whole_bytes_max, |log| {
-                relay::relay(copy.shards_mut(), 0, &source.settings, &log.take().buffer).unwrap()
+                crate::replay::relay::relay(
+                    copy.shards_mut(),
+                    0,
+                    &source.settings,
+                    &log.take().buffer,
+                )
+                .unwrap()
             });
         }
         assert!(

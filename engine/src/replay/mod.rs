@@ -7,4 +7,4 @@
 pub mod apply;
 pub mod cut;
 pub mod relay;
-mod series;
+pub(crate) mod series;

@@ -3,12 +3,7 @@
 //! in `tests/sim/src/sim/bounds.rs` and `log_bounds.rs`, and limits between nodes in
 //! `tests/sim/src/cluster_sim/bounds.rs`.
 
-mod cross_core;
-mod tunnels;
-
-pub use cross_core::*;
 use engine::settings::EntryLimits;
-pub use tunnels::*;
 
 /// Arguments per command, as in Redis (a signed 32-bit count); more are a protocol error.
 pub const WORDS_MAX: i64 = i32::MAX as i64;
@@ -586,3 +581,125 @@ pub const JOURNAL_FLUSH_NS: u64 = 250_000_000;
 
 /// On a fast device, each core reports its shortest log write this often.
 pub const LATENCY_REPORT_NS: u64 = 100_000_000;
+
+/// Keys and argument bytes of one scatter. An owner with all of them needs under a millisecond.
+pub const SCATTER_PARTS_MAX: usize = 4096;
+pub const SCATTER_BYTES_MAX: usize = 512 * 1024;
+
+/// The same for a round, which an owner runs in one turn.
+pub const ROUND_PARTS_MAX: usize = 4 * SCATTER_PARTS_MAX;
+pub const ROUND_BYTES_MAX: usize = 8 * SCATTER_BYTES_MAX;
+
+/// Commands of one client's pipeline in a scatter.
+pub const SCATTER_COMMANDS_MAX: usize = 256;
+
+/// A pipeline that is expected to run in a scatter is parsed one command at a time for this many
+/// commands. With two cores, 15 of 16 pipelines have needed the other core by then.
+pub const SCATTER_LEADING_COMMANDS_MAX: usize = 4;
+
+/// One owner's replies to scattered reads. Beyond it a trip is cheaper, which copies them once.
+pub const SCATTER_REPLY_BYTES_MAX: usize = 1024 * 1024;
+
+/// A core reuses the buffers of this many answered scatters, with at most so many argument bytes.
+/// Together with their parts and steps, they take under 2 MiB.
+pub const SPARE_SCATTERS_MAX: usize = 4;
+pub const SPARE_SCATTER_BYTES_MAX: usize = 64 * 1024;
+
+/// How long a client takes trips after its scatter was rejected.
+pub const SCATTER_BACKOFF_NS: u64 = 10_000_000;
+
+/// A core's scatters that wait for a round, unless they are full. Every owner looks at each.
+pub const SCATTERS_QUEUED_MAX: usize = 2;
+
+/// With this many read-only scatters unanswered, a core collects further reads for a while. Each
+/// scatter costs a message to every owner, so the time grows with the cores: 1 ms for 64.
+pub const READ_SCATTERS_SENT_MAX: usize = 2;
+pub const READ_COLLECTION_NS_PER_CORE: u64 = 16_000;
+
+/// A core's unanswered scatters. Further operations take trips, of which there is one at a time.
+pub const SCATTERS_SENT_MAX: usize = 256;
+
+/// With this many more cross-core operations in a client's pipeline, one trip for all is faster
+/// than a scatter for each.
+pub const TRIP_SHARERS_MIN: usize = 2;
+
+/// How long a trip for clients keeps some shards while it waits for the others: two long turns.
+/// The time doubles with each trip in a row that gives up, so a slow machine still makes progress.
+pub const TRIP_PATIENCE_NS: u64 = 10_000_000;
+
+/// With this many waiting clients in the node, scatters are faster than trips: scatters overlap in
+/// time, and trips run one by one.
+pub const CONCURRENT_CLIENTS_MIN: usize = 16;
+
+/// How long a core delegates its trips, to be batched with those of other cores, once it has
+/// estimated `CONCURRENT_CLIENTS_MIN` waiting clients. Its own clients show that load only now and
+/// then.
+pub const POOLING_NS: u64 = 50_000_000;
+
+/// A message with at most this many small commands or parts, and bytes, is light: its sender may
+/// run the turn of a sleeping receiver (ADR 107). That takes about as long as a wake-up.
+pub const LIGHT_COMMANDS_MAX: usize = 32;
+pub const LIGHT_BYTES_MAX: usize = 16 * 1024;
+
+/// The same for delegated scripts and transactions, which take six times as long as a command.
+pub const LIGHT_DELEGATIONS_MAX: usize = 4;
+
+/// A read looks through at most this much queued work to pass a suspended shard's queue.
+pub const PASSED_WORK_MAX: usize = 4096;
+
+/// How long a core polls for the next request after a reply. It covers a client's round trip within
+/// a data center.
+pub const REQUEST_POLL_NS: u64 = 200_000;
+
+/// A client's unanswered commands proxied to the leader, in bytes and by count. At either limit the
+/// client pauses until half are answered.
+pub const TUNNEL_BYTES_MAX: usize = 4 << 20;
+pub const TUNNEL_COMMANDS_MAX: usize = 8192;
+
+/// Bytes of proxied commands per send to the leader; one send is in flight at a time.
+pub const TUNNEL_SEND_BYTES_MAX: usize = 1 << 20;
+
+/// How long a client's commands wait while the leader is unknown, unreachable or silent. Those that
+/// were not sent then get an error. The time allows for several elections with the default timeout.
+pub const TUNNEL_PRIMARY_NS_MAX: u64 = 3_000_000_000;
+
+/// How long proxied commands wait for the old leader's replies once a new leader is known.
+pub const TUNNEL_FAREWELL_NS_MAX: u64 = 1_000_000_000;
+
+/// How long the leader keeps a silent follower's proxied clients: the peer TCP timeout.
+pub const TUNNEL_SILENCE_NS_MAX: u64 = 5 * GOSSIP_NS;
+
+/// Proxy connections that a core opens at once. Eight cores fit `LINK_HELLOS_MAX` of one core of
+/// the leader. At four round trips of 1 ms each, a core connects 8,000 clients a second.
+pub const TUNNEL_GREETINGS_MAX: usize = 32;
+
+/// Backoff for connecting to the leader: the first delay, and the maximum number of doublings.
+pub const TUNNEL_RETRY_NS_MIN: u64 = 10_000_000;
+pub const TUNNEL_RETRIES_DOUBLED_MAX: u32 = 5;
+
+/// Shutdown timeout for replies to proxied commands. They arrive promptly unless quorum is lost.
+pub const TUNNEL_DRAIN_NS_MAX: u64 = 5_000_000_000;
+
+/// The logged reply of a write: a large job of a queue. With a larger one, the client is
+/// disconnected if the leader fails before the reply has arrived.
+pub const OUTCOME_REPLY_BYTES_MAX: usize = 256 << 10;
+
+/// The logged reply of a command that changes nothing, in a pipeline with writes. It adds no more
+/// to the log than a SET of an ordinary value.
+pub const OUTCOME_READ_BYTES_MAX: usize = 1 << 10;
+
+/// The logged replies that a follower keeps for one client that has not received them.
+pub const TUNNEL_OUTCOME_BYTES_MAX: usize = 8 << 20;
+
+/// A follower's core passes the outcomes that it has applied to another core in batches of this
+/// size: hundreds of commands for one wake-up.
+pub const OUTCOME_BATCH_BYTES: usize = 8 << 10;
+
+/// The input that a leader keeps of one of its own clients, in case it is deposed: a pipeline of
+/// several thousand ordinary commands.
+pub const KEPT_INPUT_BYTES_MAX: usize = 256 << 10;
+
+/// A leader's core remembers the authors of at least this many writes. It remembers more while
+/// their entries are unreleased, up to twice the second number.
+pub const AUTHOR_RECORDS_MIN: usize = 1 << 10;
+pub const AUTHOR_RECORDS_MAX: usize = 1 << 16;

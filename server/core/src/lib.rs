@@ -4,6 +4,7 @@
 //! From the top down. A module uses only modules below it; the tidy check enforces this.
 //! - [`dispatch`] runs commands, and [`core`] the event loop's turn. Read `core::turn` first.
 //! - `routes`: a folder for each way in which an operation reaches other cores, threads or nodes.
+//! - `failover`: a change of leader. `backup`: the archive and standbys.
 //! - [`admin`]: the handlers of server commands.
 //! - The parts of a core: `long_jobs`, `fan_outs`, [`script`], [`pubsub`], [`clients`],
 //!   `standby`, [`replica`] with its [`links`], [`checkpoint`], [`eviction`], [`store`], and the
@@ -14,6 +15,7 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
 pub mod admin;
+mod backup;
 pub mod checkpoint;
 pub mod clients;
 pub mod completion;
@@ -22,6 +24,7 @@ pub mod context;
 pub mod core;
 pub mod dispatch;
 pub mod eviction;
+mod failover;
 mod fan_outs;
 pub mod links;
 mod long_jobs;

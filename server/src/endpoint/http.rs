@@ -4,9 +4,8 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
+use base::limits::{METRICS_EXCHANGE_MS_MAX, METRICS_REQUEST_BYTES_MAX};
 use rustix::event::{PollFd, PollFlags};
-
-use crate::limits::{METRICS_EXCHANGE_MS_MAX, METRICS_REQUEST_BYTES_MAX};
 
 const PATHS: &str = "this port speaks plain HTTP: GET /metrics, /healthz, /readyz or /syncedz";
 

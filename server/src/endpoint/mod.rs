@@ -12,16 +12,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use base::config::Config;
+use base::directory::error::StartError;
+use base::limits::{METRICS_CONNECTIONS_MAX, METRICS_TICK_MS};
 use http::{Exchange, Route};
 use rounds::{Health, Mailbox, Scrape};
+use runtime::socket::listen_early;
+use runtime::threads::Messenger;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-
-use crate::config::Config;
-use crate::limits::{METRICS_CONNECTIONS_MAX, METRICS_TICK_MS};
-use crate::metrics::probe::ProbeRequest;
-use crate::runtime::socket::listen_early;
-use crate::runtime::threads::Messenger;
-use crate::storage::error::StartError;
+use server_core::metrics::probe::ProbeRequest;
 
 /// The port closes when this is dropped.
 pub struct Endpoint {

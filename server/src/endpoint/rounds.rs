@@ -6,15 +6,15 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use base::limits::CORE_STUCK_MS;
+use runtime::threads::Messenger;
 use rustix::event::{EventfdFlags, eventfd};
+use server_core::completion::LogDone;
+use server_core::metrics::probe::{Probe, ProbeRequest, ProbeResponse};
+use server_core::metrics::prometheus::{Page, add_histograms, add_info};
+use server_core::metrics::snapshot::Snapshot;
 
 use super::http::Response;
-use crate::limits::CORE_STUCK_MS;
-use crate::metrics::probe::{Probe, ProbeRequest, ProbeResponse};
-use crate::metrics::prometheus::{Page, add_histograms, add_info};
-use crate::metrics::snapshot::Snapshot;
-use crate::runtime::threads::Messenger;
-use crate::storage::orders::LogDone;
 
 const OK: &str = "200 OK";
 const UNAVAILABLE: &str = "503 Service Unavailable";

@@ -6,26 +6,27 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use base::config::cluster::Cluster;
+use base::config::{Config, Durability};
+use base::directory::catalogue::Files;
+use base::directory::orders::StorageOperation;
+use base::limits::FORWARDED_BYTES_MAX;
+use base::machine::io::{Input, Machine, Now, Output};
 use engine::hash::Hasher64;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
 use replication::log::{BlockBuffer, LogIdentity};
+use runtime::file::{Done, Operation};
+use runtime::{Drives, Running};
+use server_core::completion::LogDone;
+use server_core::core::Core;
+use server_core::mesh::kinds::OF_GROUP;
+use server_core::mesh::message::Message;
+use storage::recovery::Recovered;
+use storage::replay::{Replayed, empty_shards};
 
-use crate::config::cluster::Cluster;
-use crate::config::{Config, Durability};
-use crate::core::Core;
-use crate::limits::FORWARDED_BYTES_MAX;
-use crate::machine::io::{Input, Machine, Now, Output};
-use crate::mesh::kinds::OF_GROUP;
-use crate::mesh::message::Message;
-use crate::runtime::file::{Done, Operation};
-use crate::runtime::{self, Drives, Running};
 use crate::startup::starts::deal_out;
-use crate::storage::catalogue::Files;
-use crate::storage::orders::{LogDone, StorageOperation};
-use crate::storage::recovery::Recovered;
-use crate::storage::replay::{Replayed, empty_shards};
 
 const CORES: usize = 2;
 /// Messages sent to each shard of node 2 whenever there is a link with it, and one large one.
@@ -118,8 +119,8 @@ fn start(
     let files = vec![Files::default(); CORES];
     let recovered = Recovered { shards, tails: Vec::new(), replayed, files };
     let directory = DirectoryId([node as u8; 16]);
-    let known = Arc::new(crate::machine::known_peers::InMemoryPeers::new(directory));
-    let host = || -> Box<dyn crate::machine::host::Host> {
+    let known = Arc::new(base::machine::known_peers::InMemoryPeers::new(directory));
+    let host = || -> Box<dyn base::machine::host::Host> {
         Box::new(runtime::host::Machine::new(known.clone(), Arc::default()))
     };
     let starts = deal_out(&config, recovered, None, node, host);

@@ -5,9 +5,9 @@ use replication::log::BlockBuffer;
 use runtime::disk::list_files;
 use runtime::file::{FileRead, Operation};
 use runtime::jobs::JobDone;
+use storage::checkpoint_files::{DIRECTORY, FileSource};
 
 use super::LogDone;
-use crate::storage::checkpoint_files::{DIRECTORY, FileSource};
 
 pub(super) fn operation(mut work: Box<ValueWork>) -> Operation<BlockBuffer> {
     let direct = if let ValueWork::Read(it) = &*work {
@@ -52,6 +52,6 @@ fn run(work: &mut ValueWork) {
             };
             it.result = it.collector.collect((&it.store, &it.keyring), list, open, sync);
         }
-        ValueWork::Search(it) => crate::storage::archive::search(it),
+        ValueWork::Search(it) => storage::archive::search(it),
     }
 }

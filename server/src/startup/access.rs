@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::acl::method::Method;
-use crate::acl::table::Users;
-use crate::config::Config;
-use crate::machine::keyring::Keyring;
-use crate::runtime::host::Machine;
-use crate::storage::audit_log::AuditLog;
-use crate::storage::issuers;
+use base::acl::method::Method;
+use base::acl::table::Users;
+use base::config::Config;
+use base::machine::keyring::Keyring;
+use runtime::host::Machine;
+use storage::audit_log::AuditLog;
+use storage::issuers;
 
 /// Must outlive the cores.
 pub struct AccessStart {

@@ -4,11 +4,11 @@
 
 use std::net::SocketAddr;
 
-use crate::acl::table::Users;
-use crate::config::{Config, Durability};
-use crate::machine::tls::ClientAuth;
-use crate::runtime::{Io, Running};
-use crate::storage::recovery::Recovered;
+use base::acl::table::Users;
+use base::config::{Config, Durability};
+use base::machine::tls::ClientAuth;
+use runtime::{Io, Running};
+use storage::recovery::Recovered;
 
 /// A node learns only later whether it has a leader, or was removed.
 const SERVES: &str = "only if its cluster agrees: ask quoring-ctl ready";

@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use replication::link::channel::Binding;
 use replication::link::join_protocol::ANSWER_BYTES_MAX;
 use replication::link::proof::take;
-
-use crate::runtime::tls::{NodeTls, Session, TlsError};
+use runtime::tls::{NodeTls, Session, TlsError};
 
 /// Timeout for each of the connect, the handshake, and the rest of the exchange.
 const STEP_TIMEOUT: Duration = Duration::from_millis(500);

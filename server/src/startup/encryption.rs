@@ -1,10 +1,10 @@
 //! Sets up encryption at rest: checks the settings, protects memory and starts key rotation.
 
-use crate::config::{Config, Durability};
-use crate::runtime::secrets::{forbid_core_dumps, plain_swap_areas};
-use crate::storage::error::StartError;
-use crate::storage::identity::Identity;
-use crate::storage::keys::{open, tend};
+use base::config::{Config, Durability};
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
+use runtime::secrets::{forbid_core_dumps, plain_swap_areas};
+use storage::keys::{open, tend};
 
 /// Disables core dumps and warns of plaintext swap. Call before loading any key or value.
 pub fn protect_memory(config: &Config) -> Result<(), StartError> {

@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use base::config::Config;
+use base::config::cluster::{Cluster, address_for};
+use base::directory::error::StartError;
+use base::directory::identity::{Identity, random};
 use replication::group::NodeId;
+use runtime::supervisor;
+use runtime::tls::NodeTls;
 
 use super::join_requests::{ASK_PERIOD, AskError, LOOK_PERIOD, PeerCluster, ask_cluster};
 use super::lost_data::ArchiveCheck;
 use super::peer_sessions::PeerSessions;
 use super::reception::{AWAITS_CLUSTER, Reception};
-use crate::config::Config;
-use crate::config::cluster::{Cluster, address_for};
-use crate::runtime::supervisor;
-use crate::runtime::tls::NodeTls;
-use crate::storage::error::StartError;
-use crate::storage::identity::{Identity, random};
 
 type Answers = Vec<(String, Result<Option<PeerCluster>, AskError>)>;
 

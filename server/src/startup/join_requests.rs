@@ -5,19 +5,19 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use base::config::cluster::Token;
+use base::directory::identity::random;
 use base::refusal::RefusalKind;
 use replication::link::hello::FIRST_BYTES;
 use replication::link::join_protocol::{JoinRequest, JoinResponse, Welcome};
 use replication::link::proof::{
     Exchange, Greeting, Key, Kind, ONLY_ASKS, PROOFS_BYTES, REFUSAL, Side, take,
 };
+use runtime::tls::NodeTls;
+use server_core::links::{FOR_NODES, is_of_client};
 
 use super::call::Call;
 use super::peer_sessions::PeerSession;
-use crate::config::cluster::Token;
-use crate::links::{FOR_NODES, is_of_client};
-use crate::runtime::tls::NodeTls;
-use crate::storage::identity::random;
 
 /// Intervals between rounds of requests to peers, and between polls of incoming connections.
 pub const ASK_PERIOD: Duration = Duration::from_millis(300);

@@ -11,6 +11,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use base::config::Config;
+use base::config::healing::AutoInit;
+use base::config::join::Join;
+use base::config::settings::take_all;
+use base::config::shared::{ARCHIVE, Values};
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use base::refusal::RefusalKind;
 use replication::group::NodeId;
 use replication::link::hello::DirectoryId;
@@ -19,6 +26,10 @@ use replication::link::join_protocol::{
 };
 use replication::link::proof::{Keys, id_of_founders};
 use replication::version::{Version, Versions};
+use runtime::disk::volume_of;
+use runtime::supervisor;
+use runtime::tls::NodeTls;
+use storage::keys;
 
 use super::join_requests::{
     ASK_PERIOD, AskError, IncomingRequest, LOOK_PERIOD, PeerCluster, Reply, ask_encoded, hear,
@@ -28,17 +39,6 @@ use super::own_address::{OwnAddress, found, is_own};
 use super::peer_sessions::{PeerSession, PeerSessions};
 use super::reception::{AWAITS_CLUSTER, Reception};
 use super::unattended::run_auto_init_command;
-use crate::config::Config;
-use crate::config::healing::AutoInit;
-use crate::config::join::Join;
-use crate::config::settings::take_all;
-use crate::config::shared::{ARCHIVE, Values};
-use crate::runtime::disk::volume_of;
-use crate::runtime::supervisor;
-use crate::runtime::tls::NodeTls;
-use crate::storage::error::StartError;
-use crate::storage::identity::Identity;
-use crate::storage::keys;
 
 /// A peer that has sent no request for this long counts as absent.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -177,7 +177,7 @@ fn capacity(config: &Config) -> Capacity {
     let mut capacity = Capacity::default();
     if config.join_checks_capacity {
         capacity.disk_bytes = volume_of(&config.dir).map_or(0, |it| it.available_bytes.max(1));
-        capacity.memory_bytes = crate::process::system_bytes();
+        capacity.memory_bytes = runtime::process::system_bytes();
     }
     capacity
 }
@@ -496,7 +496,7 @@ fn try_archive(config: &Config, settings: &[u8]) -> Result<(), String> {
     if values.get(ARCHIVE) != Some(&config.archive.location) {
         take_all(&mut tried, values.into_iter().map(|(name, it)| (name, it.into())).collect())?;
     }
-    crate::storage::archive::try_read(&tried.archive, &config.encryption).map_err(|error| {
+    storage::archive::try_read(&tried.archive, &config.encryption).map_err(|error| {
         format!(
             "cannot read the cluster's archive {}: {error}. This machine joins once it has access",
             tried.archive.location

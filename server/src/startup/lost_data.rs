@@ -4,13 +4,12 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use base::config::Config;
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use base::refusal::RefusalKind;
-
-use crate::config::Config;
-use crate::storage::archive::has_data;
-use crate::storage::error::StartError;
-use crate::storage::identity::Identity;
-use crate::storage::marker::Marker;
+use storage::archive::has_data;
+use storage::marker::Marker;
 
 /// An empty file in the data directory of a founder. It stands for the setting `awaits-restore`.
 const AWAITS_RESTORE_FILE: &str = "awaits-restore";

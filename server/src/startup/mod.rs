@@ -41,7 +41,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ::runtime::unix_socket::SocketFile;
 use access::AccessStart;
 use banner::Banner;
 use engine::hash::Hasher64;
@@ -52,41 +51,45 @@ use replication::log::Tail;
 use replication::log::device::Device;
 use replication::log::limits::BLOCK_BYTES;
 use replication::log::segment::file_name;
+use runtime::unix_socket::SocketFile;
 pub use split::probe;
 use tls::TlsStart;
 
-use crate::config::cluster::Cluster;
-use crate::config::{Config, Durability};
-use crate::core::{Core, CoreStart};
 use crate::endpoint::Endpoint;
 use crate::glue::DrivenCore;
-use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
-use crate::machine::file_watch::FileWatch;
-use crate::machine::host::Host;
-use crate::machine::node::Node;
-use crate::runtime::config::LogSync;
-use crate::runtime::disk::{DataLock, is_copied, is_volatile, list_segments, remove_file};
-use crate::runtime::host::ExitState;
-use crate::runtime::signals::Signals;
-use crate::runtime::socket::Listening;
-use crate::runtime::threads::provide_descriptors;
-use crate::runtime::{self, Io, LogConfig, Running};
-use crate::storage::archive::copies;
-use crate::storage::catalogue::Files;
-use crate::storage::identity::{Identity, random_seeds};
-use crate::storage::known_peers::PersistedPeers;
-use crate::storage::marker::Marker;
-use crate::storage::new_directory::parent_of;
-use crate::storage::newest::{Newest, next_incarnation};
-use crate::storage::recovery::Recovered;
-pub use crate::storage::recovery::may_be_torn;
-use crate::storage::replay::Replayed;
-use crate::storage::scrubber::Scrubber;
-use crate::storage::segments::{core_directories, create_first_segment};
-use crate::storage::split::disk::RealDisk;
+use base::config::cluster::Cluster;
+use base::config::{Config, Durability};
+use base::directory::catalogue::Files;
+pub use base::directory::error::StartError;
+pub use base::directory::identity;
+use base::directory::identity::{Identity, random_seeds};
+use base::directory::origin;
+use base::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
+use base::machine::file_watch::FileWatch;
+use base::machine::host::Host;
+use base::machine::node::Node;
+use runtime::config::LogSync;
+use runtime::disk::{DataLock, is_copied, is_volatile, list_segments, remove_file};
+use runtime::host::ExitState;
+use runtime::signals::Signals;
+use runtime::socket::Listening;
+use runtime::threads::provide_descriptors;
+use runtime::{Io, LogConfig, Running};
+use server_core::core::{Core, CoreStart};
+use storage::archive::copies;
+use storage::known_peers::PersistedPeers;
+use storage::marker::Marker;
+use storage::new_directory::parent_of;
+use storage::newest::{Newest, next_incarnation};
+use storage::recovery::Recovered;
+pub use storage::recovery::may_be_torn;
+use storage::replay::Replayed;
+use storage::scrubber::Scrubber;
+use storage::segments::{core_directories, create_first_segment};
+use storage::split::disk::RealDisk;
 #[doc(hidden)] // Version 0.1 defined these here.
-pub use crate::storage::{checkpoint_files, error::StartError, identity, recovery, replay};
-use crate::storage::{journal, keys, origin, values};
+pub use storage::{checkpoint_files, recovery, replay};
+use storage::{journal, keys, values};
 
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
 /// For a split of its cluster's shards the process starts again instead.
@@ -106,8 +109,8 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let seeds = random_seeds()?;
     warn_of_memory_limit(&config);
     // A tenth is left for the kernel and for buffers.
-    config.overrides.maxmemory_cap_bytes = Some(crate::process::system_bytes() / 10 * 9);
-    config.can_spare = Some(crate::process::can_spare);
+    config.overrides.maxmemory_cap_bytes = Some(runtime::process::system_bytes() / 10 * 9);
+    config.can_spare = Some(runtime::process::can_spare);
     // Held until the process ends.
     let (mut lock, mut responder) = (None, None);
     let mut prepared = if config.durability == Durability::None {
@@ -212,7 +215,7 @@ fn open_directory(
     values::owner::check(&config.dir)?;
     values::owner::claim(&config.dir)?;
     recovery::sync_directories(&config.dir)?;
-    crate::storage::split::resume(&mut RealDisk::default(), &config.dir)?;
+    storage::split::resume(&mut RealDisk::default(), &config.dir)?;
     config.archive.policy.parent = parent_of(&config.dir)?;
     // The directory's previous owner has exited by now.
     let locked_at = Instant::now();
@@ -293,7 +296,7 @@ fn check_archive(config: &Config) -> Result<(), StartError> {
     if !config.archive.is_on() && config.archive.rehearse_every_ms.is_some() {
         return Err("--archive-rehearse-every needs --archive".into());
     }
-    Ok(crate::storage::archive::check(&config.archive)?)
+    Ok(storage::archive::check(&config.archive)?)
 }
 
 fn check_sentinel_port(config: &Config) -> Result<(), StartError> {
@@ -352,7 +355,7 @@ fn check_logs_after_shutdown(directory: &Path, has_damage: bool) -> Result<(), S
 
 /// Warns if `maxmemory` does not protect the process from its container's OOM killer.
 fn warn_of_memory_limit(config: &Config) {
-    let Some(limit_bytes) = crate::process::limit_bytes() else { return };
+    let Some(limit_bytes) = runtime::process::limit_bytes() else { return };
     let mb = |bytes: u64| bytes / 1_000_000;
     if config.maxmemory_bytes > limit_bytes / 4 * 3 {
         tracing::warn!(
@@ -483,7 +486,7 @@ impl InitialState {
         let mut peers =
             PersistedPeers::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
         peers.marker = self.marker.take();
-        peers.memory_bytes = crate::process::resident_bytes;
+        peers.memory_bytes = runtime::process::resident_bytes;
         let known_peers = Arc::new(peers);
         let Some(identity) = &self.identity else {
             return Ok(WatchedFiles { known_peers, watch: None, scrubber: None });

@@ -2,15 +2,16 @@
 
 use std::path::PathBuf;
 
+use base::config::Config;
+use base::config::encryption::KeySource;
+use base::directory::error::StartError;
+use base::directory::identity::{self, Identity};
+use runtime::restart::watch::KEY_FAILS;
+use storage::keys;
+
 use super::access::AccessStart;
 use super::encryption;
 use super::tls::TlsStart;
-use crate::config::Config;
-use crate::config::encryption::KeySource;
-use crate::runtime::restart::watch::KEY_FAILS;
-use crate::storage::error::StartError;
-use crate::storage::identity::{self, Identity};
-use crate::storage::keys;
 
 /// Fails unless a start would find its key, certificates and token issuers.
 pub fn check(config: &Config) -> Result<(), StartError> {

@@ -4,8 +4,8 @@
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
-use crate::config::Config;
-use crate::config::cluster::has_family;
+use base::config::Config;
+use base::config::cluster::has_family;
 
 /// The host from `--advertise`, or else the first bind address, with the peer port.
 #[derive(Clone)]

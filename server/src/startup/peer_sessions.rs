@@ -9,20 +9,20 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::acl::user::User;
+use base::config::Config;
+use base::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
+use base::resp::is_of_a_browser;
+use base::resp::parser::{ParseLimits, Parsed, Parser};
 use engine::args::Args;
 use replication::link::channel::Binding;
 use replication::link::proof::Exchange;
+use runtime::socket::{Listening, listen_early};
+use runtime::tls::{Acceptor, NodeTls, Rules, Session};
+use server_core::admin::hello::{HELLO_UNAUTHENTICATED, Hello};
 use server_core::connection::ReplyMode;
 
 use super::startup_auth::StartupAuth;
-use crate::acl::user::User;
-use crate::admin::hello::{HELLO_UNAUTHENTICATED, Hello};
-use crate::config::Config;
-use crate::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
-use crate::resp::is_of_a_browser;
-use crate::resp::parser::{ParseLimits, Parsed, Parser};
-use crate::runtime::socket::{Listening, listen_early};
-use crate::runtime::tls::{Acceptor, NodeTls, Rules, Session};
 
 /// Maximum concurrent sessions. One more evicts the session that has been idle longest.
 const SESSIONS_MAX: usize = 256;

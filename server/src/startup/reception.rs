@@ -1,25 +1,25 @@
 //! Answers clients during startup with the reason why the server is not ready. The listening
 //! sockets are then handed to the cores, so no connection attempt is refused in between.
 
-use base::refusal::RefusalKind;
-
 use std::io::Result;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+use base::config::Config;
+use base::directory::identity::Identity;
+use base::refusal::RefusalKind;
+use runtime::error::RuntimeError;
+use runtime::signals;
+use runtime::socket::{Listening, listen_early};
+use runtime::tls::Acceptor;
+use server_core::admin::hello::{Hello, hello_early};
+use storage::progress;
+
 use super::join_requests::LOOK_PERIOD;
 use super::peer_sessions::{PeerSession, PeerSessions};
 use super::startup_auth::StartupAuth;
-use crate::admin::hello::{Hello, hello_early};
-use crate::config::Config;
-use crate::runtime::error::RuntimeError;
-use crate::runtime::signals;
-use crate::runtime::socket::{Listening, listen_early};
-use crate::runtime::tls::Acceptor;
-use crate::storage::identity::Identity;
-use crate::storage::progress;
 
 pub(super) const AWAITS_CLUSTER: &str = RefusalKind::AwaitsCluster.text();
 

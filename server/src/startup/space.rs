@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
-use crate::checkpoint::space::segment_bytes_for;
-use crate::config::Config;
-use crate::limits::{LOG_PARTS, SEGMENTS_LEAST};
-use crate::runtime::disk::{list_files, volume_of};
-use crate::storage::checkpoint_files::DIRECTORY;
-use crate::storage::error::StartError;
-use crate::storage::segments::core_directories;
+use base::config::Config;
+use base::directory::error::StartError;
+use base::limits::{LOG_PARTS, SEGMENTS_LEAST};
+use runtime::disk::{list_files, volume_of};
+use server_core::checkpoint::space::segment_bytes_for;
+use storage::checkpoint_files::DIRECTORY;
+use storage::segments::core_directories;
 
 /// What a directory may need, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub fn fit_to_volume(config: &mut Config) -> Result<(), StartError> {
 /// Bytes already used by logs and checkpoints.
 fn directory_bytes(directory: &Path) -> Result<u64, StartError> {
     let mut folders = core_directories(directory)?;
-    folders.extend([DIRECTORY, crate::storage::values::DIRECTORY].map(|it| directory.join(it)));
+    folders.extend([DIRECTORY, storage::values::DIRECTORY].map(|it| directory.join(it)));
     let mut sum = 0;
     for folder in folders {
         sum += list_files(&folder)?.iter().map(|(_, bytes)| bytes).sum::<u64>();

@@ -3,20 +3,19 @@
 
 use std::sync::atomic::Ordering;
 
-use ::archive::node::Owner;
+use archive::node::Owner;
+use base::config::Config;
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
+use base::machine::split::check_memory;
 use engine::keyspace::Shards;
+use runtime::host::ExitState;
+use runtime::signals::Signals;
+use storage::recovery::Recovered;
+use storage::split::Split;
+use storage::split::disk::RealDisk;
 
 use super::standby::with_cluster_settings;
-use crate::config::Config;
-use crate::machine::split::check_memory;
-use crate::runtime::host::ExitState;
-use crate::runtime::signals::Signals;
-use crate::storage::archive;
-use crate::storage::error::StartError;
-use crate::storage::identity::Identity;
-use crate::storage::recovery::Recovered;
-use crate::storage::split::Split;
-use crate::storage::split::disk::RealDisk;
 
 /// The shard count to run with. Rejects an invalid change before any data is loaded.
 pub fn choose_shard_count(config: &Config, identity: &Identity) -> Result<usize, StartError> {
@@ -87,7 +86,7 @@ pub fn run(
     let settings = &config.engine_settings();
     let split = Split { directory: &config.dir, identity, settings, shard_count };
     let disk = &mut RealDisk::default();
-    let new = split.run_archived(disk, old, crate::process::give_back, archive.as_deref())?;
+    let new = split.run_archived(disk, old, runtime::process::give_back, archive.as_deref())?;
     tracing::info!(shards = shard_count, "shard split complete");
     Ok(new)
 }
@@ -124,13 +123,15 @@ fn archive_to_continue(
         return Ok(settings.is_on().then_some(settings.location));
     }
     let unreadable = |error| format!("The archive cannot be read: {error}");
-    archive::check_mounted(&settings.location, &config.dir).map_err(unreadable)?;
+    storage::archive::check_mounted(&settings.location, &config.dir).map_err(unreadable)?;
     // It may be a new one, or a volume that is not mounted yet.
-    if archive::is_unused(&settings).map_err(unreadable)? {
+    if storage::archive::is_unused(&settings).map_err(unreadable)? {
         return Ok(Some(settings.location));
     }
-    let newest = archive::newest_catalogue(&settings, &config.encryption).map_err(unreadable)?;
-    let copy_id = archive::copies::id_of(&config.dir).map_err(|error| error.to_string())?;
+    let newest =
+        storage::archive::newest_catalogue(&settings, &config.encryption).map_err(unreadable)?;
+    let copy_id =
+        storage::archive::copies::id_of(&config.dir).map_err(|error| error.to_string())?;
     let owner = Owner { cluster: identity.cluster, shard_count: identity.shards, copy_id };
     newest.check_owner(&owner).map_err(|error| format!("It cannot use --archive: {error}"))?;
     let archived = newest.shards.iter().map(|position| position.index);

@@ -6,14 +6,12 @@ use std::time::{Duration, Instant};
 use archive::seal::Seal;
 use archive::standby::role::{Mode, Role};
 use base::config::shared::node::NodeSettings;
-use base::directory::public_id;
+use base::config::{Config, Durability};
+use base::directory::error::StartError;
+use base::directory::{identity, public_id};
 use engine::keyspace::Shards;
 use replication::log::LogIdentity;
-
-use crate::config::{Config, Durability};
-use crate::storage::archive::{NEEDS_KEY, source};
-use crate::storage::error::StartError;
-use crate::storage::identity;
+use storage::archive::{NEEDS_KEY, source};
 
 /// How long a start waits for the store before it serves without having looked for a seal.
 const SEAL_WAIT: Duration = Duration::from_secs(5);
@@ -83,8 +81,8 @@ pub fn look_for_seal(
     // A request may hang for much longer than the start should wait.
     std::thread::Builder::new().name("seal".into()).spawn(move || {
         let fetch = || {
-            crate::storage::archive::check_mounted(&effective.archive.location, &effective.dir)?;
-            Seal::fetch(&*crate::storage::archive::open(&effective.archive, true)?)
+            storage::archive::check_mounted(&effective.archive.location, &effective.dir)?;
+            Seal::fetch(&*storage::archive::open(&effective.archive, true)?)
         };
         while sender.send(fetch()).is_ok() {
             std::thread::sleep(SEAL_RETRY_PAUSE);

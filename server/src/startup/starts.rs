@@ -2,25 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use base::config::Config;
+use base::config::cluster::Cluster;
+use base::directory::identity::Identity;
 use base::machine::file_watch::{NeededSegment, RetiredLog};
+use base::machine::host::Host;
+use base::placement::home_of;
 use faults::Fault;
 use replication::group::{GroupStart, NodeId, Vote};
 use replication::ids::{Incarnation, Index, ShardId, Term};
 use replication::log::limits::TRANSACTION_BYTES_MAX;
-use replication::log::uses;
-use replication::log::{LogIdentity, LogWriter, Tail};
+use replication::log::{LogIdentity, LogWriter, Tail, uses};
 use replication::release::resolve::ShardLogEnd;
 use runtime::disk::{SegmentFile, list_segments};
 use runtime::error::RuntimeError;
-
-use crate::config::Config;
-use crate::config::cluster::Cluster;
-use crate::core::CoreStart;
-use crate::machine::host::Host;
-use crate::placement::home_of;
-use crate::storage::identity::Identity;
-use crate::storage::newest::next_incarnation;
-use crate::storage::recovery::Recovered;
+use server_core::core::CoreStart;
+use storage::newest::next_incarnation;
+use storage::recovery::Recovered;
 
 /// The latest Raft vote of each shard, across all logs.
 pub fn votes_of(tails: &[Tail]) -> BTreeMap<ShardId, Vote> {

@@ -3,19 +3,17 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base::directory::public_id;
+use base::acl::check::Request;
+use base::acl::lines::UserLines;
+use base::acl::table::{Users, WRONG_PASSWORD};
+use base::acl::user::{DEFAULT, User};
+use base::config::Config;
+use base::config::shared::node::NodeSettings;
+use base::directory::{identity, public_id};
 use engine::args::OwnedArgs;
 use engine::command::table::find_command;
 use engine::system::Records;
 use replication::log::LogIdentity;
-
-use crate::acl::check::Request;
-use crate::acl::lines::UserLines;
-use crate::acl::table::{Users, WRONG_PASSWORD};
-use crate::acl::user::{DEFAULT, User};
-use crate::config::Config;
-use crate::config::shared::node::NodeSettings;
-use crate::storage::identity;
 
 const NOT_LOADED: &str = "LOADING This node has yet to load its users";
 
@@ -100,7 +98,7 @@ mod tests {
     use engine::system::Section;
 
     use super::*;
-    use crate::acl::record::Record;
+    use base::acl::record::Record;
 
     #[test]
     fn replies_loading_if_stored_users_may_differ() {

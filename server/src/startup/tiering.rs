@@ -5,16 +5,16 @@ use std::sync::Arc;
 use base::config::Config;
 use base::config::shared::TIERING;
 use base::config::shared::node::NodeSettings;
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use base::machine::node::ClientCounts;
 use engine::hash::Hasher64;
 use engine::keyspace::Shards;
 use engine::tier::Mode;
+use storage::recovery::{Recovered, recover_directory};
+use storage::values::check::require_files;
 
 use super::standby::with_cluster_settings;
-use crate::storage::error::StartError;
-use crate::storage::identity::Identity;
-use crate::storage::recovery::{Recovered, recover_directory};
-use crate::storage::values::check::require_files;
 
 /// Recovers the directory. Values in value files stay cold for now.
 pub(super) fn recover(
@@ -22,8 +22,8 @@ pub(super) fn recover(
     identity: &Identity,
     hasher: Hasher64,
 ) -> Result<Recovered, StartError> {
-    config.tiering.store = Some(crate::storage::values::open(&config.dir, &identity.keyring)?);
-    let (mut settings, system_bytes) = (config.engine_settings(), crate::process::system_bytes());
+    config.tiering.store = Some(storage::values::open(&config.dir, &identity.keyring)?);
+    let (mut settings, system_bytes) = (config.engine_settings(), runtime::process::system_bytes());
     settings.tiering.skips_unreadable = identity.is_member();
     // The consent covers this recovery only.
     if std::mem::take(&mut config.tiering.accepts_loss) && identity.is_member() {

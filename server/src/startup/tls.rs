@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use base::config::{Config, Durability};
+use base::directory::error::StartError;
 use replication::version::Version;
+use runtime::error::MachineError;
+use runtime::limits::HANDSHAKES_MAX;
+use runtime::threads::start_with_stand_ins;
+use runtime::tls::{Acceptor, Layer, NodeLayer, NodeTls};
+use runtime::{CoreId, Running, RuntimeError};
 
-use crate::config::{Config, Durability};
 use crate::glue::DrivenCore;
-use crate::runtime::error::MachineError;
-use crate::runtime::limits::HANDSHAKES_MAX;
-use crate::runtime::threads::start_with_stand_ins;
-use crate::runtime::tls::{Acceptor, Layer, NodeLayer, NodeTls};
-use crate::runtime::{self, CoreId, Running, RuntimeError};
-use crate::storage::error::StartError;
 
 pub struct TlsStart {
     /// `None` without a TLS port, unless nodes show certificates.

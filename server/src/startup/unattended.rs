@@ -4,14 +4,14 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replication::link::channel::Fingerprint;
-
-use super::join_requests::{AskError, OTHER_TOKEN, ask_cluster};
-use crate::runtime::secrets::run_shell;
-use crate::runtime::tls::NodeTls;
-use crate::storage::identity::Identity;
 use base::config::Config;
 use base::config::cluster::Token;
+use base::directory::identity::Identity;
+use replication::link::channel::Fingerprint;
+use runtime::secrets::run_shell;
+use runtime::tls::NodeTls;
+
+use super::join_requests::{AskError, OTHER_TOKEN, ask_cluster};
 
 /// The node answers neither clients nor peers while the command runs.
 const AUTO_INIT_TIMEOUT: Duration = Duration::from_secs(60);

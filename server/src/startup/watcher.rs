@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use ::runtime::turn_marks::TurnMarks;
+use base::config::Config;
+use base::machine::busy::TurnWatch;
+use base::machine::node::Node;
 use replication::link::busy::encode_notice;
 use replication::link::proof::{Caller, GREETING_BYTES, Greeting, Keys, Step};
+use runtime::tls::NodeTls;
+use runtime::turn_marks::TurnMarks;
 
 use super::call::Call;
 use super::join_requests::random_nonce;
-use crate::config::Config;
-use crate::machine::busy::TurnWatch;
-use crate::machine::node::Node;
-use crate::runtime::tls::NodeTls;
 
 struct Watcher {
     node: Arc<Node>,

@@ -4,20 +4,20 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::config::Config;
+use base::config::cluster::Token;
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
+use base::machine::founding::FOUNDER_DIAL_INTERVAL_NS;
 use replication::link::join_protocol::JoinResponse;
 use replication::link::proof::{Greeting, Side};
+use runtime::supervisor;
+use runtime::tls::NodeTls;
+use storage::marker::Marker;
 
 use super::join_requests::{IncomingRequest, LOOK_PERIOD, read_request_as};
 use super::peer_sessions::PeerSessions;
 use super::reception::{AWAITS_CLUSTER, Reception};
-use crate::config::Config;
-use crate::config::cluster::Token;
-use crate::machine::founding::FOUNDER_DIAL_INTERVAL_NS;
-use crate::runtime::supervisor;
-use crate::runtime::tls::NodeTls;
-use crate::storage::error::StartError;
-use crate::storage::identity::Identity;
-use crate::storage::marker::Marker;
 
 /// How long a server with a new directory and cluster settings listens for former peers.
 const LISTEN_DURATION: Duration = Duration::from_nanos(4 * FOUNDER_DIAL_INTERVAL_NS);

@@ -4,6 +4,7 @@
 use std::ops::Deref;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use base::directory::error::StartError;
 use base::placement::{home_of, shards_of};
 use engine::keyspace::Shards;
 use engine::settings::Settings;
@@ -11,7 +12,6 @@ use engine::shared::SharedBytes;
 use replication::ids::{Index, ShardId};
 use runtime::jobs::spawn_scoped;
 
-use super::error::StartError;
 use super::readers::placeholders_after;
 use super::replay::{Applier, Decided, Failed, Replayed};
 

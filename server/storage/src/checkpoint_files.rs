@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use base::directory::catalogue::Files;
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
+use base::directory::orders::{Piece, PieceOrder, VerifyOrder};
 use base::limits::TRANSFER_PIECE_BYTES;
 use base::placement::shards_of;
 use engine::hash::Hasher64;
@@ -18,11 +22,7 @@ use runtime::disk::{FileReader, list_files};
 use runtime::error::RuntimeError;
 use runtime::jobs::spawn_scoped;
 
-use super::catalogue::Files;
 use super::checkpoints::{CheckpointDirectory, LoadPlan, LoadedShard};
-use super::error::StartError;
-use super::identity::Identity;
-use super::orders::{Piece, PieceOrder, VerifyOrder};
 use super::progress::Progress;
 use super::replay::Bases;
 use crate::parents::{identity_before_split, initial_shard, recover_children};

@@ -1,6 +1,9 @@
 //! Loads each shard from its newest valid checkpoint. All I/O goes through the given directory.
 
 use archive::split::FIRST_INDEX;
+use base::directory::catalogue::Files;
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use engine::checkpoint::{Contents, Loader};
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
@@ -14,10 +17,6 @@ use replication::checkpoint::{
 use replication::group::SnapshotMeta;
 use replication::ids::{Index, ShardId, Term};
 use replication::version::{UnsupportedVersion, Versions};
-
-use super::catalogue::Files;
-use super::error::StartError;
-use super::identity::Identity;
 
 pub trait CheckpointDirectory: Sync {
     type Source: CheckpointSource;

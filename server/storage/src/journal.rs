@@ -11,6 +11,7 @@ use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use base::directory::error::StartError;
 use replication::log::LogIdentity;
 use replication::log::journal::{
     JOURNAL_SEGMENT, JournalContents, JournalHeader, Piece, read_journal,
@@ -22,8 +23,6 @@ use runtime::disk::{
     remove_leftovers, segment_path, volume_of,
 };
 use runtime::error::RuntimeError;
-
-use super::error::StartError;
 
 /// The journal takes at most this part of the free space, in whole units.
 const FREE_SPACE_PARTS: u64 = 64;

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use base::directory::identity::{Identity, random};
 use base::machine::founding::{Founding, FoundingError};
 use base::machine::known_peers::{Announced, KeysChange, KnownPeer, KnownPeers};
 use base::machine::online_split::SplitHistory;
@@ -17,7 +18,6 @@ use replication::link::hello::DirectoryId;
 use replication::link::proof::Keys;
 use replication::link::start::{KnownStart, StartId};
 
-use super::identity::{Identity, random};
 use super::marker::Marker;
 
 pub struct PersistedPeers {

@@ -41,5 +41,3 @@ pub mod scrubber;
 pub mod segments;
 pub mod split;
 pub mod values;
-
-pub use base::directory::{catalogue, error, identity, orders, origin};

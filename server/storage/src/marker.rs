@@ -7,10 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use base::config::Config;
+use base::directory::identity::Identity;
+use base::directory::origin::write_whole;
 use faults::Fault;
-
-use super::identity::Identity;
-use super::origin::write_whole;
 
 /// Marks an empty directory whose node a cluster has tried to contact.
 const INNER_FILE: &str = "lost.cluster";

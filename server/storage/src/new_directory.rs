@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::config::encryption::Encryption;
+use base::directory::error::StartError;
+use base::directory::identity::{Identity, new_directory_id, random};
 use base::limits::SEGMENT_BYTES_LEAST;
 use engine::checkpoint::Contents;
 use engine::checkpoint::output::Output;
@@ -20,8 +22,6 @@ use replication::log::LogIdentity;
 use runtime::disk::DataLock;
 
 use super::checkpoint_files::DIRECTORY;
-use super::error::StartError;
-use super::identity::{Identity, new_directory_id, random};
 use super::segments::create_first_segment;
 use super::values;
 

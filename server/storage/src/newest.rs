@@ -4,6 +4,8 @@
 
 use std::path::Path;
 
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use faults::Fault;
 use replication::checkpoint::catalogue::file_name as file_name_of;
 use replication::ids::{Incarnation, Index, Lsn, ShardId};
@@ -12,8 +14,6 @@ use replication::log::segment::file_name;
 use runtime::newest::{NewestFiles, may_lack};
 
 use super::checkpoint_files::DIRECTORY;
-use super::error::StartError;
-use super::identity::Identity;
 
 /// The markers of each core's newest log segment, as of one startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,14 +8,14 @@
 use std::path::Path;
 
 use base::config::cluster::id_of_token;
+use base::directory::error::StartError;
+use base::directory::identity::{Identity, new_directory_id};
+use base::directory::origin::Origin;
 use replication::cipher::Keyring;
 use replication::link::proof::Key;
 use runtime::disk::DataLock;
 
 use super::archive::copies;
-use super::error::StartError;
-use super::identity::{Identity, new_directory_id};
-use super::origin::Origin;
 use super::values::owner;
 
 /// Excludes all other nodes, and returns the new identity. The server must be stopped.

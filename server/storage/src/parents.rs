@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use base::directory::error::StartError;
 use base::directory::identity::Identity;
 use engine::keyspace::{Shard, Shards};
 use replication::group::SnapshotMeta;
@@ -10,7 +11,6 @@ use replication::group::restart::Restart;
 use replication::ids::{Index, ShardId};
 
 use crate::checkpoints::{CheckpointDirectory, LoadPlan};
-use crate::error::StartError;
 use crate::replay::{Applier, Decided, EntryStream};
 
 /// The directory as it was before its last split, while that is still needed.

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use engine::shared::SharedBytes;
 use replication::ids::Incarnation;
 use replication::log::recovery::{Entry, read_chain_with_blocks, recover_uncovered};
@@ -13,8 +15,6 @@ use replication::log::{SegmentSource, Tail};
 use replication::release::resolve::{Content, PositionedRecord};
 use runtime::jobs::spawn_scoped;
 
-use super::error::StartError;
-use super::identity::Identity;
 use super::progress::Progress;
 use super::replay::{Bases, EntryStream, Replayed, place};
 use super::segments::SegmentFiles;

@@ -4,6 +4,8 @@
 //! An incarnation numbers a start of the server. An entry is decided once it is committed, and the
 //! outcome of any cross-shard transaction that it belongs to is known.
 
+use base::directory::error::StartError;
+use base::directory::orders::{RebuildOrder, Rebuilt};
 use engine::keyspace::{Shard, Shards};
 use engine::shared::SharedBytes;
 use faults::Fault;
@@ -14,8 +16,6 @@ use replication::ids::Index;
 use replication::release::resolve::{Content, PositionedRecord};
 
 use super::checkpoints::{CheckpointDirectory, LoadPlan};
-use super::error::StartError;
-use super::orders::{RebuildOrder, Rebuilt};
 use super::replay::{Applier, Decided, EntryStream};
 
 /// Loads the shard's newest valid checkpoint, with its log position.

@@ -1,10 +1,10 @@
 //! The file I/O for reloading a shard while the server runs.
 
+use base::directory::error::StartError;
+use base::directory::orders::{RebuildOrder, Rebuilt};
 use replication::group::SnapshotMeta;
 
 use super::checkpoint_files::with_checkpoints;
-use super::error::StartError;
-use super::orders::{RebuildOrder, Rebuilt};
 use super::readers::{Payload, Reading, read_logs};
 use super::rebuild::{apply_logs_sharing, load_or_inherit};
 use super::replay::{Bases, Replayed};

@@ -7,6 +7,9 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use base::directory::catalogue::Files;
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use engine::hash::Hasher64;
 use engine::keyspace::Shards;
 use engine::settings::Settings;
@@ -16,10 +19,7 @@ use runtime::disk::{
 };
 
 use super::appliers::apply_sharing;
-use super::catalogue::Files;
 use super::checkpoint_files::{DIRECTORY, Loaded, load_checkpoints};
-use super::error::StartError;
-use super::identity::Identity;
 use super::newest::Newest;
 use super::readers::{Payload, Reading, read_logs, read_summarized_logs};
 use super::replay::{Bases, Replayed, take_in_order};

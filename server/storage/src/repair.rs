@@ -13,6 +13,8 @@ use std::cmp::Ordering;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use base::limits::SEGMENT_BYTES_LEAST;
 use replication::checkpoint::catalogue::file_name as file_name_of;
 use replication::cipher::Keyring;
@@ -26,8 +28,6 @@ use runtime::newest::NewestFiles;
 use salvage::Salvage;
 
 use super::checkpoint_files::{DIRECTORY, inspect_checkpoints_but};
-use super::error::StartError;
-use super::identity::Identity;
 use super::journal;
 use super::newest::Newest;
 use super::recovery::{check_what_is_there, sync_directories};

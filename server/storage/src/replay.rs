@@ -5,6 +5,8 @@
 
 use std::ops::Deref;
 
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::replay::apply::replay_batch;
@@ -16,9 +18,6 @@ use replication::ids::{Incarnation, Index, ShardId};
 use replication::log::recovery::Entry;
 use replication::release::resolve::{PositionedRecord, Resolver, ShardLogEnd};
 use replication::version::Versions;
-
-use super::error::StartError;
-use super::identity::Identity;
 
 /// A log's entries and voids (discarded ranges), in order.
 pub trait EntryStream {

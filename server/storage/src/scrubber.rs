@@ -9,6 +9,7 @@ use std::thread::{Builder, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use base::config::Config;
+use base::directory::orders::VerifyOrder;
 use base::machine::file_watch::{FileWatch, NeededFile, RetiredLog};
 use replication::checkpoint::CheckpointSource;
 use replication::cipher::Keyring;
@@ -19,7 +20,6 @@ use runtime::newest::{forget_log, note_reach};
 
 use crate::checkpoint_files::DIRECTORY;
 use crate::known_peers::PersistedPeers;
-use crate::orders::VerifyOrder;
 
 /// With the time for a sync, the markers are less than a second behind the logs.
 const REACH_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use base::directory::error::StartError;
+use base::directory::orders::LogPieceOrder;
 use replication::checkpoint::catalogue::parse_name;
 use replication::ids::Incarnation;
 use replication::log::limits::{PIECE_BYTES_MAX, WRITE_BUFFER_BYTES};
@@ -17,9 +19,7 @@ use runtime::jobs::spawn_scoped;
 use runtime::newest::NewestFiles;
 
 use super::checkpoint_files::DIRECTORY;
-use super::error::StartError;
 use super::journal::{CorePieces, pieces_of};
-use super::orders::LogPieceOrder;
 
 /// Lists `core-0`, `core-1`, …. A gap is an error: the missing log had entries of its own.
 pub fn core_directories(directory: &Path) -> Result<Vec<PathBuf>, StartError> {

@@ -9,8 +9,8 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 use base::config::encryption::{Encryption, KeySource};
+use base::directory::identity::Identity;
 use replication::cipher::Keyring;
-use storage::identity::Identity;
 use storage::keys::unlock;
 use storage::offline;
 

@@ -7,12 +7,12 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use archive::values::{ValueCiphers, find_values};
+use base::config::Config;
 use base::directory::values::ValueWork;
 use engine::hash::Hasher64;
 use engine::rng::Rng;
 use engine::tier::{Mode, ValueStore};
-use server::config::Config;
-use server::storage::checkpoints::CheckpointDirectory;
+use storage::checkpoints::CheckpointDirectory;
 
 use crate::features::Feature;
 use crate::sim::disk::Disk;

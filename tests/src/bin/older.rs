@@ -1,9 +1,9 @@
 //! A server that supports only cluster version 1, like an older release. Used in upgrade tests.
 
+use base::config::flags::Flags;
+use base::directory::error::StartError;
 use replication::version::Versions;
-use server::config::flags::Flags;
 use server::startup;
-use server::storage::error::StartError;
 
 fn main() -> Result<(), StartError> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();

@@ -9,14 +9,14 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, ensure};
+use base::config::log_filter::log_targets;
 use clap::Parser;
 use faults::Fault;
-use server::config::log_filter::log_targets;
+use simulator::cluster_sim::plan::{Plan, Trouble};
 use simulator::features::Features;
+use simulator::planted::Table;
 use simulator::swarm::{Coverage, Swarm};
-use tests::cluster_sim::plan::{Plan, Trouble};
-use tests::planted::Table;
-use tests::{cluster_sim, sim, tiering};
+use simulator::{cluster_sim, sim, tiering};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 

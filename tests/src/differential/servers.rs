@@ -6,10 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use harness::Server;
+use harness::ports::Port;
 use tempfile::TempDir;
-
-use crate::harness::Server;
-use crate::harness::ports::Port;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 

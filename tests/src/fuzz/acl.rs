@@ -1,16 +1,16 @@
 //! Fuzzes ACL rules. A user must round-trip through its record and its ACL file line, with the same
 //! description and the same verdict on any command.
 
+use base::acl::check::Request;
+use base::acl::commands::CATEGORIES;
+use base::acl::file;
+use base::acl::record::Record;
+use base::acl::selector::ParseOptions;
+use base::acl::user::User;
 use engine::args::OwnedArgs;
 use engine::command::spec::CommandSpec;
 use engine::command::table;
 use engine::rng::Rng;
-use server::acl::check::Request;
-use server::acl::commands::CATEGORIES;
-use server::acl::file;
-use server::acl::record::Record;
-use server::acl::selector::ParseOptions;
-use server::acl::user::User;
 
 const RULES: &str = "on off nopass resetpass reset clearselectors skip-sanitize-payload >a <a >b \
     allkeys resetkeys ~* ~a ~a* ~[ab] ~ %R~* %W~* %RW~* %R~a* %w~b %R allchannels resetchannels \

@@ -6,8 +6,8 @@
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use server::runtime::tls::files::{read_authorities, read_identity};
-use server::runtime::tls::x509::Fields;
+use runtime::tls::files::{read_authorities, read_identity};
+use runtime::tls::x509::Fields;
 
 use super::damage::{contains, damaged, write_anew};
 use super::memory::within;

@@ -5,16 +5,16 @@
 use std::sync::Arc;
 
 use archive::store::MemoryStore;
+use base::config::encryption::{Encryption, KeySource};
 use replication::checkpoint::encrypted::{FileEncryptor, PlainFile};
 use replication::cipher::{DataKey, KeyId, Keyring};
-use server::config::encryption::{Encryption, KeySource};
-use server::storage::archive::encrypted::ArchiveKeys;
-use server::storage::keys::file::KeysFile;
-use server::storage::keys::local::LocalKeys;
-use server::storage::keys::wrapper::Wrapper;
+use simulator::sim::files::Reading;
+use storage::archive::encrypted::ArchiveKeys;
+use storage::keys::file::KeysFile;
+use storage::keys::local::LocalKeys;
+use storage::keys::wrapper::Wrapper;
 
 use crate::differential::random::Random;
-use crate::sim::files::Reading;
 
 const KEY_TEXT: &str = "# two keys\r\n0102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f20\n\
                         gIGCg4SFhoeIiYqLjI2Oj5CRkpOUlZaXmJmam5ydnp8=\n";

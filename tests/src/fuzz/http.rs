@@ -1,7 +1,7 @@
 //! Fuzzes metrics port requests. The parser decides within 8 KiB, regardless of later bytes.
 
+use base::limits::METRICS_REQUEST_BYTES_MAX;
 use server::endpoint::http::{Route, parse};
-use server::limits::METRICS_REQUEST_BYTES_MAX;
 
 use super::damage::{contains, damaged, pieces};
 use super::memory::within;

@@ -1,7 +1,7 @@
 //! Fuzzes `node.toml`. A single mutation is rejected or harmless, and no error reveals the key.
 
-use server::storage::identity::Identity;
-use server::storage::origin::Origin;
+use base::directory::identity::Identity;
+use base::directory::origin::Origin;
 
 use super::damage::{damaged, damaged_once, write_anew};
 use super::memory::within;

@@ -1,9 +1,9 @@
 //! Fuzzes the request parser. However the input is chunked, commands and errors are the same,
 //! memory stays proportional to the input, and encoded commands round-trip.
 
+use base::limits::{IDLE_BUFFER_BYTES_MAX, INLINE_BYTES_MAX, UNAUTHENTICATED_BULK_BYTES_MAX};
+use base::resp::parser::{ParseLimits, Parsed, Parser, ProtocolError};
 use engine::rng::Rng;
-use server::limits::{IDLE_BUFFER_BYTES_MAX, INLINE_BYTES_MAX, UNAUTHENTICATED_BULK_BYTES_MAX};
-use server::resp::parser::{ParseLimits, Parsed, Parser, ProtocolError};
 
 type Command = Vec<Vec<u8>>;
 

@@ -12,10 +12,10 @@ use engine::reply::{Protocol, Reply};
 use engine::system::library::Library;
 use lua::limits::MEMORY_BYTES_MAX;
 use lua::{Bytecode, Callee, Function, Host, Pace, Sandbox, sha_of};
-use server::script::top_level::split_head;
+use server_core::script::top_level::split_head;
+use simulator::sim::client::parse;
 
 use crate::differential::random::Random;
-use crate::sim::client::parse;
 use crate::transcript::words;
 
 /// Scripts of one case. They share a sandbox, as those of a core do.

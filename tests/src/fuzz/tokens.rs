@@ -1,14 +1,13 @@
 //! Fuzzes tokens, key sets and the issuers file. An intact token is accepted exactly while valid. A
 //! corrupt one is never accepted as a different token, and no error reveals a signature.
 
+use base::acl::token::iam;
+use base::acl::token::issuers::Issuers;
+use base::acl::token::jwks::KeySet;
+use base::acl::token::jwt::Jwt;
 use engine::rng::Rng;
+use harness::issuer::{IAM, IAM_SIGNED_MS, IAM_TOKEN, ISSUER, SigningKey, claims};
 use serde_json::{Value, json};
-use server::acl::token::iam;
-use server::acl::token::issuers::Issuers;
-use server::acl::token::jwks::KeySet;
-use server::acl::token::jwt::Jwt;
-
-use crate::harness::issuer::{IAM, IAM_SIGNED_MS, IAM_TOKEN, ISSUER, SigningKey, claims};
 
 const ODD_BYTES: &[u8] = b"%&=?/.\"'\\{}[]:,-+0Aaz \n\0\xff\xc3";
 const EXPIRES_MS: i64 = 1_800_000_000_000;

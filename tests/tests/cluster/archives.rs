@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tests::harness::site::Site;
-use tests::harness::{Cluster, Server, encryption, files};
+use harness::site::Site;
+use harness::{Cluster, Server, encryption, files};
 
 const KEY: &str = "--encryption-key file:@key";
 

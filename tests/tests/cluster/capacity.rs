@@ -1,10 +1,10 @@
 //! Tests that tiering travels with `maxmemory`, and that data goes only where it fits.
 
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::ports::Port;
-use tests::harness::site::Site;
-use tests::harness::volume::{Kind, Volume};
-use tests::harness::{Cluster, Server, Value};
+use harness::cluster::STEADY_MS;
+use harness::ports::Port;
+use harness::site::Site;
+use harness::volume::{Kind, Volume};
+use harness::{Cluster, Server, Value};
 
 use crate::standby::{archived, ask, switch, wait};
 

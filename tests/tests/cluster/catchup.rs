@@ -1,7 +1,7 @@
 //! Tests follower catch-up: from the leader's log while it has the entries, else from a checkpoint.
 
-use tests::harness::client::encode;
-use tests::harness::{Cluster, Value};
+use harness::client::encode;
+use harness::{Cluster, Value};
 
 /// Few keys, overwritten repeatedly: a long log for little data.
 const KEYS: usize = 300;

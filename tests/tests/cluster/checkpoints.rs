@@ -1,6 +1,6 @@
 //! Tests checkpoints that run during cluster changes.
 
-use tests::harness::{Cluster, Value};
+use harness::{Cluster, Value};
 
 const WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 
@@ -57,7 +57,7 @@ fn leader_and_followers_rewrite_their_removed_logs_and_checkpoints() {
     // A stop also waits for the cores that have not finished yet.
     (0..3).for_each(|place| cluster.stop(place).unwrap());
     for place in 0..3 {
-        let command = std::process::Command::new(tests::harness::server::binary().unwrap());
+        let command = std::process::Command::new(harness::server::binary().unwrap());
         cluster.launch_node(place, command).unwrap();
     }
     cluster.await_ready().unwrap();

@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use server::config::cluster::id_of_token;
-use server::storage::offline::{adopt_moved, detach};
-use tests::harness::cluster::{TOKEN, run_when_led};
-use tests::harness::files::copy;
-use tests::harness::ports::Port;
-use tests::harness::{Cluster, Server, Value};
+use base::config::cluster::id_of_token;
+use harness::cluster::{TOKEN, run_when_led};
+use harness::files::copy;
+use harness::ports::Port;
+use harness::{Cluster, Server, Value};
+use storage::offline::{adopt_moved, detach};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

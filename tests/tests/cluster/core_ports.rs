@@ -4,11 +4,11 @@
 use std::process::Command;
 
 use anyhow::Result;
-use tests::harness::cases::converse;
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::ports::Port;
-use tests::harness::server::{binary, ctl_binary};
-use tests::harness::{Client, Cluster, Server, Value};
+use harness::cases::converse;
+use harness::cluster::STEADY_MS;
+use harness::ports::Port;
+use harness::server::{binary, ctl_binary};
+use harness::{Client, Cluster, Server, Value};
 
 /// A node's port, then those of its cores.
 struct Ports(Vec<Port>);

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tests::harness::client::encode;
-use tests::harness::{Client, Cluster};
+use harness::client::encode;
+use harness::{Client, Cluster};
 
 #[test]
 fn a_node_is_drained_beside_rounds_and_trips() {

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 
-use tests::harness::cases::converse;
-use tests::harness::certificates::Authority;
-use tests::harness::ports::Port;
-use tests::harness::server::ctl_binary;
-use tests::harness::site::Site;
-use tests::harness::{Client, Cluster};
+use harness::cases::converse;
+use harness::certificates::Authority;
+use harness::ports::Port;
+use harness::server::ctl_binary;
+use harness::site::Site;
+use harness::{Client, Cluster};
 
 fn mset(count: usize) -> String {
     (0..count).fold("MSET kept 1".into(), |line, number| format!("{line} old:{number} 1"))

@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use tests::harness::cluster::{STEADY_MS, run_when_led};
-use tests::harness::ports::Port;
-use tests::harness::server::binary;
-use tests::harness::{Client, Cluster, Server};
+use harness::cluster::{STEADY_MS, run_when_led};
+use harness::ports::Port;
+use harness::server::binary;
+use harness::{Client, Cluster, Server};
 
 /// Replies name the leader, so a busy machine must not cause an election.
 const ENABLED: [&str; 4] = ["--election-timeout-ms", STEADY_MS, "--cluster-enabled", "yes"];

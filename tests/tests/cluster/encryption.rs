@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use base::directory::identity::Identity;
+use harness::cluster::TOKEN;
+use harness::encryption::exempt;
+use harness::files::holders_of;
+use harness::server::{binary, ctl};
+use harness::{Cluster, Value};
 use replication::link::proof::Key;
-use server::storage::identity::Identity;
-use tests::harness::cluster::TOKEN;
-use tests::harness::encryption::exempt;
-use tests::harness::files::holders_of;
-use tests::harness::server::{binary, ctl};
-use tests::harness::{Cluster, Value};
 
 const CANARY: &str = "canary-4d8e2b6a0c";
 

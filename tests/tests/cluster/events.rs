@@ -1,8 +1,8 @@
 //! Tests the event history.
 
-use tests::harness::Cluster;
-use tests::harness::cases::converse;
-use tests::harness::site::Site;
+use harness::Cluster;
+use harness::cases::converse;
+use harness::site::Site;
 
 fn await_event(cluster: &Cluster, place: usize, part: &str) {
     cluster.await_reply(place, "NODES EVENTS", part).unwrap();

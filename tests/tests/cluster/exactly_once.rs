@@ -1,11 +1,12 @@
 //! Tests that writers at the followers of a killed leader only pause.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
-use tests::harness::client::encode;
-use tests::harness::cluster::run_when_led;
-use tests::harness::{Client, Cluster};
+use harness::client::encode;
+use harness::cluster::run_when_led;
+use harness::{Client, Cluster};
 
 /// Sends pipelines of increments, reads and transactions, and checks every reply.
 fn write(mut client: Client, name: usize, rounds: &AtomicU64, should_stop: &AtomicBool) {

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tests::harness::cluster::{Cluster, STEADY_MS};
-use tests::harness::server::ctl;
-use tests::harness::{Client, Server, Value};
+use harness::cluster::{Cluster, STEADY_MS};
+use harness::server::ctl;
+use harness::{Client, Server, Value};
 
 pub const FLAGS: [&str; 4] = ["--cores", "2", "--enable-debug-command", "yes"];
 

@@ -1,7 +1,7 @@
 //! Tests the extension types with the features that concern every type.
 
-use tests::harness::cases::{converse, hear, with_cores};
-use tests::harness::{Cluster, Server};
+use harness::cases::{converse, hear, with_cores};
+use harness::{Cluster, Server};
 
 use crate::exports::{FLAGS, run, transfer};
 

@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use tests::harness::client::encode;
-use tests::harness::{Client, Cluster, Value};
+use harness::client::encode;
+use harness::{Client, Cluster, Value};
 
 const CLIENTS: u64 = 4;
 /// Writes in flight per client.

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use harness::archive::{Archive, COMMITS};
+use harness::cases::{check, converse, hear};
+use harness::cluster::{STEADY_MS, run_when_led};
+use harness::encryption::give_key;
+use harness::ports::Port;
+use harness::server::{binary, ctl};
+use harness::{Client, Server, Value};
 use tempfile::{TempDir, tempdir};
-use tests::harness::archive::{Archive, COMMITS};
-use tests::harness::cases::{check, converse, hear};
-use tests::harness::cluster::{STEADY_MS, run_when_led};
-use tests::harness::encryption::give_key;
-use tests::harness::ports::Port;
-use tests::harness::server::{binary, ctl};
-use tests::harness::{Client, Server, Value};
 
 const TOKEN: &str = "the-secret-of-a-test";
 const WAIT_MAX: Duration = Duration::from_secs(60);

@@ -6,9 +6,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use server::limits::HANDOVER_QUIET_NS;
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::{Client, Cluster, Value};
+use base::limits::HANDOVER_QUIET_NS;
+use harness::cluster::STEADY_MS;
+use harness::{Client, Cluster, Value};
 
 const CLIENTS: u64 = 4;
 /// Exceeded only if something hangs.

@@ -3,11 +3,11 @@
 use std::ffi::OsStr;
 use std::time::{Duration, Instant};
 
+use harness::Server;
+use harness::metrics::{await_page, get};
+use harness::ports::Port;
+use harness::server::ctl;
 use tempfile::TempDir;
-use tests::harness::Server;
-use tests::harness::metrics::{await_page, get};
-use tests::harness::ports::Port;
-use tests::harness::server::ctl;
 
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
@@ -85,7 +85,7 @@ impl Site {
         let first = self.server(place).address();
         let mut address = first;
         retry(|| {
-            let reply = tests::harness::Client::connect(address).and_then(|mut it| it.run(command));
+            let reply = harness::Client::connect(address).and_then(|mut it| it.run(command));
             let reply = reply.map_or_else(|error| error.to_string(), |it| it.flat());
             let moved = reply.strip_prefix("MOVED ").and_then(|it| it.split_once(' '));
             address = moved.map_or(first, |(_, to)| to.parse().unwrap());

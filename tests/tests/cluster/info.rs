@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::ports::Port;
-use tests::harness::server::binary;
-use tests::harness::{Client, Cluster};
+use harness::cluster::STEADY_MS;
+use harness::ports::Port;
+use harness::server::binary;
+use harness::{Client, Cluster};
 
 /// A numeric field in the text of INFO.
 fn number(info: &str, name: &str) -> i64 {

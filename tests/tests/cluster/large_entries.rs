@@ -1,7 +1,7 @@
 //! Tests that a cluster takes the values that a standalone server takes (ADR 124).
 
-use tests::harness::Cluster;
-use tests::harness::site::Site;
+use harness::Cluster;
+use harness::site::Site;
 
 /// More than a link queues, and more than may be uncommitted.
 const VALUE_BYTES: usize = 70 << 20;

@@ -3,10 +3,10 @@
 use std::net::TcpStream;
 use std::process::Command;
 
-use tests::harness::client::encode;
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::server::binary;
-use tests::harness::{Client, Cluster, Value};
+use harness::client::encode;
+use harness::cluster::STEADY_MS;
+use harness::server::binary;
+use harness::{Client, Cluster, Value};
 
 fn client_at(cluster: &Cluster, index: usize) -> Client {
     cluster.servers[index].as_ref().unwrap().client().unwrap()
@@ -85,7 +85,7 @@ fn every_admitted_client_can_write_with_few_open_files() {
     let write = format!("SET key {}", "x".repeat(20_000));
     for _ in 0..2 {
         for client in &mut clients {
-            let reply = tests::harness::cluster::run_when_led(client, &write);
+            let reply = harness::cluster::run_when_led(client, &write);
             assert_eq!(reply.unwrap(), Value::ok());
         }
         let _idle = Vec::from_iter([0, 1, 2].repeat(250).into_iter().map(connect_idly));

@@ -6,15 +6,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use base::directory::identity::{Identity, random_seeds};
+use harness::certificates::Authority;
+use harness::cluster::{SHARDS, STEADY_MS, TOKEN};
+use harness::ports::Port;
+use harness::proxy::{BEHIND, Proxy};
+use harness::server::binary;
+use harness::{Client, Cluster, Server, Value};
 use replication::link::hello::Hello;
 use replication::version::Versions;
-use server::storage::identity::{Identity, random_seeds};
-use tests::harness::certificates::Authority;
-use tests::harness::cluster::{SHARDS, STEADY_MS, TOKEN};
-use tests::harness::ports::Port;
-use tests::harness::proxy::{BEHIND, Proxy};
-use tests::harness::server::binary;
-use tests::harness::{Client, Cluster, Server, Value};
 
 use super::versions::{of_the_first_version, older};
 

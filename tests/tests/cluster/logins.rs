@@ -1,8 +1,8 @@
 //! Tests that a client stays logged in as its user across leader changes.
 
-use tests::harness::cases::{converse, hear};
-use tests::harness::server::ctl;
-use tests::harness::{Client, Cluster};
+use harness::cases::{converse, hear};
+use harness::server::ctl;
+use harness::{Client, Cluster};
 
 const READS_OTHER_KEY: &str = "EVAL return(redis.pcall('get','b')) 0 => ERR ACL failure in script: \
     No permissions to access a key";

@@ -8,11 +8,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use harness::cluster::run_when_led;
+use harness::ports::Port;
+use harness::server::binary;
+use harness::{Client, Cluster, Server, Value};
 use tempfile::TempDir;
-use tests::harness::cluster::run_when_led;
-use tests::harness::ports::Port;
-use tests::harness::server::binary;
-use tests::harness::{Client, Cluster, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -258,7 +258,7 @@ fn a_lone_survivor_goes_on_and_the_others_are_refused() {
     for place in 0..3 {
         cluster.kill(place).unwrap();
     }
-    server::storage::offline::force_quorum(cluster.directory(leader)).unwrap();
+    storage::offline::force_quorum(cluster.directory(leader)).unwrap();
     cluster.start_node(leader).unwrap();
     assert_eq!(cluster.leader().unwrap(), leader);
     let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
@@ -296,7 +296,7 @@ fn a_lone_survivor_takes_its_new_address() {
     form(&old);
     await_nodes(std::slice::from_ref(&old), "it is formed", |_| true);
     old.server.take().unwrap().stop().unwrap();
-    server::storage::offline::force_quorum(old.directory.path()).unwrap();
+    storage::offline::force_quorum(old.directory.path()).unwrap();
     let mut new = Machine { directory: old.directory, ..Machine::new(0) };
     let port = new.port.number.to_string();
     let flags = ["--cluster-token", "the secret of a test", "--peer-port", &port, "--join", &join];
@@ -333,8 +333,8 @@ fn a_node_that_joined_goes_on_alone_and_takes_in_others() {
     let mut survivor = vec![machines.pop().unwrap()];
     let copy = tempfile::tempdir().unwrap();
     copy_files(survivor[0].directory.path(), copy.path());
-    server::storage::offline::force_quorum(survivor[0].directory.path()).unwrap();
-    server::storage::offline::detach(copy.path()).unwrap();
+    storage::offline::force_quorum(survivor[0].directory.path()).unwrap();
+    storage::offline::detach(copy.path()).unwrap();
     let own = Server::start(copy.path(), &["--cores", "1"]).unwrap();
     assert_eq!(run_when_led(&mut own.client().unwrap(), "GET a").unwrap(), Value::bulk("1"));
     survivor[0].start_again();

@@ -3,10 +3,10 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::harness::cluster::Cluster;
-use tests::harness::metrics::{await_page, get};
-use tests::harness::ports::Port;
-use tests::harness::server::binary;
+use harness::cluster::Cluster;
+use harness::metrics::{await_page, get};
+use harness::ports::Port;
+use harness::server::binary;
 
 #[test]
 fn followers_are_ready_until_the_majority_is_lost() {

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use harness::network::{Network, enter};
+use harness::server::binary;
+use harness::{Client, Server, Value};
 use tempfile::TempDir;
-use tests::harness::network::{Network, enter};
-use tests::harness::server::binary;
-use tests::harness::{Client, Server, Value};
 
 const NODES: usize = 3;
 const WAIT_MAX: Duration = Duration::from_secs(60);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::site::Site;
-use tests::harness::{Client, Cluster, Server};
+use harness::cluster::STEADY_MS;
+use harness::site::Site;
+use harness::{Client, Cluster, Server};
 
 const KEYS: usize = 300;
 

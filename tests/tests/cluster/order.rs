@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
+use harness::client::encode;
+use harness::{Client, Cluster, Server};
 use tempfile::TempDir;
-use tests::harness::client::encode;
-use tests::harness::{Client, Cluster, Server};
 
 const FLAGS: [&str; 4] = ["--cores", "4", "--shards", "8"];
 const JOBS_PER_SEND: usize = 100;

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
+use base::machine::tls::TlsSettings;
 use harness::archive::Archive;
 use harness::cases::converse;
 use harness::certificates::Authority;
@@ -12,8 +13,7 @@ use harness::ports::Port;
 use harness::server::ctl;
 use harness::site::Site;
 use harness::{Client, Server, encryption};
-use server::machine::tls::TlsSettings;
-use server::runtime::tls::client::Connector;
+use runtime::tls::client::Connector;
 
 pub const PROFILE: &str = "--profile @plan/profile.toml";
 

@@ -3,7 +3,8 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -15,8 +16,8 @@ use harness::client::encode;
 use harness::ports::Port;
 use harness::site::Site;
 use harness::{Client, Server, encryption};
-use server::runtime::tls::client::Connector;
-use server::storage::archive::Directory;
+use runtime::tls::client::Connector;
+use storage::archive::Directory;
 
 use super::plan::{PROFILE, await_output, connector, formed, log_in, plan, restart, secret, start};
 

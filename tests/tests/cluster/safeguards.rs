@@ -1,8 +1,8 @@
 //! Tests that tools refuse harmful calls, and preserve event streams and compaction rules.
 
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::site::Site;
-use tests::harness::{Cluster, Server};
+use harness::cluster::STEADY_MS;
+use harness::site::Site;
+use harness::{Cluster, Server};
 
 use crate::standby::{archived, ask, leader_of, pair, wait};
 

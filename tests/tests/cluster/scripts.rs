@@ -1,10 +1,11 @@
 //! Tests scripts that followers forward or run, and scripts during leader changes.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
-use tests::harness::{Client, Cluster, Value};
+use harness::{Client, Cluster, Value};
 
 /// The accounts `k` and `x` are on different cores. Each names the other, and counts its transfers.
 const TRANSFER: &str = "local left = redis.call('HINCRBY', KEYS[1], 'balance', -ARGV[1])

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
+use harness::cases::converse;
+use harness::{Client, Cluster, Server};
 use tempfile::TempDir;
-use tests::harness::cases::converse;
-use tests::harness::{Client, Cluster, Server};
 
 /// As the manual states.
 const QUERIES_MAX: usize = 1024;

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tests::harness::cases::converse;
-use tests::harness::cluster::run_when_led;
-use tests::harness::{Client, Cluster};
+use harness::cases::converse;
+use harness::cluster::run_when_led;
+use harness::{Client, Cluster};
 
 fn evalsha(number: usize) -> String {
     format!("EVALSHA {} 0", lua::sha_of(format!("return({number})").as_bytes()).escape_ascii())

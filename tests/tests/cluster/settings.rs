@@ -3,11 +3,11 @@
 use std::process::Command;
 use std::time::Duration;
 
-use tests::harness::cases::converse;
-use tests::harness::cluster::{STEADY_MS, TOKEN};
-use tests::harness::ports::Port;
-use tests::harness::server::{binary, ctl};
-use tests::harness::{Client, Cluster, Server, encryption};
+use harness::cases::converse;
+use harness::cluster::{STEADY_MS, TOKEN};
+use harness::ports::Port;
+use harness::server::{binary, ctl};
+use harness::{Client, Cluster, Server, encryption};
 
 fn give_flags(cluster: &mut Cluster, flags: &str) {
     let all = format!("--election-timeout-ms 1500 {flags}");
@@ -143,7 +143,7 @@ fn config_rewrite_at_any_node_writes_the_password_of_config_set() {
 
 #[test]
 fn removing_the_only_node_with_flags_keeps_the_archive() {
-    let site = tests::harness::site::Site::new().unwrap();
+    let site = harness::site::Site::new().unwrap();
     let flags = site.expand("--archive @a --archive-every 200ms --archive-window 90d");
     let mut cluster = start([&flags, "", ""]);
     cluster.await_reply(1, "CONFIG GET archive-window", "90d").unwrap();

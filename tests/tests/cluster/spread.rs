@@ -10,8 +10,8 @@ mod patterns;
 mod splits;
 mod writer;
 
+use harness::cluster::{SHARDS, STEADY_MS};
 use nodes::{Nodes, await_that, key_of};
-use tests::harness::cluster::{SHARDS, STEADY_MS};
 use writer::Writer;
 
 #[test]

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use archive::catalogue::log_name;
 use archive::standby::promotion::{Status, Step, planned};
-use tests::harness::site::Site;
-use tests::harness::{Cluster, Server, Value};
+use harness::site::Site;
+use harness::{Cluster, Server, Value};
 
 const KEY: &str = "--encryption-key file:@key";
 
@@ -328,8 +328,7 @@ fn switch_is_not_undone_once_the_old_primary_has_other_data() {
         assert!(ask(&primary, "INCR k").contains("READONLY"));
         if accepts_loss {
             // It goes on to wait for the standby, which cannot follow the other data.
-            let mut command =
-                std::process::Command::new(tests::harness::server::ctl_binary().unwrap());
+            let mut command = std::process::Command::new(harness::server::ctl_binary().unwrap());
             let flags = format!("{undo} --yes --at {}", standby.address());
             let mut follow = command.args(flags.split(' ')).spawn().unwrap();
             wait(&primary, "SET k 1", "OK");
@@ -411,7 +410,7 @@ fn lost_objects_need_a_base_or_a_forced_promotion() {
 
 #[test]
 fn switch_that_would_lose_data_or_the_standby_does_not_begin() {
-    let _plain = tests::harness::encryption::exempt("one side lacks the key");
+    let _plain = harness::encryption::exempt("one side lacks the key");
     let (site, primary, standby) = pair();
     let refusal = |standby: &Server, primary: &Server| {
         let said = site.run(
@@ -444,7 +443,7 @@ fn ctrl_c_undoes_a_switch_that_has_stopped_writes() {
     let (site, primary, standby) = pair();
     wait(&standby, "INFO standby", "standby_status:following");
     let addresses = [&standby, &primary].map(|it| it.address().to_string());
-    let mut command = std::process::Command::new(tests::harness::server::ctl_binary().unwrap());
+    let mut command = std::process::Command::new(harness::server::ctl_binary().unwrap());
     command.args(["promote", "--timeout", "1h", "--at", &addresses[0], "--primary", &addresses[1]]);
     let promote = command.stderr(std::process::Stdio::piped()).spawn().unwrap();
     wait(&primary, "INFO standby", "standby_role:standby");
@@ -471,14 +470,14 @@ fn replaced_primary_takes_no_write_after_a_restart_and_returns_as_a_standby() {
     primary.kill().unwrap();
     site.run(&standby, "promote --force", true);
     ask(&standby, "SET k new");
-    let port = tests::harness::ports::Port::reserve().unwrap();
+    let port = harness::ports::Port::reserve().unwrap();
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], port.number));
     let (primary, first_reply) = std::thread::scope(|scope| {
         let client = scope.spawn(|| {
             let began = Instant::now();
             loop {
                 let reply =
-                    tests::harness::Client::connect(address).and_then(|mut it| it.run("SET k old"));
+                    harness::Client::connect(address).and_then(|mut it| it.run("SET k old"));
                 match reply.map(|it| it.flat()) {
                     Ok(reply) if !reply.contains("LOADING") => break reply,
                     _ => assert!(began.elapsed().as_secs() < 60),

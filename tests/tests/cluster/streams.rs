@@ -1,6 +1,6 @@
 //! Tests streams and hash field expiry with readers at followers, hand-overs and failovers.
 
-use tests::harness::{Client, Cluster};
+use harness::{Client, Cluster};
 
 fn client(cluster: &Cluster, place: usize) -> Client {
     cluster.servers[place].as_ref().unwrap().client().unwrap()

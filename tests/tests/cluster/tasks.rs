@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
+use harness::cluster::{STEADY_MS, TOKEN};
+use harness::encryption::{KEY_VARIABLE, identity_of};
+use harness::ports::Port;
+use harness::server::binary;
+use harness::site::Site;
+use harness::{Cluster, Server};
 use replication::link::proof::Key;
-use tests::harness::cluster::{STEADY_MS, TOKEN};
-use tests::harness::encryption::{KEY_VARIABLE, identity_of};
-use tests::harness::ports::Port;
-use tests::harness::server::binary;
-use tests::harness::site::Site;
-use tests::harness::{Cluster, Server};
 
 fn node(cluster: &Cluster, place: usize) -> &Server {
     cluster.servers[place].as_ref().unwrap()

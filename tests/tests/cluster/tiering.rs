@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use engine::rng::Rng;
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::site::Site;
-use tests::harness::{Cluster, Server, Value};
+use harness::cluster::STEADY_MS;
+use harness::site::Site;
+use harness::{Cluster, Server, Value};
 
 const TIERING: &str = "--tiering yes --maxmemory 3mb";
 const KEYS: usize = 1000;
@@ -93,7 +93,7 @@ fn data_survives_restarts_a_split_an_export_and_switching_off() {
 
 #[test]
 fn cold_values_are_encrypted_and_indexed() {
-    let _plain = tests::harness::encryption::exempt("it converts a plain directory");
+    let _plain = harness::encryption::exempt("it converts a plain directory");
     let site = Site::new().unwrap();
     let server = site.start("data", "--tiering always --tiering-min-value-bytes 0").unwrap();
     ask(&server, "HSET doc t confidential");

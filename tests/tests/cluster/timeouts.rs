@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::{Cluster, Value};
+use harness::cluster::STEADY_MS;
+use harness::{Cluster, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const BEFORE_MS: &str = STEADY_MS;

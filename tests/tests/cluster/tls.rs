@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use anyhow::Result;
-use tests::harness::certificates::Authority;
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::ports::Port;
-use tests::harness::server::binary;
-use tests::harness::{Client, Cluster, Value};
+use harness::certificates::Authority;
+use harness::cluster::STEADY_MS;
+use harness::ports::Port;
+use harness::server::binary;
+use harness::{Client, Cluster, Value};
 
 fn at(port: &Port) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port.number))

@@ -2,14 +2,14 @@
 
 use std::process::Command;
 
+use harness::archive::{Archive, COMMITS};
+use harness::cases::{converse, hear};
+use harness::cluster::{STEADY_MS, run_when_led};
+use harness::files::copy;
+use harness::issuer::{Files, SigningKey, await_disconnect, log_in_briefly};
+use harness::server::binary;
+use harness::{Client, Cluster};
 use serde_json::json;
-use tests::harness::archive::{Archive, COMMITS};
-use tests::harness::cases::{converse, hear};
-use tests::harness::cluster::{STEADY_MS, run_when_led};
-use tests::harness::files::copy;
-use tests::harness::issuer::{Files, SigningKey, await_disconnect, log_in_briefly};
-use tests::harness::server::binary;
-use tests::harness::{Client, Cluster};
 
 #[test]
 fn a_followers_token_holds_across_a_failover_and_ends_at_the_leader_too() {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use tests::harness::cluster::TOKEN;
-use tests::harness::encryption::{identity_of, replace_token};
-use tests::harness::ports::Port;
-use tests::harness::{Cluster, Server, Value};
+use harness::cluster::TOKEN;
+use harness::encryption::{identity_of, replace_token};
+use harness::ports::Port;
+use harness::{Cluster, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const NEW: &str = "another secret of a test";

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use server::storage::identity::Identity;
-use tests::harness::archive::{Archive, COMMITS};
-use tests::harness::cases::check;
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::files::copy;
-use tests::harness::server::{binary, ctl};
-use tests::harness::{Cluster, Value};
+use base::directory::identity::Identity;
+use harness::archive::{Archive, COMMITS};
+use harness::cases::check;
+use harness::cluster::STEADY_MS;
+use harness::files::copy;
+use harness::server::{binary, ctl};
+use harness::{Cluster, Value};
 
 const NODES: usize = 3;
 

@@ -6,15 +6,15 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use base::config::cluster::Cluster as Named;
+use base::directory::identity::Identity;
+use harness::cluster::{SHARDS, TOKEN};
+use harness::encryption::{identity_of, replace_token};
+use harness::ports::Port;
+use harness::{Client, Cluster, Server, Value};
 use replication::link::hello::{DirectoryId, HELLO_BYTES, Hello};
 use replication::link::proof::{Caller, Greeting, Kind, Step};
 use replication::version::{Version, Versions};
-use server::config::cluster::Cluster as Named;
-use server::storage::identity::Identity;
-use tests::harness::cluster::{SHARDS, TOKEN};
-use tests::harness::encryption::{identity_of, replace_token};
-use tests::harness::ports::Port;
-use tests::harness::{Client, Cluster, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const NEWEST: Version = Version::NEWEST;
@@ -323,8 +323,7 @@ fn a_machine_joins_a_cluster_that_an_older_program_formed_and_its_token_is_repla
 fn await_status(cluster: &Cluster, part: &str) {
     let (began, at) = (Instant::now(), cluster.addresses()[cluster.leader().unwrap()].to_string());
     loop {
-        let (_, said) =
-            tests::harness::server::ctl(&["status", "--at", &at].map(AsRef::as_ref)).unwrap();
+        let (_, said) = harness::server::ctl(&["status", "--at", &at].map(AsRef::as_ref)).unwrap();
         if said.contains(part) {
             return assert!(!said.contains("Healthy"), "{said}");
         }

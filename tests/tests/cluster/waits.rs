@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use tests::harness::{Client, Cluster, Value};
+use harness::{Client, Cluster, Value};
 
 /// Exceeded only if something hangs.
 const WAIT_MAX: Duration = Duration::from_secs(60);

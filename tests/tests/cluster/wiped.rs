@@ -4,8 +4,8 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::harness::server::binary;
-use tests::harness::{Cluster, Value};
+use harness::server::binary;
+use harness::{Cluster, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

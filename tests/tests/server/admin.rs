@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use tests::harness::cases::{check, error, with_cores};
-use tests::harness::{Client, Server, Value};
+use harness::cases::{check, error, with_cores};
+use harness::{Client, Server, Value};
 
 fn array(value: Value) -> Vec<Value> {
     match value {
@@ -172,7 +172,7 @@ fn replies_are_left_out_where_a_client_wants_none() {
     with_cores(&[], |server| {
         let mut client = server.client().unwrap();
         let mut batch = Vec::new();
-        let mut add = |words: &[&str]| batch.extend(tests::harness::client::encode(words));
+        let mut add = |words: &[&str]| batch.extend(harness::client::encode(words));
         add(&["ECHO", "first"]);
         add(&["CLIENT", "REPLY", "OFF"]);
         for n in 0..16 {
@@ -219,7 +219,7 @@ fn questions_to_all_cores_inside_a_transaction() {
             &["MGET", "a", "b"],
         ];
         let batch: Vec<u8> =
-            commands.iter().flat_map(|words| tests::harness::client::encode(words)).collect();
+            commands.iter().flat_map(|words| harness::client::encode(words)).collect();
         client.send_raw(&batch).unwrap();
         (0..6).for_each(|_| drop(client.read().unwrap()));
         let setting = Value::Array(vec![Value::bulk("databases"), Value::bulk("16")]);
@@ -305,7 +305,7 @@ fn a_client_that_leaves_too_much_unread_is_closed() {
         let (mut steering, mut slow) = (server.client().unwrap(), server.client().unwrap());
         check(&mut slow, &format!("SET big {}", "x".repeat(3_000_000)), Value::ok());
         let limit = |limit: &str| {
-            tests::harness::client::encode(&["CONFIG", "SET", "client-output-buffer-limit", limit])
+            harness::client::encode(&["CONFIG", "SET", "client-output-buffer-limit", limit])
         };
         steering.send_raw(&limit("normal 2mb 0 0")).unwrap();
         assert_eq!(steering.read().unwrap(), Value::ok());

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use archive::catalogue::Catalogue;
 use engine::rng::Rng;
-use tests::harness::site::Site;
-use tests::harness::{Server, Value};
+use harness::site::Site;
+use harness::{Server, Value};
 
 pub fn ask(server: &Server, command: &str) -> String {
     server.client().unwrap().run(command).unwrap().flat()

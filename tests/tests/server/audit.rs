@@ -4,13 +4,13 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
+use base::acl::password::Hash;
+use harness::cases::converse;
+use harness::client::encode;
+use harness::issuer::Files;
+use harness::{Client, Server};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::{Value, json};
-use server::acl::password::Hash;
-use tests::harness::cases::converse;
-use tests::harness::client::encode;
-use tests::harness::issuer::Files;
-use tests::harness::{Client, Server};
 
 /// Each failure logs over 2,000 bytes.
 fn fail_logins(client: &mut Client, count: usize) {

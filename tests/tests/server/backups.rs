@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use tests::harness::files::copy;
-use tests::harness::server::repair;
-use tests::harness::{Server, Value};
+use harness::files::copy;
+use harness::server::repair;
+use harness::{Server, Value};
 
 const CORES: [&str; 2] = ["1", "2"];
 

@@ -1,7 +1,7 @@
 //! Tests blocking commands across cores. The keys `k` and `x` are on different cores.
 
-use tests::harness::cases::with_cores;
-use tests::harness::{Client, Server};
+use harness::cases::with_cores;
+use harness::{Client, Server};
 
 /// Clients on all cores, blocked in this order.
 pub fn blocked(server: &Server, commands: &[&str]) -> Vec<Client> {

@@ -10,13 +10,13 @@ use engine::command::testing::Fixture;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use engine::replay::apply::apply;
 use engine::value::stream::{Element, Word, pack};
+use harness::encryption::give_key;
+use harness::server::ctl_binary;
+use harness::site::Site;
+use harness::{Client, Server, Value};
 use serde_json::{Value as Json, json};
 use tests::differential::generate::seed_steps;
 use tests::differential::resp::Connection;
-use tests::harness::encryption::give_key;
-use tests::harness::server::ctl_binary;
-use tests::harness::site::Site;
-use tests::harness::{Client, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

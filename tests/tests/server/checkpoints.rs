@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use engine::rng::Rng;
-use tests::harness::cases::{check, error, with_cores};
-use tests::harness::client::encode;
-use tests::harness::{Client, Server, Value};
+use harness::cases::{check, error, with_cores};
+use harness::client::encode;
+use harness::{Client, Server, Value};
 
 const TWO_CORES: [&str; 4] = ["--cores", "2", "--checkpoint-log-bytes", "65536"];
 const ONE_CORE: [&str; 4] = ["--cores", "1", "--checkpoint-log-bytes", "65536"];

@@ -3,8 +3,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use harness::Server;
 use redis::{Commands, Connection, ConnectionInfo, ProtocolVersion, RedisError, pipe};
-use tests::harness::Server;
 
 fn connect(server: &Server, protocol: ProtocolVersion) -> Connection {
     let mut info: ConnectionInfo = format!("redis://{}/", server.address()).parse().unwrap();

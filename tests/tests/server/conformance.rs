@@ -1,7 +1,7 @@
 //! Tests behaviour from Valkey's test suite that no other test here covers, on one and two cores.
 
-use tests::harness::cases::{check, error, with_cores};
-use tests::harness::{Client, Server, Value};
+use harness::cases::{check, error, with_cores};
+use harness::{Client, Server, Value};
 
 fn text(value: &Value) -> String {
     match value {

@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine::rng::Rng;
+use harness::client::encode;
+use harness::{Client, Server};
 use tempfile::TempDir;
-use tests::harness::client::encode;
-use tests::harness::{Client, Server};
 
 use crate::blocking::run_all;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use tests::harness::client::encode;
-use tests::harness::{Client, Server, Value};
+use harness::client::encode;
+use harness::{Client, Server, Value};
 
 /// What one client wrote: numbers below `acknowledged` are certain, up to `sent` possible.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,9 +5,9 @@ use std::net::TcpStream;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use harness::cases::{check, with_cores};
+use harness::{Client, Server, Value};
 use rustix::process::{Resource, getrlimit};
-use tests::harness::cases::{check, with_cores};
-use tests::harness::{Client, Server, Value};
 
 /// The default `maxclients`. Tests use fewer clients if the hard open-file limit requires it.
 const CROWD: u64 = 10_000;

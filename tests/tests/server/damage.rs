@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use harness::cases::check;
+use harness::server::binary;
+use harness::site::Site;
+use harness::{Server, Value};
 use replication::log::segment::{SegmentHeader, file_name, number_of};
-use server::runtime::newest::NewestFiles;
-use tests::harness::cases::check;
-use tests::harness::server::binary;
-use tests::harness::site::Site;
-use tests::harness::{Server, Value};
+use runtime::newest::NewestFiles;
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const FLAGS: &str = "--cores 1 --log-segment-bytes 262144";
@@ -270,7 +270,7 @@ fn restore_asks_an_idle_server_for_a_recent_second() {
     let archive = site.path("archive");
     let arguments =
         ["restore".as_ref(), archive.as_os_str(), to.as_ref(), "--keys=key".as_ref(), at.as_ref()];
-    let (is_done, said) = tests::harness::server::ctl(&arguments).unwrap();
+    let (is_done, said) = harness::server::ctl(&arguments).unwrap();
     assert!(is_done, "{said}");
 }
 

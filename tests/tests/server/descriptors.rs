@@ -5,9 +5,9 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use tests::harness::cases::check;
-use tests::harness::server::binary;
-use tests::harness::{Server, Value};
+use harness::cases::check;
+use harness::server::binary;
+use harness::{Server, Value};
 
 /// The open-file limit. The server reserves 32, plus 21 per core.
 const LIMIT: usize = 120;

@@ -4,15 +4,15 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use harness::archive::{Archive, COMMITS};
+use harness::encryption::exempt;
+use harness::files::{self, holders_of};
+use harness::site::Site;
+use harness::{Server, Value};
 use replication::cipher::Label;
 use replication::log::journal::JOURNAL_SEGMENT;
 use replication::log::record::{HEADER_BYTES, RecordHeader};
 use replication::log::segment::{SegmentHeader, file_name};
-use tests::harness::archive::{Archive, COMMITS};
-use tests::harness::encryption::exempt;
-use tests::harness::files::{self, holders_of};
-use tests::harness::site::Site;
-use tests::harness::{Server, Value};
 
 const CANARY: &str = "canary-7f3a9c1e5b";
 const KEY: &str = "--encryption-key file:@one.key";

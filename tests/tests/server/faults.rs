@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use engine::rng::Rng;
-use tests::harness::cases::check;
-use tests::harness::client::encode;
-use tests::harness::volume::{Kind, Volume};
-use tests::harness::{Client, Server, Value};
+use harness::cases::check;
+use harness::client::encode;
+use harness::volume::{Kind, Volume};
+use harness::{Client, Server, Value};
 
 /// Matches a full-disk error from either the log or a checkpoint.
 fn says_full(text: &str) -> bool {

@@ -2,8 +2,8 @@
 
 use std::ffi::OsStr;
 
-use tests::harness::server::ctl;
-use tests::harness::{Client, Server, Value};
+use harness::server::ctl;
+use harness::{Client, Server, Value};
 
 fn load(client: &mut Client, name: &str, body: &str) -> String {
     let source =

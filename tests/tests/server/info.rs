@@ -1,10 +1,10 @@
 //! Tests that fields of INFO follow what a standalone server does, and two forms of `redis.conf`.
 
+use harness::cases::converse;
+use harness::site::Site;
+use harness::{Client, Server};
 use replication::checkpoint::catalogue::temporary_name;
 use replication::ids::{Index, ShardId};
-use tests::harness::cases::converse;
-use tests::harness::site::Site;
-use tests::harness::{Client, Server};
 
 /// A numeric field in the text of INFO.
 fn number(info: &str, name: &str) -> i64 {

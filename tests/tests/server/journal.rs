@@ -5,14 +5,14 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use harness::cases::converse;
+use harness::encryption::exempt;
+use harness::files::holders_of;
+use harness::site::Site;
+use harness::volume::ThinVolume;
+use harness::{Client, Server, Value};
 use replication::log::journal::{JOURNAL_SEGMENT, read_journal};
 use replication::log::segment::file_name;
-use tests::harness::cases::converse;
-use tests::harness::encryption::exempt;
-use tests::harness::files::holders_of;
-use tests::harness::site::Site;
-use tests::harness::volume::ThinVolume;
-use tests::harness::{Client, Server, Value};
 
 const FLAGS: &str = "--cores 16 --log-segment-bytes 1048576";
 const CLIENTS: usize = 32;

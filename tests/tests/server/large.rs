@@ -1,7 +1,7 @@
 //! Tests that large commands run in the background with the same results, order and durability.
 
 use anyhow::Result;
-use tests::harness::{Client, Server, Value};
+use harness::{Client, Server, Value};
 
 const FILL: &str = "HSET h a 1 b 2 c 3; SADD s 1 2 3 4; SADD t 3 4 5; RPUSH l 3 1 2
     ZADD z 1 a 2 b 3 c 4 d; ZADD y 5 c 6 e; SET text x; SET other y

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use harness::cases::check;
+use harness::cluster::STEADY_MS;
+use harness::server::binary;
+use harness::{Client, Cluster, Server, Value};
 use tempfile::TempDir;
-use tests::harness::cases::check;
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::server::binary;
-use tests::harness::{Client, Cluster, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use tests::harness::cases::{check, error, with_cores};
-use tests::harness::client::encode;
-use tests::harness::{Client, Server, Value};
+use harness::cases::{check, error, with_cores};
+use harness::client::encode;
+use harness::{Client, Server, Value};
 
 /// Several shards per core, each with keys to evict. The many writes do not wait for the disk.
 fn with_shards(more: &[&str], test: impl Fn(&Server)) {
@@ -390,8 +390,7 @@ fn administrator_connects_beyond_maxclients_and_applications_do_not() {
             check(&mut server.client().unwrap(), command, refusal);
         }
         let at = server.address().to_string();
-        let status =
-            tests::harness::server::ctl(&["status".as_ref(), "--at".as_ref(), at.as_ref()]);
+        let status = harness::server::ctl(&["status".as_ref(), "--at".as_ref(), at.as_ref()]);
         assert!(status.unwrap().1.contains("of at most 2"));
         check(&mut server.client().unwrap(), "CONFIG SET maxclients 100", Value::ok());
         check(&mut server.client().unwrap(), "ECHO in", Value::bulk("in"));

@@ -5,11 +5,11 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use harness::client::Value;
+use harness::metrics::{await_page, exchange, get};
+use harness::ports::Port;
+use harness::server::Server;
 use tempfile::TempDir;
-use tests::harness::client::Value;
-use tests::harness::metrics::{await_page, exchange, get};
-use tests::harness::ports::Port;
-use tests::harness::server::Server;
 
 fn start(more: &[&str]) -> (Server, Port, TempDir) {
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::reserve().unwrap());

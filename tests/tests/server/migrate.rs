@@ -3,8 +3,8 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 
-use tests::harness::cases::with_cores;
-use tests::harness::{Client, Server};
+use harness::cases::with_cores;
+use harness::{Client, Server};
 
 use crate::blocking::run_all;
 

@@ -1,7 +1,7 @@
 //! Tests which settings of its source a live migration gives to the target.
 
-use tests::harness::cases::converse;
-use tests::harness::site::Site;
+use harness::cases::converse;
+use harness::site::Site;
 
 #[test]
 fn migration_copies_noticed_settings_only_into_an_empty_target_and_never_maxmemory() {

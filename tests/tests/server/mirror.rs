@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use harness::Client;
+use harness::cases::converse;
 use rustix::process::Signal;
 use tests::differential::generate::families;
 use tests::differential::resp::{Connection, Node};
 use tests::differential::servers::Redis;
-use tests::harness::Client;
-use tests::harness::cases::converse;
 
 use crate::changes::{Source, Tool, seed};
 
@@ -242,7 +242,7 @@ fn unsuitable_targets_and_outdated_marks_are_refused() {
 
 #[test]
 fn documents_filters_and_indexes_reach_a_restarted_target() {
-    let (mut source, port) = (Source::start(), tests::harness::ports::Port::reserve().unwrap());
+    let (mut source, port) = (Source::start(), harness::ports::Port::reserve().unwrap());
     let flags = format!("--port {}", port.number);
     let target = source.site.start("target", &flags).unwrap();
     let tool = mirror(&source, target.address(), "");

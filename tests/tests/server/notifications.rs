@@ -3,9 +3,9 @@
 
 use std::net::SocketAddr;
 
-use server::limits::{MONITORED_BYTES_MAX, TRACKING_PREFIXES_MAX};
-use tests::harness::Client;
-use tests::harness::cases::{converse, everywhere, hear, with_cores};
+use base::limits::{MONITORED_BYTES_MAX, TRACKING_PREFIXES_MAX};
+use harness::Client;
+use harness::cases::{converse, everywhere, hear, with_cores};
 
 fn clients<const N: usize>(address: SocketAddr) -> [Client; N] {
     std::array::from_fn(|_| Client::connect(address).unwrap())

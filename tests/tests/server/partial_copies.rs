@@ -1,7 +1,7 @@
 //! Tests that no tool passes over keys in silence, be they hidden from its user or too large.
 
-use tests::harness::cases::converse;
-use tests::harness::site::Site;
+use harness::cases::converse;
+use harness::site::Site;
 
 const HIDDEN: &str = "key patterns may hide keys";
 

@@ -4,10 +4,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use server::config::cpu_list::format_cpu_list;
-use server::runtime::processors::{allowed, pin_thread};
-use tests::harness::Server;
-use tests::harness::server::binary;
+use base::config::cpu_list::format_cpu_list;
+use harness::Server;
+use harness::server::binary;
+use runtime::processors::{allowed, pin_thread};
 
 /// The processors on which the threads of a name may run, as the kernel lists them.
 fn affinities(server: &Server, name: &str) -> Vec<String> {

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use tests::harness::cases::{check, with_cores};
-use tests::harness::cluster::TOKEN;
-use tests::harness::encryption::give_key;
-use tests::harness::ports::Port;
-use tests::harness::server::{binary, forbid};
-use tests::harness::{Client, Cluster, Server, Value};
+use harness::cases::{check, with_cores};
+use harness::cluster::TOKEN;
+use harness::encryption::give_key;
+use harness::ports::Port;
+use harness::server::{binary, forbid};
+use harness::{Client, Cluster, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

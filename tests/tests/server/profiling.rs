@@ -1,8 +1,8 @@
 //! Tests HOTKEYS, COMMANDLOG, client filters and BGSAVE CANCEL. `k` and `x` are on different cores.
 
-use tests::harness::Client;
-use tests::harness::cases::{converse, everywhere, with_cores};
-use tests::harness::client::encode;
+use harness::Client;
+use harness::cases::{converse, everywhere, with_cores};
+use harness::client::encode;
 
 use crate::blocking::run_all;
 

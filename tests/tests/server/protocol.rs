@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use tests::harness::cases::{check, with_cores};
-use tests::harness::{Client, Server, Value};
+use harness::cases::{check, with_cores};
+use harness::{Client, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

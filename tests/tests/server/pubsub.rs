@@ -1,8 +1,8 @@
 //! Tests Pub/Sub on one node, with one core and with several.
 
-use tests::harness::cases::{check, confirmation, with_cores, words};
-use tests::harness::client::encode;
-use tests::harness::{Client, Server, Value};
+use harness::cases::{check, confirmation, with_cores, words};
+use harness::client::encode;
+use harness::{Client, Server, Value};
 
 fn clients(server: &Server, count: usize, protocol: u32) -> Vec<Client> {
     let connect = |_| {

@@ -1,7 +1,7 @@
 //! Tests that reads which could exhaust memory or CPU are refused or fast, and block no client.
 
-use tests::harness::cases::{check, everywhere, with_cores};
-use tests::harness::{Client, Value};
+use harness::cases::{check, everywhere, with_cores};
+use harness::{Client, Value};
 
 /// Element size in bytes.
 const LONG: usize = 100_000;

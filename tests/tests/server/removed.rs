@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use tests::harness::{Client, Server, Value};
+use harness::{Client, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const CORES: [&str; 2] = ["1", "2"];
@@ -102,7 +102,7 @@ fn export_saves_the_data_of_a_removed_directory() {
     let transfer = |action: &str, server: &Server| {
         let at = format!("--at={}", server.address());
         let (is_done, said) =
-            tests::harness::server::ctl(&[action.as_ref(), file.as_ref(), at.as_ref()]).unwrap();
+            harness::server::ctl(&[action.as_ref(), file.as_ref(), at.as_ref()]).unwrap();
         assert!(is_done, "{said}");
     };
     let server = Server::start(&directory, &["--cores", "2"]).unwrap();

@@ -1,8 +1,8 @@
 //! Cases from public bug reports on Redis and its clients, in which Quoring once differed.
 
-use tests::harness::cases::{converse, hear};
-use tests::harness::site::Site;
-use tests::harness::{Client, Cluster, Server, Value};
+use harness::cases::{converse, hear};
+use harness::site::Site;
+use harness::{Client, Cluster, Server, Value};
 
 use crate::resident::pipeline;
 

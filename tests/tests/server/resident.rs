@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use tests::harness::client::encode;
-use tests::harness::{Client, Server, Value};
+use harness::client::encode;
+use harness::{Client, Server, Value};
 
 use crate::memory::figure;
 

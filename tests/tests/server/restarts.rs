@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use tests::harness::cases::converse;
-use tests::harness::site::Site;
-use tests::harness::{Client, Server};
+use harness::cases::converse;
+use harness::site::Site;
+use harness::{Client, Server};
 
 use crate::resident::pipeline;
 

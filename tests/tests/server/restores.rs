@@ -3,10 +3,10 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use tests::harness::ports::Port;
-use tests::harness::server::ctl;
-use tests::harness::site::Site;
-use tests::harness::{Client, Server, Value};
+use harness::server::ctl;
+use harness::ports::Port;
+use harness::site::Site;
+use harness::{Client, Server, Value};
 
 const FILL: &[&str] = &[
     "MSET k 1 x 2",

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use tests::harness::Server;
-use tests::harness::cases::converse;
-use tests::harness::site::Site;
+use harness::Server;
+use harness::cases::converse;
+use harness::site::Site;
 
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const NO_AUTH: &str = "NOAUTH Authentication required.";

@@ -5,6 +5,8 @@
 
 use std::net::SocketAddr;
 
+use base::acl::check::Request;
+use base::acl::file;
 use engine::args::OwnedArgs;
 use engine::command::call::Run;
 use engine::command::spec::CommandSpec;
@@ -13,11 +15,9 @@ use engine::command::spec::flag::{
 };
 use engine::command::table;
 use engine::command::table::syntax::{self, Argument, ArgumentKind};
-use server::acl::check::Request;
-use server::acl::file;
-use tests::harness::cases::{converse, hear, with_cores};
-use tests::harness::client::encode;
-use tests::harness::{Client, Cluster};
+use harness::cases::{converse, hear, with_cores};
+use harness::client::encode;
+use harness::{Client, Cluster};
 
 /// `k` and `x` are on different cores: a command runs here, is forwarded, or gathers its shards.
 const KEYS: [[&str; 2]; 2] = [["{k}0", "{x}1"], ["{x}0", "{k}1"]];
@@ -158,12 +158,7 @@ fn every_command_needs_its_rights_on_every_way() {
     });
     let cluster = Cluster::start_with(
         3,
-        &[
-            "--election-timeout-ms",
-            tests::harness::cluster::STEADY_MS,
-            "--cluster-move-notices",
-            "yes",
-        ],
+        &["--election-timeout-ms", harness::cluster::STEADY_MS, "--cluster-move-notices", "yes"],
     )
     .unwrap();
     let leader = cluster.leader().unwrap();

@@ -1,8 +1,8 @@
 //! Tests cross-core scripts, long scripts and the sandbox. `k` and `x` are in different shards.
 
-use tests::harness::cases::{converse, everywhere, with_cores};
-use tests::harness::client::encode;
-use tests::harness::{Client, Server};
+use harness::cases::{converse, everywhere, with_cores};
+use harness::client::encode;
+use harness::{Client, Server};
 
 use crate::blocking::{blocked, run_all};
 
@@ -248,7 +248,7 @@ fn operation_that_would_exhaust_the_address_space_is_undone() {
             (tempfile::tempdir().unwrap(), std::process::Command::new("sh"));
         shell
             .args(["-c", "ulimit -v 1000000; exec \"$0\" \"$@\""])
-            .arg(tests::harness::server::binary().unwrap());
+            .arg(harness::server::binary().unwrap());
         let server = Server::start_by(
             shell,
             directory.path(),
@@ -279,7 +279,7 @@ fn operation_that_would_exhaust_the_address_space_is_undone() {
             "#!lua name=a\nredis.register_function('f', function() end) --{}",
             "x".repeat(900_000)
         );
-        client.send_raw(&tests::harness::client::encode(&["FUNCTION", "LOAD", &library])).unwrap();
+        client.send_raw(&harness::client::encode(&["FUNCTION", "LOAD", &library])).unwrap();
         client.read().unwrap();
         run_all(client, "MULTI");
         (0..1000).for_each(|_| drop(run_all(client, "FUNCTION LIST WITHCODE")));

@@ -5,9 +5,9 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use tests::harness::cases::{check, everywhere, with_cores};
-use tests::harness::client::encode;
-use tests::harness::{Client, Value};
+use harness::cases::{check, everywhere, with_cores};
+use harness::client::encode;
+use harness::{Client, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

@@ -5,12 +5,12 @@ mod cuts;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use tests::harness::cases::converse;
-use tests::harness::cluster::STEADY_MS;
-use tests::harness::ports::Port;
-use tests::harness::site::Site;
-use tests::harness::volume::{Kind, Volume};
-use tests::harness::{Server, Value, encryption, files};
+use harness::cases::converse;
+use harness::cluster::STEADY_MS;
+use harness::ports::Port;
+use harness::site::Site;
+use harness::volume::{Kind, Volume};
+use harness::{Server, Value, encryption, files};
 
 /// Values above 32 KiB are chunked. Some writes are in checkpoints, and some only in the log.
 const FILL: &[&str] = &[

@@ -4,10 +4,10 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tests::harness::cases::{check, error};
-use tests::harness::encryption::give_key;
-use tests::harness::server::{binary, forbid, forbid_io_uring};
-use tests::harness::{Client, Cluster, Server, Value};
+use harness::cases::{check, error};
+use harness::encryption::give_key;
+use harness::server::{binary, forbid, forbid_io_uring};
+use harness::{Client, Cluster, Server, Value};
 
 /// The binary in a container that allows no io_uring.
 fn without_io_uring() -> Command {

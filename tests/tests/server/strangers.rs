@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tests::harness::cases::{check, error, everywhere, with_cores};
-use tests::harness::cluster::TOKEN;
-use tests::harness::ports::Port;
-use tests::harness::{Client, Cluster, Server, Value};
+use harness::cases::{check, error, everywhere, with_cores};
+use harness::cluster::TOKEN;
+use harness::ports::Port;
+use harness::{Client, Cluster, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

@@ -1,7 +1,7 @@
 //! Tests streams and hash field expiry: blocked readers on all cores, WATCH and SIGKILL.
 
-use tests::harness::Server;
-use tests::harness::cases::with_cores;
+use harness::Server;
+use harness::cases::with_cores;
 
 use crate::blocking::{blocked, run_all};
 

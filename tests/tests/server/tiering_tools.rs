@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use tests::harness::site::Site;
-use tests::harness::{Server, Value};
+use harness::site::Site;
+use harness::{Server, Value};
 
 const LIMIT: &str = "--maxmemory 1mb --spool @spool";
 const TIERING: &str = "--tiering yes --maxmemory 64mb";

@@ -7,15 +7,15 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use server::machine::tls::TlsSettings;
-use server::runtime::limits::SEAL_SLICE_BYTES;
-use server::runtime::tls::client::{Connector, Stream};
+use base::machine::tls::TlsSettings;
+use harness::certificates::Authority;
+use harness::client::encode;
+use harness::ports::Port;
+use harness::server::{binary, ctl};
+use harness::{Client, Server, Value};
+use runtime::limits::SEAL_SLICE_BYTES;
+use runtime::tls::client::{Connector, Stream};
 use tempfile::TempDir;
-use tests::harness::certificates::Authority;
-use tests::harness::client::encode;
-use tests::harness::ports::Port;
-use tests::harness::server::{binary, ctl};
-use tests::harness::{Client, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use aws_lc_rs::rsa;
 use aws_lc_rs::signature::{KeyPair, RSA_PKCS1_SHA256};
+use base::acl::token::iam;
+use base::acl::token::issuers::Issuers;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
-use serde_json::json;
-use server::acl::token::{iam, issuers::Issuers};
-use tests::harness::cases::{converse, hear};
-use tests::harness::certificates::Authority;
-use tests::harness::issuer::{
+use harness::cases::{converse, hear};
+use harness::certificates::Authority;
+use harness::issuer::{
     Files, IAM, IAM_SIGNED_MS, IAM_TOKEN, ISSUER, KeyServer, SigningKey, await_disconnect, claims,
     log_in_briefly, now_ms,
 };
-use tests::harness::ports::Port;
-use tests::harness::{Client, Server};
+use harness::ports::Port;
+use harness::{Client, Server};
+use serde_json::json;
 
 const APP: [&str; 2] = ["--user", "app on login=jwt:idp ~* &* +@all"];
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";

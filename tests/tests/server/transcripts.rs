@@ -1,6 +1,6 @@
 //! Replays `transcripts/`: replies of servers newer than Redis 7.0, captured by `record`.
 
-use tests::harness::Server;
+use harness::Server;
 use tests::transcript::{Line, parse, replay};
 
 #[test]

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use tests::harness::cases::check;
-use tests::harness::{Client, Server, Value};
+use harness::cases::check;
+use harness::{Client, Server, Value};
 
 /// The server's limit of the same name.
 const COMMANDS_PER_TURN_MAX: u64 = 4096;

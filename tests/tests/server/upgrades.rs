@@ -5,13 +5,13 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use server::storage::identity::Identity;
-use tests::harness::archive::{Archive, COMMITS};
-use tests::harness::cases::check;
-use tests::harness::encryption::{Exemption, exempt};
-use tests::harness::server::{binary, ctl};
-use tests::harness::site::Site;
-use tests::harness::{Server, Value};
+use base::directory::identity::Identity;
+use harness::archive::{Archive, COMMITS};
+use harness::cases::check;
+use harness::encryption::{Exemption, exempt};
+use harness::server::{binary, ctl};
+use harness::site::Site;
+use harness::{Server, Value};
 
 /// Two cores wrote the directory.
 fn open_and_write(name: &str) {

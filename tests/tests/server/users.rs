@@ -3,16 +3,16 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use base::acl::changes::CurrentUsers;
+use base::acl::file;
+use base::acl::record::Record;
+use base::acl::table::Users;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::system::Section;
-use server::acl::changes::CurrentUsers;
-use server::acl::file;
-use server::acl::record::Record;
-use server::acl::table::Users;
-use tests::harness::cases::{converse, everywhere, with_cores};
-use tests::harness::server::ctl;
-use tests::harness::{Client, Server};
+use harness::cases::{converse, everywhere, with_cores};
+use harness::server::ctl;
+use harness::{Client, Server};
 
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const NO_AUTH: &str = "NOAUTH Authentication required.";
@@ -137,7 +137,7 @@ fn users_come_from_both_forms_of_file_and_from_flags() {
 fn deleted_users_are_forgotten_except_those_of_the_configuration() {
     let users = Users::new(&file::parse("", "user kept", Default::default()).unwrap(), None, None);
     let mut shard = Shard::new(0, Hasher64::new([1; 4]));
-    let names = (0..server::limits::ACL_DELETIONS_KEPT).map(|it| format!("u{it}"));
+    let names = (0..base::limits::ACL_DELETIONS_KEPT).map(|it| format!("u{it}"));
     for (generation, name) in (1..).zip(["kept".into(), "old".into()].into_iter().chain(names)) {
         let deleted = Record { generation, ..Record::default() }.edit(name.as_bytes());
         shard.edit_system(&Default::default(), Section::Users, vec![deleted]).unwrap();

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tests::harness::server::binary;
-use tests::harness::site::Site;
-use tests::harness::{Client, Server};
+use harness::server::binary;
+use harness::site::Site;
+use harness::{Client, Server};
 
 use crate::archive_continuity::{ask, write};
 

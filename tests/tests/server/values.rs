@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use engine::rng::Rng;
-use server::runtime::limits::FILL_BYTES_MAX;
-use tests::harness::{Client, Server, Value, encode};
+use harness::{Client, Server, Value, encode};
+use runtime::limits::FILL_BYTES_MAX;
 
 use crate::changes::await_that;
 

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use base::directory::identity::Identity;
 use base::refusal::RefusalKind;
 use replication::version::Version;
 use runtime::disk::is_in_use;
-use storage::identity::Identity;
 
 use super::client::{Server, command, refusal_of};
 use super::masters::are_spread;

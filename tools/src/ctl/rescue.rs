@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, anyhow};
 use base::acl::password::Hash;
 use base::config::access::{RESCUE_FILE, RESCUE_PURPOSE};
-use storage::identity::{Identity, random_seeds};
+use base::directory::identity::{Identity, random_seeds};
 
 use super::encryption::KeyFlags;
 use super::owner::write_as_owner_of;

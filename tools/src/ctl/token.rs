@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Read, Write};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use storage::identity::Identity;
+use base::directory::identity::Identity;
 use storage::offline::replace_token;
 
 use super::encryption::KeyFlags;

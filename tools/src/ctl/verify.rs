@@ -6,6 +6,7 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Result, anyhow};
+use base::directory::identity::Identity;
 use engine::effect::decode::Decoder;
 use replication::checkpoint::catalogue;
 use replication::ids::ShardId;
@@ -16,9 +17,7 @@ use replication::version::Versions;
 use runtime::disk::{is_copied, is_in_use};
 use storage::checkpoint_files::{DIRECTORY, inspect_checkpoints};
 use storage::checkpoints::LoadedShard;
-use storage::identity::Identity;
-use storage::recovery::check_transactions;
-use storage::recovery::may_be_torn;
+use storage::recovery::{check_transactions, may_be_torn};
 use storage::repair::Repaired;
 use storage::replay::Bases;
 use storage::segments::{SegmentFiles, core_directories};

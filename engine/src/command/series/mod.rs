@@ -5,10 +5,10 @@
 //! - `late`: the buckets of rules after late samples. `batch`: many late samples at once.
 
 mod batch;
-pub(super) mod compaction;
+pub mod compaction;
 mod late;
 mod links;
 pub(crate) mod options;
 pub mod query;
-pub(super) mod read;
+pub mod read;
 pub(super) mod write;

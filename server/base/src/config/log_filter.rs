@@ -25,7 +25,7 @@ pub fn log_filter(value: Option<&str>) -> Result<&str, ConfigError> {
     }
 }
 
-/// Translates a filter to the targets of log events. A filter names modules by their public paths
+/// Translates a filter to the targets of log events. A filter names the modules of all crates
 /// below `server`, and an event names the crate that defines the module.
 pub fn log_targets(filter: &str) -> String {
     const CRATES: [&str; 4] = ["server::", "server_base::", "server_core::", "server_"];

@@ -7,17 +7,14 @@
 
 mod archive_rows;
 mod cluster_rows;
-mod core_rows;
 mod defrag_rows;
 mod encryption_rows;
 #[cfg(test)]
 mod page;
-mod reporting_rows;
 mod row;
 mod rows;
 mod tiering_rows;
 mod tls_rows;
-mod token_rows;
 mod values;
 
 use std::ffi::OsStr;

@@ -37,7 +37,7 @@ pub(super) fn on_step(core: &mut Core, step: GrowthStep) {
 
 /// Advances the conversion, at the end of each event loop iteration while commands are paused.
 #[cold]
-pub(super) fn end_turn(core: &mut Core) {
+pub(crate) fn end_turn(core: &mut Core) {
     let mut is_idle = is_all_released(core) && core.is_drained();
     let has_last_entries = core.replication.growth.has_final_entries(&core.store);
     if is_idle && !has_last_entries && !Fault::GrowsUndecided.is_injected() {

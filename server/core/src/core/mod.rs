@@ -5,31 +5,20 @@
 //!
 //! - [`turn`]: inputs, cross-core messages, and the stages that end a turn. `wake`: the next one.
 //! - `light`: messages for which a sleeping core need not be woken.
-//! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, shutdown.
+//! - [`storage`]: entries, checkpoints, expiry.
 //! - [`system`]: users and libraries. `settings`: CONFIG SET, and cluster settings.
-//! - [`archive`]: backups. `cuts`: consistent points with per-shard leaders. `final_cut`: archiving
-//!   the last writes at shutdown.
 //! - `spread`: a leader for each shard. `notices`: notifies clients that such a leader has moved.
-//! - `standby`: follows another database's archive. `role`: primary or standby.
 //! - `split`: more shards, while the node serves.
 //! - `growth`: a standalone server becomes a cluster node. [`view`]: inspection for simulators.
 
-pub mod archive;
-mod barrier;
-mod cuts;
-pub(crate) mod final_cut;
-mod growth;
-pub mod lead;
+pub(crate) mod growth;
 mod light;
 pub(crate) mod loading;
 mod notices;
-pub(crate) mod role;
 pub(crate) mod settings;
 mod split;
-mod spread;
-pub(crate) mod standby;
+pub(crate) mod spread;
 pub mod storage;
-pub(crate) mod subscribers;
 pub mod system;
 pub mod turn;
 pub mod view;
@@ -55,6 +44,7 @@ use crate::clients::waiting_room::WaitingRoom;
 use crate::context::Context;
 use crate::eviction::Memory;
 use crate::eviction::account::MemoryAccount;
+use crate::failover::deposition::state::Deposition;
 use crate::fan_outs::FanOuts;
 use crate::links::Links;
 use crate::links::identity::LocalIdentity;
@@ -68,7 +58,6 @@ use crate::replica::replicas::Replicas;
 use crate::routes::client_move::state::ClientMoves;
 use crate::routes::cold::state::ColdValues;
 use crate::routes::delegation::state::Delegations;
-use crate::routes::deposition::state::Deposition;
 use crate::routes::follower_read::state::ReadPoints;
 use crate::routes::scatter::state::Scatters;
 use crate::routes::search::state::Searches;

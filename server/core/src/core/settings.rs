@@ -215,7 +215,7 @@ pub(crate) fn update_tiering_record(core: &mut Core) {
 }
 
 /// At a primary's leader: records a long `archive-every`, for tools that wait for an upload.
-pub(super) fn update_period_record(core: &mut Core) {
+pub(crate) fn update_period_record(core: &mut Core) {
     let every_ms = core.context.config.archive.every_ms;
     let period = (every_ms > EVERY_MS_DEFAULT).then(|| every_ms.to_string());
     update_record(core, EVERY_RECORD, period.as_ref().map(String::as_bytes));

@@ -8,12 +8,13 @@ use base::machine::io::ConnId;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::system::SYSTEM_SHARD;
 
-use super::lead::IN_DOUBT;
+use super::Core;
 use super::notices::notify_leader_moves;
-use super::{Core, cuts};
+use crate::backup::cuts;
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
+use crate::failover::lead::IN_DOUBT;
 use crate::mesh::cuts::{CutMessage, DeclineReason, Step};
 use crate::mesh::message::Message;
 use crate::mesh::routing::forward::Answers;
@@ -23,7 +24,7 @@ use crate::routes::tunnel::redirect::moved_to;
 use crate::store::gate::Waiter;
 
 /// Advances each shard's leadership, after the Raft groups were driven.
-pub(super) fn drive(core: &mut Core) {
+pub(crate) fn drive(core: &mut Core) {
     if core.replication.leadership.mode() == Mode::Single {
         switch_leader_mode(core, Mode::PerShard);
     }
@@ -106,7 +107,7 @@ fn unsubscribe_shard_channels(core: &mut Core, shard: u16) {
 }
 
 /// Processes the messages that this core sent to itself.
-pub(super) fn process_local_updates(core: &mut Core) {
+pub(crate) fn process_local_updates(core: &mut Core) {
     while core.context.has_local_updates() {
         core.context.take_local_updates().into_iter().for_each(|it| on_message(core, it));
     }
@@ -135,7 +136,7 @@ fn advance_leaderships(core: &mut Core) -> bool {
 
 /// Notifies all cores when a local shard becomes readable or unreadable at the replica port. Wakes
 /// the readers that are blocked on it.
-pub(super) fn refresh_replica_readable(core: &mut Core, shard: u16) {
+pub(crate) fn refresh_replica_readable(core: &mut Core, shard: u16) {
     let is_readable = core.replication.is_copy_usable(&core.context, shard);
     if is_readable != core.replication.spread.leadership(shard).has_readable_copy {
         for other_core in core.context.other_cores() {
@@ -243,7 +244,7 @@ pub(super) fn on_message(core: &mut Core, update: SpreadMessage) {
             checkpoints.archiving.on_node_stopping(context, from, stage)
         }
         SpreadMessage::Cut(_, CutMessage { step: Step::AllowShutdown, .. }) => {
-            super::final_cut::allow_shutdown(core)
+            crate::backup::final_cut::allow_shutdown(core)
         }
         SpreadMessage::Cut(_, CutMessage { step: Step::HistoryDiverged, .. }) => {
             checkpoints.archiving.on_divergence_report(context)

@@ -218,7 +218,7 @@ fn apply_records(core: &mut Core, was_stale: bool) {
     tracing::debug!(core = core.context.id, revision, was_stale, "system records updated");
     let previous_users = was_stale.then(|| core.context.auth.users.clone());
     settings::on_system_records(core);
-    super::role::refresh(core);
+    crate::backup::role::refresh(core);
     core.context.refresh_catalog();
     core.searches.idle.due_ns = 0;
     core.searches.is_active |= core.context.settings.catalog.schemas().len() > 0;

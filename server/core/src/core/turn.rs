@@ -12,22 +12,22 @@ use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
 use replication::link::channel::Channel;
 
-use super::{Core, archive, light, split, spread, standby, system};
+use super::{Core, light, split, spread, system};
 use crate::admin::client::continue_listing;
 use crate::admin::login::log_in_by_certificate;
 use crate::admin::migrate::on_exchange_done;
 use crate::admin::tokens::expired_logins;
 use crate::admin::transaction::on_unwatch;
+use crate::backup::{archive, standby};
 use crate::completion::LogDone;
 use crate::mesh::events::EventKind;
 use crate::mesh::message::{GroupMessages, Message};
 use crate::mesh::routing::fan_out::{CoreResponse, Requester};
 use crate::mesh::routing::forward::Answers;
 use crate::metrics::counters::Counter;
+use crate::replica::health::hung_disk::has_pending_writes;
 use crate::replica::lead::barrier::Reason;
-use crate::replica::members::hung_disk::has_pending_writes;
-use crate::routes::cold;
-use crate::routes::{client_move, follower_read};
+use crate::routes::{client_move, cold, follower_read};
 use crate::store::custody::{Holder, Loan};
 
 impl Machine for Core {
@@ -158,7 +158,7 @@ impl Machine for Core {
             }
             Input::Mesh { message, .. } => self.on_message(message),
             Input::Log(done) => self.on_background_done(done),
-            Input::Shutdown => super::final_cut::on_shutdown_request(self, false),
+            Input::Shutdown => crate::backup::final_cut::on_shutdown_request(self, false),
         }
         self.run_ready();
     }

@@ -3,7 +3,7 @@
 use replication::log::LogWriter;
 
 use super::Core;
-use crate::replica::members::hung_disk::has_pending_writes;
+use crate::replica::health::hung_disk::has_pending_writes;
 use crate::routes::delegation::pool;
 use crate::store::Store;
 use crate::store::custody::Holder;

@@ -15,7 +15,6 @@ pub mod execution;
 pub(crate) mod kill;
 pub(crate) mod migration;
 pub(crate) mod order;
-mod outcomes;
 mod oversized;
 mod sending;
 pub mod server_commands;

@@ -111,7 +111,7 @@ impl Core {
             Command::Wait | Command::Waitaof => self.wait_command(connection, args, in_exec),
             Command::Shutdown => shutdown(context, fan_outs, connection, args),
             Command::Nodes => nodes_command(context, fan_outs, connection, args),
-            Command::Standby => crate::core::role::standby_command(self, connection, args),
+            Command::Standby => crate::backup::role::standby_command(self, connection, args),
             Command::Archive => archive_command(context, fan_outs, connection, args),
             Command::Encryption => encryption_command(context, fan_outs, connection, args),
             Command::NodeToken => token_command(context, fan_outs, connection, args),

@@ -11,6 +11,7 @@
 //!   `apply_budget`.
 //! - [`release`]: making committed entries visible. [`durability`]: the nodes that store them.
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
+//! - [`health`]: whether the nodes can vote and lead. `split`: more shards.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
 //! - `user_lines`: edits of the configured users.
@@ -27,6 +28,7 @@ pub mod dependencies;
 pub mod drive;
 pub mod durability;
 pub mod events;
+pub mod health;
 mod kill_state;
 mod kills;
 pub mod lead;
@@ -39,6 +41,7 @@ mod retention;
 pub mod settings;
 pub mod settings_exchange;
 pub mod shard;
+pub(crate) mod split;
 pub mod spread;
 mod stall_warnings;
 pub mod system;
@@ -83,7 +86,7 @@ pub struct Replication {
     pub growth: Growth,
     /// The state for running with a leader per shard.
     pub spread: Spread,
-    pub(crate) split: members::online_split::state::SplitState,
+    pub(crate) split: split::state::SplitState,
     stall_warnings: StallWarnings,
 }
 

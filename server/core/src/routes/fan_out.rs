@@ -240,9 +240,9 @@ impl Core {
     fn handle_node_request(&mut self, request: &CoreRequest, requester: Requester) -> CoreResponse {
         let Core { context, store, checkpoints, replication, .. } = self;
         match request {
-            CoreRequest::Standby => crate::core::role::status_response(self),
+            CoreRequest::Standby => crate::backup::role::status_response(self),
             CoreRequest::Archive(command) => {
-                crate::core::archive::on_request(self, command, requester)
+                crate::backup::archive::on_request(self, command, requester)
             }
             CoreRequest::Encryption { rotates } => {
                 let has_leader = self.replication.leadership.leader(context).is_some();
@@ -301,7 +301,7 @@ impl Core {
             }
             CoreRequest::UsersSaved(_) => {}
             CoreRequest::Shutdown { at_once } => {
-                crate::core::final_cut::on_shutdown_request(self, *at_once)
+                crate::backup::final_cut::on_shutdown_request(self, *at_once)
             }
             CoreRequest::Failover(request) => replication.obey_failover(context, *request),
             CoreRequest::ResetStats => self.reset_stats(),

@@ -4,13 +4,12 @@
 //! Each folder has its route's steps and private `state`. Its messages are in `mesh::routing`.
 //! All operations pass `dispatch::admission::checks` on arrival, and again if they take effect
 //! later or elsewhere. Those on keys end in `dispatch::completion`. Only `trip` moves shards
-//! between cores. `deposition` ends the operations of all routes when the leader is deposed.
+//! between cores.
 
 pub(crate) mod choice;
 pub(crate) mod client_move;
 pub(crate) mod cold;
 pub mod delegation;
-pub(crate) mod deposition;
 pub mod fan_out;
 pub(crate) mod follower_read;
 pub mod forward;

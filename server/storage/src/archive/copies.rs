@@ -6,9 +6,9 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::error::StartError;
-use crate::identity::random;
-use crate::origin::write_whole;
+use base::directory::error::StartError;
+use base::directory::identity::random;
+use base::directory::origin::write_whole;
 
 const FILE: &str = "copy-id";
 

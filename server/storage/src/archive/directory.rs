@@ -49,7 +49,9 @@ pub fn check_mounted(location: &str, data_directory: &Path) -> Result<()> {
 pub(super) fn remember(location: &str, data_directory: &Path) {
     if Path::new(location).join(DRAFTS).exists() && !is_known(location, data_directory) {
         // A full data disk must not stop the archiver, which lets the log shrink.
-        let _ = crate::origin::write_whole(data_directory, LAST_OPENED, |_| Ok(location.into()));
+        let _ = base::directory::origin::write_whole(data_directory, LAST_OPENED, |_| {
+            Ok(location.into())
+        });
     }
 }
 

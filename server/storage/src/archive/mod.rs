@@ -32,7 +32,7 @@ pub use hold::Hold;
 use s3::S3;
 
 use super::keys::wrapper::Wrapper;
-use super::orders::{ArchiveStep, KeysOrder};
+use base::directory::orders::{ArchiveStep, KeysOrder};
 
 /// `may_create` allows creating a new archive.
 pub fn open(settings: &Archive, may_create: bool) -> Result<Arc<dyn ObjectStore>> {

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use base::directory::origin::Origin;
 use replication::checkpoint::CheckpointIdentity;
 use replication::checkpoint::file::Encoder;
 use replication::ids::Term;
@@ -8,7 +9,6 @@ use replication::link::start::{StartHistory, StartId};
 use replication::version::Version;
 
 use super::*;
-use crate::origin::Origin;
 
 struct Files(BTreeMap<String, Vec<u8>>);
 

@@ -7,6 +7,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use replication::checkpoint::catalogue::{is_temporary, parse_name};
 use replication::checkpoint::encrypted::{FileEncryptor, PlainFile};
 use replication::checkpoint::writer::WRITE_BYTES;
@@ -24,8 +26,6 @@ use runtime::disk::{
 };
 
 use crate::checkpoint_files::{DIRECTORY, FileSource};
-use crate::error::StartError;
-use crate::identity::Identity;
 use crate::segments::{SegmentFiles, core_directories};
 use crate::values::check::{list_records, require_files};
 

@@ -4,6 +4,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use base::directory::origin::write_whole;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use replication::cipher::{DataKey, Keyring};
 use runtime::disk::remove_file;
@@ -11,7 +12,6 @@ use runtime::secrets::{random_bytes, read_bounded};
 use serde::{Deserialize, Serialize};
 
 use super::wrapper::{KEY_BYTES, Wrapped, Wrapper, decode_key, encode_key};
-use crate::origin::write_whole;
 
 /// Two copies, since losing this file loses all data.
 const NAMES: [&str; 2] = ["keys.toml", "keys.copy.toml"];

@@ -19,6 +19,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use base::config::encryption::{Encryption, KeySource};
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
+use base::directory::orders::KeysOrder;
 use file::KeysFile;
 use replication::cipher::{DataKey, KeyId, Keyring};
 use replication::link::hello::DirectoryId;
@@ -27,9 +30,6 @@ use runtime::secrets::random_bytes;
 use wrapper::Wrapper;
 
 use super::checkpoint_files::DIRECTORY;
-use super::error::StartError;
-use super::identity::Identity;
-use super::orders::KeysOrder;
 use super::segments::core_directories;
 use super::split::disk::RealDisk;
 

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use base::directory::identity::Identity;
 use replication::checkpoint::catalogue::{file_name as file_name_of, parse_name};
 use replication::ids::{Index, ShardId};
 use replication::log::Tail;
@@ -14,7 +15,6 @@ use super::StartError;
 use super::core_log::{CoreLog, Damage, End};
 use super::fit::{Steps, Unfit, fit};
 use crate::checkpoint_files::{DIRECTORY, inspect_checkpoints_but};
-use crate::identity::Identity;
 use crate::recovery::{check_released, check_what_is_there};
 use crate::replay::Bases;
 

@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::identity::Identity;
+use base::directory::identity::Identity;
 
 #[derive(Clone)]
 pub enum Step {

@@ -6,6 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use base::directory::identity::Identity;
 use base::limits::{SEGMENT_BYTES_LEAST, SPLIT_SHARDS_AT_ONCE};
 use engine::checkpoint::Contents;
 use engine::checkpoint::output::Output;
@@ -26,7 +27,6 @@ use runtime::disk::segment_path;
 
 use super::disk::{Disk, Step};
 use crate::checkpoint_files::DIRECTORY;
-use crate::identity::Identity;
 use crate::progress::Progress;
 use crate::recovery::Recovered;
 

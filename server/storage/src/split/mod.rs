@@ -16,12 +16,13 @@ pub mod disk;
 pub mod draft;
 pub mod summary;
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::{fs, io};
 
 use base::config::cluster::Cluster;
+use base::directory::error::StartError;
+use base::directory::identity::{FILE, Identity, SPLIT_MARK, random};
 use disk::{Disk, Step};
 use engine::hash::Hasher64;
 use engine::settings::Settings;
@@ -30,8 +31,6 @@ use runtime::newest::DIRECTORY_PREFIX;
 use summary::Summary;
 
 use super::checkpoint_files::DIRECTORY;
-use super::error::StartError;
-use super::identity::{FILE, Identity, SPLIT_MARK, random};
 use super::new_directory::PARENT_FILE;
 use super::newest::next_incarnation;
 use super::recovery::{Recovered, recover_directory};

@@ -5,6 +5,8 @@ use std::error::Error;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use engine::checkpoint::references::referenced_records;
 use engine::checkpoint::{Contents, Loader};
 use engine::settings::Settings;
@@ -17,8 +19,6 @@ use runtime::disk::list_files;
 use super::{DIRECTORY, open};
 use crate::archive::random_hasher;
 use crate::checkpoint_files::{self, FileSource};
-use crate::error::StartError;
-use crate::identity::Identity;
 
 /// The records that begin in one such part of a file are read together.
 const READ_BYTES: u32 = 2 << 20;

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
+use base::directory::origin::write_whole;
 use runtime::disk::is_copied;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::DIRECTORY;
-use crate::origin::write_whole;
 
 /// Two lines, which identify the folder and its data directory.
 const FILE: &str = "OWNER";

@@ -77,7 +77,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use faults::{Fault, plant};
-    use server::mesh::members::MembershipChange;
+    use server_core::mesh::members::MembershipChange;
 
     use super::super::bounds::MS;
     use super::super::plan::Plan;
@@ -214,7 +214,7 @@ mod tests {
     /// `configure` changes the settings for the restart.
     fn split_with_restart(
         seed: u64,
-        configure: fn(&mut server::config::archive::Archive),
+        configure: fn(&mut base::config::archive::Archive),
     ) -> Result<World, String> {
         let mut world = World::new(slowly_archived(seed))?;
         world.hosts.store().end_faults();

@@ -10,12 +10,12 @@ use archive::limits::CUT_DISTANCE_MS_MAX;
 use archive::node::Policy;
 use archive::plan::{Plan, Target};
 use archive::replay::Replay;
+use base::config::archive::Archive;
 use engine::hash::Hasher64;
 use engine::keyspace::digest::{digest_of_database, digest_of_value};
 use engine::keyspace::{Shards, ValueRef};
 use engine::rng::Rng;
 use engine::settings::Settings;
-use server::config::archive::Archive;
 
 use super::operation::{LISTS, PAIRS, REGISTERS};
 use super::spread::with_tags;

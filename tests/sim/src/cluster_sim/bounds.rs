@@ -1,11 +1,11 @@
 //! Tests the limits between nodes in `server/base/src/limits.rs`: at each limit, further work waits
 //! as documented, and resumes once there is room. Single-node limits are in `sim::bounds`.
 
-use harness::client::encode;
-use server::limits::{
+use base::limits::{
     APPLIED_BYTES_PER_TURN_MAX, CATCH_UP_LOG_BYTES, CATCH_UP_MEMORY_BYTES, MEMBER_ENTRY,
     TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNCOMMITTED_BYTES_MAX,
 };
+use harness::client::encode;
 
 use super::client::PendingOperation;
 use super::machine::Machine;
@@ -96,7 +96,7 @@ fn advance_time(world: &mut World, ns: u64) {
 }
 
 /// The state of the machine's replica of shard 0.
-pub fn seen(machine: &Machine) -> server::core::view::ReplicaView {
+pub fn seen(machine: &Machine) -> server_core::core::view::ReplicaView {
     machine.node().and_then(|node| node.core(0).see().replica(0)).expect("it runs")
 }
 

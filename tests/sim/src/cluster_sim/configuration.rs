@@ -1,12 +1,12 @@
 //! The configuration file of a simulated cluster node.
 
+use base::config::cluster::Cluster;
+use base::config::discovery::Discovery;
+use base::config::{Config, StaleReads};
 use engine::rng::Rng;
 use replication::group::NodeId;
 use replication::link::proof::Key;
 use replication::log::limits::SEGMENT_BYTES_MIN;
-use server::config::cluster::Cluster;
-use server::config::discovery::Discovery;
-use server::config::{Config, StaleReads};
 
 use super::machine::{address_of, name_of};
 use super::plan::Plan;

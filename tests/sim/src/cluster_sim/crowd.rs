@@ -2,7 +2,7 @@
 //!
 //! `simulate --crowd` prints the figures of `docs/reference/performance.md`.
 
-use server::replica::shard::ReplicaState;
+use server_core::replica::shard::ReplicaState;
 
 use super::plan::Plan;
 use super::planted::plan;

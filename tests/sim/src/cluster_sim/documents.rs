@@ -48,7 +48,7 @@ const STEP: [&str; 35] = [
 ];
 pub const REPLY_COUNT: usize = STEP.len();
 
-pub fn configure(config: &mut server::config::Config, plan: &super::plan::Plan) {
+pub fn configure(config: &mut base::config::Config, plan: &super::plan::Plan) {
     if plan.documents && !plan.upgrades {
         config.event_streams.classes = engine::classes::Classes::TYPE_CHANGED;
     }

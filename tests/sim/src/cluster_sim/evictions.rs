@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use base::limits::MEMORY_STEP_BYTES_MIN;
 use engine::keyspace::Shard;
 use engine::tier::{Mode, Tiering};
-use server::limits::MEMORY_STEP_BYTES_MIN;
-use server::replica::shard::ReplicaState;
+use server_core::replica::shard::ReplicaState;
 
 use super::machine::Machine;
 use super::world::World;
@@ -141,7 +141,7 @@ fn fixed_bytes(shard: &Shard, tiering: &Tiering) -> u64 {
 #[cfg(test)]
 mod tests {
     use faults::Fault;
-    use server::mesh::members::MembershipChange;
+    use server_core::mesh::members::MembershipChange;
 
     use super::super::bounds::MS;
     use super::super::plan::Plan;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use engine::rng::Rng;
 use faults::Fault;
-use server::mesh::members::MembershipChange;
+use server_core::mesh::members::MembershipChange;
 
 use super::bounds::{MS, leader, others};
 use super::plan::Plan;

@@ -1,8 +1,8 @@
 //! Clients for the features that the main workload does not reach: eviction and event streams.
 
+use base::config::Config;
 use engine::rng::Rng;
 use engine::settings::Policy;
-use server::config::Config;
 
 use super::client::Client;
 use super::plan::Plan;

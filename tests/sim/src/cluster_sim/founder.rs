@@ -1,6 +1,6 @@
 //! A grown cluster whose first node alone names a setting. The value must outlast that node.
 
-use server::config::Config;
+use base::config::Config;
 
 use super::plan::Plan;
 use super::world::World;
@@ -23,7 +23,7 @@ impl World {
         }
         self.run_until(ADOPTION_NS_MAX, "the founder's setting", |world| {
             world.members().into_iter().filter_map(|machine| world.inspect(machine, 0)).all(|it| {
-                server::config::settings::all(it.config()).any(|it| it == (SETTING, VALUE.into()))
+                base::config::settings::all(it.config()).any(|it| it == (SETTING, VALUE.into()))
             })
         })
     }

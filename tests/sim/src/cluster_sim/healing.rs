@@ -1,11 +1,11 @@
 //! A node is lost for good, or a machine claims a living node's name, while the other faults go on.
 //! The cluster must heal by itself, and never remove a copy that it still needs.
 
+use base::config::healing::Healing;
 use replication::group::NodeId;
 use replication::group::roster::Duty;
 use replication::ids::Index;
-use server::config::healing::Healing;
-use server::mesh::members::MembershipChange;
+use server_core::mesh::members::MembershipChange;
 
 use super::plan::{Plan, Trouble};
 use super::world::{Event, World};

@@ -7,8 +7,8 @@
 //! the leader also waits for its own disk. Earlier writes of the same pipeline must be stored too,
 //! but are not checked.
 
-use server::core::view::ReplicaView;
-use server::replica::shard::ReplicaState;
+use server_core::core::view::ReplicaView;
+use server_core::replica::shard::ReplicaState;
 
 use super::client::PendingOperation;
 use super::operation::Operation;

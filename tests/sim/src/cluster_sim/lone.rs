@@ -1,7 +1,7 @@
 //! Converts a standalone server into the run's cluster, while faults are injected.
 
-use server::machine::founding::GrowthOrder;
-use server::replica::shard::ReplicaState;
+use base::machine::founding::GrowthOrder;
+use server_core::replica::shard::ReplicaState;
 
 use super::plan::Trouble;
 use super::world::{Event, World};

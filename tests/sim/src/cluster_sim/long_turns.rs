@@ -1,7 +1,7 @@
 //! Long turns: a core is paused within a turn while it uses its processor. This file stands in for
 //! the watcher's thread and connections, and runs its real judgement (ADR 108).
 
-use server::machine::busy::TurnWatch;
+use base::machine::busy::TurnWatch;
 
 use super::machine::Machine;
 use super::world::World;

@@ -6,6 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use archive::seal::Seal;
+use base::config::Config;
+use base::config::cluster::Cluster;
+use base::directory::identity::owed_ms;
+use base::machine::io::ConnId;
+use base::machine::known_peers::{InMemoryPeers, KnownPeers};
+use base::placement::home_of;
 use engine::hash::Hasher64;
 use engine::rng::Rng;
 use replication::group::{GroupStart, NodeId};
@@ -13,12 +19,6 @@ use replication::ids::Index;
 use replication::link::channel::{Credential, Fingerprint};
 use replication::link::hello::DirectoryId;
 use replication::version::Version;
-use server::config::Config;
-use server::config::cluster::Cluster;
-use server::machine::io::ConnId;
-use server::machine::known_peers::{InMemoryPeers, KnownPeers};
-use server::placement::home_of;
-use server::storage::identity::owed_ms;
 
 use super::configuration;
 use super::plan::Plan;

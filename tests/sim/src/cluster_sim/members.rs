@@ -1,10 +1,10 @@
 //! Simulates an operator's membership changes through the current leader: machines join with an
 //! empty disk, are removed while still running, and are drained.
 
+use base::config::cluster::{Cluster, NODES_MAX};
 use replication::group::roster::{Duty, Roster, RosterEntry};
 use replication::group::{NodeId, Role};
-use server::config::cluster::{Cluster, NODES_MAX};
-use server::mesh::members::MembershipChange;
+use server_core::mesh::members::MembershipChange;
 
 use super::machine::Machine;
 use super::world::{Event, World};

@@ -4,8 +4,8 @@
 
 use std::net::SocketAddr;
 
+use base::machine::io::{ConnId, OsError};
 use replication::link::channel::{Binding, Channel};
-use server::machine::io::{ConnId, OsError};
 
 use super::machine::Machine;
 use super::wires::{End, Parcel};

@@ -1,9 +1,9 @@
 //! Machine events (event loop passes, disk operations, starts and stops), and the replica
 //! invariants that are checked after each pass.
 
+use base::machine::io::ConnId;
 use engine::rng::Rng;
 use replication::group::Role;
-use server::machine::io::ConnId;
 
 use super::machine::State;
 use super::wires::Parcel;

@@ -1,9 +1,9 @@
 //! Tests a thread that is paused within a turn, after it has read the clock: no right outlives its
 //! end meanwhile.
 
+use base::limits::LOGIN_EXPIRY_STEP_NS;
 use faults::Fault;
 use harness::issuer::SigningKey;
-use server::limits::LOGIN_EXPIRY_STEP_NS;
 
 use super::bounds::{MS, leader, others};
 use super::plan::Plan;

@@ -1,7 +1,7 @@
 //! The parameters of a seed's run.
 
+use base::limits::ELECTION_TIMEOUT_MS;
 use engine::rng::Rng;
-use server::limits::ELECTION_TIMEOUT_MS;
 
 /// Everything else comes from the seed.
 #[derive(Clone, Copy, Debug)]

@@ -1,8 +1,8 @@
 //! Deliberate bugs in the cluster code, enabled one at a time. Each has a seed that fails with the
 //! bug and passes without it, which shows that the simulator detects such bugs.
 
+use base::limits::ELECTION_TIMEOUT_MS;
 use faults::Fault;
-use server::limits::ELECTION_TIMEOUT_MS;
 
 use super::plan::{Plan, Trouble};
 use super::world::run;

@@ -1,8 +1,8 @@
 //! Clients that check behaviour that must be the same at every node: atomic reads at followers,
 //! cached scripts, and settings. One node's configuration differs from the others'.
 
+use base::config::Config;
 use engine::rng::Rng;
-use server::config::Config;
 
 use super::plan::Plan;
 use super::searches::{Role, Searches};

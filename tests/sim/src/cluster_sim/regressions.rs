@@ -4,8 +4,8 @@
 use engine::slot::{shard_of_slot, slot_of};
 use faults::Fault;
 use replication::group::NodeId;
-use server::mesh::members::MembershipChange;
-use server::replica::shard::ReplicaState;
+use server_core::mesh::members::MembershipChange;
+use server_core::replica::shard::ReplicaState;
 
 use super::bounds::{MS, leader, others};
 use super::plan::Plan;

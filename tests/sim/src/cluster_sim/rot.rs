@@ -2,9 +2,9 @@
 //! previous checkpoint and log, or from peers. Otherwise it refuses to start, naming the damage,
 //! and an operator replaces it. Its data must never diverge from the other nodes'.
 
+use base::machine::known_peers::KnownPeers;
 use replication::group::NodeId;
-use server::machine::known_peers::KnownPeers;
-use server::mesh::members::MembershipChange;
+use server_core::mesh::members::MembershipChange;
 
 use super::machine::State;
 use super::world::{Event, World};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use engine::rng::Rng;
 use faults::Fault;
-use server::mesh::members::MembershipChange;
+use server_core::mesh::members::MembershipChange;
 
 use super::bounds::{MS, leader};
 use super::plan::Plan;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use server::core::lead::IN_DOUBT;
+use server::failover::lead::IN_DOUBT;
 
 use super::client::Client;
 use super::operation::{STANDBY_LOADING, refusal};

@@ -3,19 +3,19 @@
 use std::io;
 use std::path::Path;
 
+use base::config::Config;
+use base::directory::identity::Identity;
+use base::machine::known_peers::KnownPeers;
+use base::machine::split::SplitPlan;
 use engine::hash::Hasher64;
 use replication::checkpoint::FileOperation;
 use replication::group::roster::Split;
 use replication::log::BlockBuffer;
 use replication::version::Version;
-use server::config::Config;
-use server::machine::known_peers::KnownPeers;
-use server::machine::split::SplitPlan;
-use server::mesh::members::MembershipChange;
-use server::storage::identity::Identity;
-use server::storage::newest::next_incarnation;
-use server::storage::split::disk::{self, Step};
-use server::storage::split::draft::{parent, write_checkpoints, write_log};
+use server_core::mesh::members::MembershipChange;
+use storage::newest::next_incarnation;
+use storage::split::disk::{self, Step};
+use storage::split::draft::{parent, write_checkpoints, write_log};
 
 use super::plan::Trouble;
 use super::world::{Event, World};

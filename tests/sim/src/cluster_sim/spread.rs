@@ -1,12 +1,12 @@
 //! Simulates an operator who enables per-shard leaders, moves shards, and returns to one leader.
 
+use base::config::cluster::NODES_MAX;
 use engine::rng::Rng;
 use replication::group::roster::{Duty, Leaders, Roster};
 use replication::group::{Members, NodeId};
-use server::config::cluster::NODES_MAX;
-use server::core::view::Inspection;
-use server::mesh::members::MembershipChange;
-use server::replica::shard::ReplicaState;
+use server_core::core::view::Inspection;
+use server_core::mesh::members::MembershipChange;
+use server_core::replica::shard::ReplicaState;
 
 use super::world::{Event, World};
 

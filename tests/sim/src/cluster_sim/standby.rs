@@ -13,11 +13,11 @@ use archive::seal::Seal;
 use archive::standby::progress::Stage;
 use archive::standby::promotion::{self, Force, Status, Step};
 use archive::standby::role::Mode;
+use base::config::Config;
+use base::machine::known_peers::KnownPeers;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use engine::rng::Rng;
 use replication::buggify;
-use server::config::Config;
-use server::machine::known_peers::KnownPeers;
 
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};

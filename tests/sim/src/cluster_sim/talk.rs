@@ -1,10 +1,10 @@
 //! The behaviour of simulated clients: they send requests, wait, time out and follow redirects.
 
+use base::placement::home_of;
 use engine::rng::Rng;
 use engine::slot::shard_of_slot;
 use harness::client::encode;
-use server::core::lead::IN_DOUBT;
-use server::placement::home_of;
+use server::failover::lead::IN_DOUBT;
 
 use super::client::PendingOperation;
 use super::history::{Completion, Observed, Record};

@@ -4,7 +4,7 @@
 use engine::rng::Rng;
 use replication::group::NodeId;
 use replication::version::{Version, Versions};
-use server::mesh::members::MembershipChange;
+use server_core::mesh::members::MembershipChange;
 
 use super::plan::Plan;
 use super::world::{Event, World};

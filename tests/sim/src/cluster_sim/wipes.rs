@@ -1,7 +1,7 @@
 //! An operator wipes a minority or a majority of the nodes, and starts them as before. None of them
 //! may lead or serve until it has its directory again.
 
-use server::storage::marker::needs_marker;
+use storage::marker::needs_marker;
 
 use super::world::{Event, World};
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use server::machine::io::ConnId;
+use base::machine::io::ConnId;
 
 /// An endpoint of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

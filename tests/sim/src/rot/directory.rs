@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
+use base::directory::identity::Identity;
 use replication::link::hello::DirectoryId;
 use replication::log::segment::file_name;
-use server::runtime::disk::DataLock;
-use server::storage::checkpoint_files;
-use server::storage::identity::Identity;
-use server::storage::recovery::recover_directory;
+use runtime::disk::DataLock;
+use storage::checkpoint_files;
+use storage::recovery::recover_directory;
 
 use super::image::{Ending, Image, SHARDS, State, hasher, state};
 use super::map::{Kind, flips_thinned};

@@ -1,12 +1,12 @@
 //! Small data directories of two cores and three shards, on the simulator's disk.
 
+use base::config::Config;
 use engine::hash::Hasher64;
 use engine::keyspace::Shards;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use engine::limits::DATABASE_COUNT;
 use engine::slot::{shard_of_slot, slot_of};
 use replication::log::limits::SEGMENT_BYTES_MIN;
-use server::config::Config;
 
 use super::map::Flip;
 use crate::sim::client::Reply;

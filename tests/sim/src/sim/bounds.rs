@@ -2,15 +2,15 @@
 //! is refused as documented, and resumes once there is room. Log and checkpoint limits are in
 //! `log_bounds`.
 
-use harness::client::encode;
-use server::config::{Config, DebugAccess};
-use server::limits::{
+use base::config::{Config, DebugAccess};
+use base::limits::{
     ANSWERED_BYTES_PER_TURN_MAX, COMMANDS_AHEAD_MAX, COMMANDS_PER_CLIENT_AND_TURN_MAX,
     DEBUG_SLEEP_NS_MAX, EVICTED_PER_COMMAND, EVICTED_PER_TURN_MAX, EVICTION_DEBT_BYTES_MIN,
     EXPIRED_PER_TURN_MAX, FORWARDED_BYTES_MAX, FREED_PER_COMMAND_MAX, FREED_PER_TURN_MAX,
     GATHERED_OPERATIONS_MAX, HOUSEKEEPING_PERIOD_NS, LOG_QUEUED_BYTES_MAX, MESH_WAITING_MAX,
     SLOWLOG_ENTRIES_MAX, UNREAD_DRAIN_NS_MAX, UNSENT_REPLY_BYTES_MAX, WAITING_QUERY_BYTES_MAX,
 };
+use harness::client::encode;
 
 use super::manual_node::{ManualDriver, TURNS_MAX, client, config, key};
 use super::node::QueuedInput;

@@ -9,10 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use base::config::Config;
 use engine::classes::Classes;
 use engine::rng::Rng;
 use harness::client::encode;
-use server::config::Config;
 
 use super::client::{Reply, parse};
 

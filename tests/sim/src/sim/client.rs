@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use server::machine::io::ConnId;
+use base::machine::io::ConnId;
 
 use super::cache::Cache;
 use super::shared_client::SharedClient;

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use server::config::Config;
-use server::core::Core;
-use server::machine::io::{ConnId, Machine};
+use base::config::Config;
+use base::machine::io::{ConnId, Machine};
+use server_core::core::Core;
 
 /// With some seeds, a client moves after its first command for another core. Like ordering, that is
 /// off for the planted faults of other layers.

@@ -1,8 +1,8 @@
 //! Tests commands on cold values while the disk is slow, damaged or full (ADR 96).
 
+use base::config::Config;
 use engine::tier::Mode;
 use faults::Fault;
-use server::config::Config;
 
 use super::manual_node::{ManualDriver, config};
 use super::routes::{assert_finds, run, send};

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use base::config::{Config, Durability};
 use engine::rng::Rng;
 use faults::Fault;
 use harness::client::encode;
 use replication::buggify;
-use server::config::{Config, Durability};
 
 use super::client::{Reply, parse};
 use super::manual_node::{ManualDriver, client, config};

@@ -7,6 +7,12 @@ mod space;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use base::directory::orders::{
+    ArchiveStep, LogPieceOrder, LookUpOrder, PieceOrder, RebuildOrder, StorageOperation,
+    VerifyOrder,
+};
+use base::machine::founding::Preparation;
+use base::machine::large::LargeWork;
 use engine::rng::Rng;
 use replication::checkpoint::FileOperation;
 use replication::ids::Lsn;
@@ -16,13 +22,7 @@ use replication::log::record::HEADER_BYTES;
 use replication::log::segment::SegmentHeader;
 use replication::log::walk::walk_segment;
 use replication::log::{BlockBuffer, LogOperation, SegmentSource};
-use server::machine::founding::Preparation;
-use server::machine::large::LargeWork;
-use server::storage::newest::Newest;
-use server::storage::orders::{
-    ArchiveStep, LogPieceOrder, LookUpOrder, PieceOrder, RebuildOrder, StorageOperation,
-    VerifyOrder,
-};
+use storage::newest::Newest;
 
 pub use self::space::Available;
 pub(crate) use self::space::small_capacity_bytes;
@@ -107,7 +107,7 @@ pub enum InFlight {
     Large(Mutex<LargeWork>),
     Values(Mutex<Box<base::directory::values::ValueWork>>),
     Archive(Box<ArchiveStep>),
-    Standby(Mutex<Box<server::storage::orders::StandbyStep>>),
+    Standby(Mutex<Box<base::directory::orders::StandbyStep>>),
     PrepareGrowth(Box<Preparation>),
 }
 
@@ -119,7 +119,7 @@ pub struct Disk {
     /// Without these, each start hashes keys differently.
     pub(crate) hash_seeds: Option<[u64; 4]>,
     /// As `node.toml` has them.
-    pub(crate) splits: server::machine::online_split::SplitHistory,
+    pub(crate) splits: base::machine::online_split::SplitHistory,
     /// Encryption labels that the logs have used.
     pub labels: std::collections::HashSet<replication::cipher::Label>,
     /// By core.

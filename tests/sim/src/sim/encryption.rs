@@ -3,12 +3,12 @@
 
 use std::collections::HashSet;
 
+use base::config::Config;
+use base::directory::orders::StorageOperation;
 use engine::rng::Rng;
 use replication::cipher::{DataKey, KeyId, Keyring, Label};
 use replication::log::record::RecordHeader;
 use replication::log::{LogIdentity, LogOperation};
-use server::config::Config;
-use server::storage::orders::StorageOperation;
 
 use crate::features::Feature;
 

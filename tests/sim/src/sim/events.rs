@@ -1,10 +1,10 @@
 //! Event streams under any workload of either simulator.
 
+use base::config::Config;
 use engine::hash::Hasher64;
 use engine::keyspace::ValueRef;
 use engine::keyspace::event_stream::key_of;
 use engine::rng::Rng;
-use server::config::Config;
 
 use super::disk::Disk;
 use super::recovery::recover_disk;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use base::directory::orders::{Piece, PieceOrder};
 use engine::rng::Rng;
 use replication::checkpoint::file::PAGE_BYTES;
 use replication::checkpoint::{CheckpointSource, FileOperation};
 use replication::log::summary::{self, LogSummary};
-use server::storage::checkpoints::CheckpointDirectory;
-use server::storage::orders::{Piece, PieceOrder};
+use storage::checkpoints::CheckpointDirectory;
 
 /// Small, so that even small files are sent in several pieces.
 pub const PIECE_BYTES: usize = 8192;

@@ -1,9 +1,9 @@
 //! Checks after each turn that every shard of a node has exactly one holder: a core, a message
 //! between cores, or a worker thread. A shard that is being reloaded has none.
 
-use server::core::Core;
-use server::machine::large::LargeWork;
-use server::mesh::message::Message;
+use base::machine::large::LargeWork;
+use server_core::core::Core;
+use server_core::mesh::message::Message;
 
 #[derive(Default)]
 pub struct Holders {

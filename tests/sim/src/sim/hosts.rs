@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use server::storage::orders::{LogDone, LookUpOrder};
+use base::directory::orders::LookUpOrder;
+use server_core::completion::LogDone;
 
 use super::object_store::FaultyStore;
 

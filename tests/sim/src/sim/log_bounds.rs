@@ -2,15 +2,15 @@
 
 use std::cell::Cell;
 
+use base::config::Config;
+use base::limits::{
+    CHECKPOINT_AT_STOP_BYTES_MIN, CHECKPOINT_LOG_BYTES, CHECKPOINT_RETRY_NS,
+    LOG_WRITES_IN_FLIGHT_MAX, OTHER_FILE_OPERATIONS_MAX, SEGMENT_RETRY_NS,
+};
 use engine::rng::Rng;
 use engine::settings::EntryLimits;
 use harness::client::encode;
 use replication::checkpoint::FileOperation;
-use server::config::Config;
-use server::limits::{
-    CHECKPOINT_AT_STOP_BYTES_MIN, CHECKPOINT_LOG_BYTES, CHECKPOINT_RETRY_NS,
-    LOG_WRITES_IN_FLIGHT_MAX, OTHER_FILE_OPERATIONS_MAX, SEGMENT_RETRY_NS,
-};
 
 use super::disk::Disk;
 use super::manual_node::{ManualDriver, TURNS_MAX, config, key};
@@ -367,8 +367,7 @@ fn the_rest_of_a_refused_write_is_discarded() {
     let command = encode(&["SET", "k", &"v".repeat(SMALL.words_bytes_max), "EX", "100"]);
     let (head, rest) = command.split_at(100);
     for (first, last, ending) in [("PING", "PING", "+PONG"), ("MULTI", "EXEC", "-EXECABORT")] {
-        let mut driver =
-            ManualDriver::start(server::config::Config { entry: SMALL, ..config(1) }, 1);
+        let mut driver = ManualDriver::start(base::config::Config { entry: SMALL, ..config(1) }, 1);
         driver.send(0, [&encode(&[first]), head].concat());
         driver.settle();
         assert!(driver.text(0).contains("-ERR too much to change"));

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use base::config::Config;
+use base::machine::io::ConnId;
 use engine::rng::Rng;
 use engine::slot::{shard_of_slot, slot_of};
-use server::config::Config;
-use server::machine::io::ConnId;
 
 use super::client::{Reply, parse};
 use super::disk::Disk;

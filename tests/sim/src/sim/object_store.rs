@@ -1,6 +1,7 @@
 //! A simulated object store with errors, outages, lost replies, and late or duplicate requests.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard};
 
 use archive::Result;
@@ -10,7 +11,7 @@ use engine::rng::Rng;
 use replication::checkpoint::catalogue::file_name;
 use replication::ids::{Index, ShardId};
 use replication::log::SegmentSource;
-use server::storage::checkpoints::CheckpointDirectory;
+use storage::checkpoints::CheckpointDirectory;
 
 use super::disk::{Disk, LogSource};
 

@@ -1,9 +1,9 @@
 //! Tests that commands queued for a shard lent to another core run in order, in bounded batches,
 //! once it returns. A disconnected client still counts until its queued commands have run.
 
+use base::config::{Config, Durability};
+use base::limits::{COMMANDS_PER_TURN_MAX, EXPECTED_ANSWERS_MAX};
 use harness::client::encode;
-use server::config::{Config, Durability};
-use server::limits::{COMMANDS_PER_TURN_MAX, EXPECTED_ANSWERS_MAX};
 
 use super::manual_node::{ManualDriver, client, config, key};
 use super::node::QueuedInput;

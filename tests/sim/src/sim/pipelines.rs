@@ -1,7 +1,7 @@
 //! Tests deep read pipelines forwarded to another core: round trips, and limits on work in flight.
 
+use base::limits::{DEEP_ANSWERS_MAX, EXPECTED_ANSWERS_MAX, EXPECTED_BRIEF_ANSWERS_MAX};
 use harness::client::encode;
-use server::limits::{DEEP_ANSWERS_MAX, EXPECTED_ANSWERS_MAX, EXPECTED_BRIEF_ANSWERS_MAX};
 
 use super::manual_node::{ManualDriver, config, key};
 

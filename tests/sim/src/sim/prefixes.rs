@@ -1,11 +1,11 @@
 //! Cuts the power under writes of every route, on up to 16 cores, with both kinds of durability.
 //! Each write creates a key of its own, so the keys that remain show whether a prefix has survived.
 
+use base::config::{Config, Durability};
 use engine::rng::Rng;
 use faults::Fault;
 use harness::client::encode;
 use replication::buggify;
-use server::config::{Config, Durability};
 
 use super::manual_node::{ManualDriver, client, config, key};
 use super::node::QueuedInput;

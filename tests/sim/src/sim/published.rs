@@ -1,10 +1,10 @@
 //! Tests the pub/sub limits in `server/base/src/limits.rs`.
 
-use harness::client::encode;
-use server::limits::{
+use base::limits::{
     ANNOUNCED_BYTES_MAX, DELIVERED_BYTES_PER_TURN_MAX, DELIVERED_CLIENTS_PER_TURN_MAX,
     PUBLISHED_BYTES_MAX, SENDS_PER_TURN_MAX,
 };
+use harness::client::encode;
 
 use super::manual_node::{ManualDriver, config, key};
 

@@ -3,10 +3,10 @@
 
 use std::collections::VecDeque;
 
+use base::config::Config;
+use base::machine::io::ConnId;
 use engine::rng::Rng;
 use harness::client::encode;
-use server::config::Config;
-use server::machine::io::ConnId;
 
 use super::client::{Reply, parse};
 use super::disk::Disk;

@@ -1,5 +1,10 @@
 //! Loads shards from a simulated disk, as the server does at startup or in a rebuild.
 
+use base::config::Config;
+use base::config::cluster::Cluster;
+use base::directory::catalogue::Files;
+use base::directory::identity::Identity;
+use base::directory::orders::{RebuildOrder, Rebuilt};
 use engine::hash::Hasher64;
 use engine::keyspace::Shards;
 use replication::ids::{Incarnation, ShardId};
@@ -7,18 +12,12 @@ use replication::log::recovery::{Entry, read_chain, recover_uncovered};
 use replication::log::summary::IsCovered;
 use replication::log::{LogIdentity, Tail};
 use replication::release::resolve::PositionedRecord;
-use server::config::Config;
-use server::config::cluster::Cluster;
-use server::storage::catalogue::Files;
-use server::storage::checkpoints::LoadPlan;
-use server::storage::identity::Identity;
-use server::storage::newest::Newest;
-use server::storage::orders::{RebuildOrder, Rebuilt};
-use server::storage::parents::{identity_before_split, initial_shard, recover_children};
-use server::storage::rebuild::apply_logs;
-use server::storage::rebuild::load_or_inherit;
-use server::storage::recovery::{Recovered, check_released};
-use server::storage::replay::{Bases, EntryStream, apply_in_order, place};
+use storage::checkpoints::LoadPlan;
+use storage::newest::Newest;
+use storage::parents::{identity_before_split, initial_shard, recover_children};
+use storage::rebuild::{apply_logs, load_or_inherit};
+use storage::recovery::{Recovered, check_released};
+use storage::replay::{Bases, EntryStream, apply_in_order, place};
 
 use super::disk::{Disk, LogSource, Reach};
 use super::node::IDENTITY;

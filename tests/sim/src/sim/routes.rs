@@ -1,11 +1,11 @@
 //! Tests what happens while an operation is on its way to other cores (ADR 69).
 
+use base::config::Config;
 use faults::{Fault, plant};
 use harness::client::encode;
 
 use super::manual_node::{ManualDriver, client, config, key};
 use super::node::QueuedInput;
-use server::config::Config;
 
 /// Sends commands in one piece. NEAR is a key of the clients' core, and FAR one of the other.
 pub(super) fn send(driver: &mut ManualDriver, client: u32, commands: &str) {

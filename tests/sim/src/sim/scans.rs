@@ -1,9 +1,9 @@
 //! Tests that one SCAN call crosses shards, and replies only once all data that it read is released
 //! (durable and decided).
 
+use base::config::{Config, DebugAccess};
 use engine::slot::{shard_of_slot, slot_of};
 use harness::client::encode;
-use server::config::{Config, DebugAccess};
 
 use super::manual_node::{ManualDriver, TURNS_MAX, config};
 

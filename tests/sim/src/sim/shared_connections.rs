@@ -1,9 +1,9 @@
 //! Tests a connection that carries the independent requests of a whole process (ADR 107).
 
+use base::config::{Config, Durability};
 use engine::slot::{shard_of_slot, slot_of};
 use faults::Fault;
 use harness::client::encode;
-use server::config::{Config, Durability};
 
 use super::manual_node::{ManualDriver, client, config, key};
 use super::node::QueuedInput;

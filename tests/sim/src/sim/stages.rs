@@ -1,8 +1,8 @@
 //! Tests write latency stages with a manual clock that does not advance within an event loop pass.
 
+use base::config::Config;
+use base::limits::MESH_WAITING_MAX;
 use harness::client::encode;
-use server::config::Config;
-use server::limits::MESH_WAITING_MAX;
 
 use super::manual_node::{ManualDriver, config, key};
 

@@ -1,12 +1,12 @@
 //! Scripted startup scenarios that no random seed reaches. Each passes with a recovery safeguard,
 //! and fails without it.
 
+use base::limits::CHECKPOINT_RETRY_NS;
 use engine::rng::Rng;
 use faults::{Fault, plant};
 use harness::client::encode;
 use replication::checkpoint::FileOperation;
 use replication::log::summary;
-use server::limits::CHECKPOINT_RETRY_NS;
 
 use super::client::Reply;
 use super::disk::{Damage, Disk};

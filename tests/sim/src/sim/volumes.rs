@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use base::config::Config;
 use engine::rng::Rng;
 use faults::Fault;
 use harness::client::encode;
-use server::config::Config;
 
 use super::manual_node::{ManualDriver, TURNS_MAX, config};
 use crate::planted::assert_detects;

@@ -6,12 +6,12 @@ mod shared_clients;
 
 use std::collections::BTreeMap;
 
+use base::config::Config;
+use base::machine::io::ConnId;
 use engine::rng::Rng;
 use engine::settings::Policy;
 use replication::buggify;
 use replication::log::limits::SEGMENT_BYTES_MIN;
-use server::config::Config;
-use server::machine::io::ConnId;
 
 use super::checker::Checker;
 use super::client::{Client, PendingOperation};

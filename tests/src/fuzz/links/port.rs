@@ -4,6 +4,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use base::config::Config;
+use base::config::cluster::Cluster;
+use base::limits::ELECTION_TIMEOUT_MS;
+use base::machine::io::ConnId;
+use base::machine::known_peers::InMemoryPeers;
 use engine::rng::Rng;
 use replication::group::NodeId;
 use replication::ids::ShardId;
@@ -13,18 +18,13 @@ use replication::link::hello::{DirectoryId, Hello, Purpose};
 use replication::link::proof::{Caller, Greeting, Key, Kind, Step};
 use replication::log::limits::SEGMENT_BYTES_MIN;
 use replication::version::{Version, Versions};
-use server::config::Config;
-use server::config::cluster::Cluster;
-use server::limits::ELECTION_TIMEOUT_MS;
-use server::machine::io::ConnId;
-use server::machine::known_peers::InMemoryPeers;
+use simulator::sim::disk::Disk;
+use simulator::sim::node::{Effect, Node, QueuedInput, TurnClock};
 
 use super::formats::{mend_checksum, question, roster};
 use crate::differential::random::Random;
 use crate::fuzz::damage::{contains, damaged, damaged_in_place, pieces};
 use crate::fuzz::memory::within;
-use crate::sim::disk::Disk;
-use crate::sim::node::{Effect, Node, QueuedInput, TurnClock};
 
 const KEY: Key = Key([7; 32]);
 /// A small number would be found in a greeting: its nonce is followed by zeros.

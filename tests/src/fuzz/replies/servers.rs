@@ -1,8 +1,8 @@
 //! Fuzzes RESP replies. A truncated one is rejected, a declared length allocates little, and only
 //! plain text reaches the terminal.
 
-use server::machine::exchange::Outcome;
-use server::runtime::exchange::read_replies;
+use base::machine::exchange::Outcome;
+use runtime::exchange::read_replies;
 use tools::ctl::import::link::{Refusal, Value, read_value};
 use tools::ctl::status::{read_reply, report};
 

@@ -1,10 +1,10 @@
 //! Fuzzes service responses. Truncated ones are rejected; errors are one short, secret-free line.
 
-use server::storage::archive::s3::credentials::{of_json, of_sts};
-use server::storage::archive::s3::page;
-use server::storage::http::{Failure, Reply, Url};
-use server::storage::issuers::keys_url_in;
-use server::storage::keys::wrapper::{read_kms_reply, read_vault_reply};
+use storage::archive::s3::credentials::{of_json, of_sts};
+use storage::archive::s3::page;
+use storage::http::{Failure, Reply, Url};
+use storage::issuers::keys_url_in;
+use storage::keys::wrapper::{read_kms_reply, read_vault_reply};
 
 use crate::differential::random::Random;
 use crate::fuzz::damage::damaged;

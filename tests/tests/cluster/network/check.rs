@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use engine::rng::Rng;
-use tests::cluster_sim::operation::Operation;
-use tests::harness::Value;
+use harness::Value;
+use simulator::cluster_sim::operation::Operation;
 
 use super::clients::{ask, in_epoch};
 use super::nodes::Nodes;

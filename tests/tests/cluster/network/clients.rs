@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine::rng::Rng;
-use tests::cluster_sim::history::{Completion, Record};
-use tests::cluster_sim::operation::{Operation, refusal};
-use tests::harness::client::encode;
+use harness::client::encode;
+use simulator::cluster_sim::history::{Completion, Record};
+use simulator::cluster_sim::operation::{Operation, refusal};
 
 use super::wire::Wire;
 use super::{NODES, PATIENCE_MS_MAX, Shared};

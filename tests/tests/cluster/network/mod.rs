@@ -19,10 +19,10 @@ use check::check;
 use clients::serve_client;
 use engine::rng::Rng;
 use faults::disturb;
+use harness::network::enter;
 use nodes::{Nodes, leading_client};
-use tests::cluster_sim::history::History;
-use tests::cluster_sim::transaction::Transactions;
-use tests::harness::network::enter;
+use simulator::cluster_sim::history::History;
+use simulator::cluster_sim::transaction::Transactions;
 use transfers::transfer;
 
 const NODES: usize = 3;

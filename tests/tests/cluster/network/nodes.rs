@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::harness::network::{Network, run};
-use tests::harness::server::binary;
-use tests::harness::{Client, Server, Value};
+use harness::network::{Network, run};
+use harness::server::binary;
+use harness::{Client, Server, Value};
 
 use super::{NODES, SERVICE_MAX, Shared};
 

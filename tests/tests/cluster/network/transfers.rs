@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine::rng::Rng;
-use tests::cluster_sim::operation::refusal;
-use tests::harness::Value;
-use tests::harness::client::encode;
-use tests::sim::client::Reply;
+use harness::Value;
+use harness::client::encode;
+use simulator::cluster_sim::operation::refusal;
+use simulator::sim::client::Reply;
 
 use super::nodes::{Nodes, leading_client, read};
 use super::wire::Wire;

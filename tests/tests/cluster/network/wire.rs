@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use tests::cluster_sim::operation::Operation;
-use tests::sim::client::{Reply, parse};
+use simulator::cluster_sim::operation::Operation;
+use simulator::sim::client::{Reply, parse};
 
 /// A connection and its receive buffer.
 pub struct Wire {

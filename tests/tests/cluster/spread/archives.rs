@@ -3,10 +3,10 @@
 use std::ffi::OsStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tests::harness::cluster::SHARDS;
-use tests::harness::server::ctl;
-use tests::harness::site::Site;
-use tests::harness::{Client, Server};
+use harness::cluster::SHARDS;
+use harness::server::ctl;
+use harness::site::Site;
+use harness::{Client, Server};
 
 use super::nodes::{Nodes, await_that, key_of};
 

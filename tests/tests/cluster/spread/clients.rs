@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use engine::slot::slot_of;
-use tests::harness::Client;
-use tests::harness::cluster::{SHARDS, STEADY_MS};
+use harness::Client;
+use harness::cluster::{SHARDS, STEADY_MS};
 
 use super::nodes::{Nodes, await_that, key_of};
 

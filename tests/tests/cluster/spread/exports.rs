@@ -1,6 +1,6 @@
 //! Tests export and import with spread (per-shard) leaders, during leader transfers.
 
-use tests::harness::cluster::{SHARDS, STEADY_MS};
+use harness::cluster::{SHARDS, STEADY_MS};
 
 use super::nodes::{Nodes, key_of};
 

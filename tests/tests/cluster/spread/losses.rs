@@ -2,9 +2,9 @@
 
 use std::ffi::OsStr;
 
-use tests::harness::Server;
-use tests::harness::cluster::{SHARDS, STEADY_MS};
-use tests::harness::server::ctl;
+use harness::Server;
+use harness::cluster::{SHARDS, STEADY_MS};
+use harness::server::ctl;
 
 use super::nodes::{Nodes, await_that, key_of};
 

@@ -1,7 +1,7 @@
 //! Tests `maxmemory` on a node that follows shards, from which it cannot evict.
 
-use tests::harness::cluster::{SHARDS, STEADY_MS};
-use tests::harness::site::Site;
+use harness::cluster::{SHARDS, STEADY_MS};
+use harness::site::Site;
 
 use super::nodes::{Nodes, await_that, key_of};
 

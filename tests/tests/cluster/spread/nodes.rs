@@ -9,11 +9,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use engine::slot::{shard_of_slot, slot_of};
+use harness::cluster::{SHARDS, TOKEN};
+use harness::ports::Port;
+use harness::server::{binary, ctl};
+use harness::{Client, Cluster, Server};
 use tempfile::TempDir;
-use tests::harness::cluster::{SHARDS, TOKEN};
-use tests::harness::ports::Port;
-use tests::harness::server::{binary, ctl};
-use tests::harness::{Client, Cluster, Server};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const LOOK_PERIOD: Duration = Duration::from_millis(20);

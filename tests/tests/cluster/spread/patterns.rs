@@ -1,7 +1,7 @@
 //! Tests what Redis Cluster accepts: patterns within one tag, and commands sent to every master.
 
-use tests::harness::cases::converse;
-use tests::harness::cluster::STEADY_MS;
+use harness::cases::converse;
+use harness::cluster::STEADY_MS;
 
 use super::nodes::{Nodes, key_of};
 

@@ -1,6 +1,6 @@
 //! Tests splitting the shards of a running cluster, then spreading their leaders.
 
-use tests::harness::cluster::STEADY_MS;
+use harness::cluster::STEADY_MS;
 
 use super::nodes::{Nodes, await_that};
 use super::writer::Writer;

@@ -4,7 +4,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tests::harness::cluster::SHARDS;
+use harness::cluster::SHARDS;
 
 use super::nodes::{Router, is_of_failover, key_of};
 

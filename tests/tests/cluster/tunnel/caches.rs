@@ -1,7 +1,7 @@
 //! Tests that tracking clients and monitors are disconnected when the leader is lost.
 
-use tests::harness::cases::{converse, hear};
-use tests::harness::{Client, Cluster};
+use harness::cases::{converse, hear};
+use harness::{Client, Cluster};
 
 use super::{assert_closed, client, start};
 

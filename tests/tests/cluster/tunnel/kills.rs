@@ -1,6 +1,6 @@
 //! Tests CLIENT KILL on clients of a follower that the leader knows partly or not at all.
 
-use tests::harness::cases::converse;
+use harness::cases::converse;
 
 use super::{assert_closed, await_that, client, field, start, text};
 

@@ -1,6 +1,6 @@
 //! Tests blocked clients of hung nodes, and those that leave while no node leads.
 
-use tests::harness::{Client, Cluster, Value};
+use harness::{Client, Cluster, Value};
 
 use super::{await_that, client, start, text};
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use tests::harness::cases::{check, confirmation, words};
-use tests::harness::client::encode;
-use tests::harness::{Client, Cluster, Value};
+use harness::cases::{check, confirmation, words};
+use harness::client::encode;
+use harness::{Client, Cluster, Value};
 
 use super::{WAIT_MAX, assert_closed, await_that, client, field, start, text};
 

@@ -10,10 +10,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use harness::client::encode;
+use harness::{Client, Cluster, Value};
 use redis::{Commands, Connection, ConnectionInfo, ProtocolVersion, pipe};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
-use tests::harness::client::encode;
-use tests::harness::{Client, Cluster, Value};
 
 /// Exceeded only if something hangs.
 const WAIT_MAX: Duration = Duration::from_secs(60);

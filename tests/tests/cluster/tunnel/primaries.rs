@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use tests::harness::client::encode;
-use tests::harness::{Client, Cluster, Value};
+use harness::client::encode;
+use harness::{Client, Cluster, Value};
 
 use super::{await_that, client, start, text};
 

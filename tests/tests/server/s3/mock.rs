@@ -8,10 +8,10 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use harness::certificates::Authority;
 use jiff::Timestamp;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
-use tests::harness::certificates::Authority;
 
 /// Part of every secret and token.
 pub const SECRET: &str = "hidden";
@@ -64,7 +64,7 @@ impl Mock {
         let tls = tls.map(|ca| {
             let chain = vec![PemObject::from_pem_file(ca.path("server.crt")).unwrap()];
             let key = PemObject::from_pem_file(ca.path("server.key")).unwrap();
-            let provider = server::runtime::tls::provider(&Default::default()).unwrap();
+            let provider = runtime::tls::provider(&Default::default()).unwrap();
             let builder = ServerConfig::builder_with_provider(Arc::new(provider));
             let config =
                 builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use harness::Server;
+use harness::certificates::Authority;
+use harness::encryption::give_key;
+use harness::server::{binary, ctl_binary};
 use mock::{LOST, Mock, PROXIED, SECRET, State};
 use tempfile::TempDir;
-use tests::harness::Server;
-use tests::harness::certificates::Authority;
-use tests::harness::encryption::give_key;
-use tests::harness::server::{binary, ctl_binary};
 
 const ARCHIVE: &str = "s3://bucket/a&b+c";
 const KEYS: &str = "AWS_ACCESS_KEY_ID=fixed AWS_SECRET_ACCESS_KEY=hidden";

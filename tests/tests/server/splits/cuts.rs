@@ -3,17 +3,17 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use base::directory::error::StartError;
+use base::directory::identity::Identity;
 use engine::hash::Hasher64;
 use engine::settings::Settings;
-use server::storage::error::StartError;
-use server::storage::identity::Identity;
-use server::storage::recovery::{Recovered, recover_directory};
-use server::storage::split::disk::{Disk, RealDisk, Step};
-use server::storage::split::summary::Summary;
-use server::storage::split::{DRAFT, Split, resume};
-use tests::harness::encryption::identity_of;
-use tests::harness::files;
-use tests::harness::site::Site;
+use harness::encryption::identity_of;
+use harness::files;
+use harness::site::Site;
+use storage::recovery::{Recovered, recover_directory};
+use storage::split::disk::{Disk, RealDisk, Step};
+use storage::split::summary::Summary;
+use storage::split::{DRAFT, Split, resume};
 
 use super::{answers, check_says, contents_of, fill};
 

@@ -1,7 +1,9 @@
 //! The settings table, by topic, in the order in which startup applies it.
 
-use engine::limits::STRING_BYTES_CEILING;
+use std::ffi::OsStr;
+use std::path::PathBuf;
 
+use engine::limits::STRING_BYTES_CEILING;
 use engine::settings::Policy;
 
 use super::Change::{Always, If};
@@ -13,21 +15,21 @@ use super::values::{
     word, yes_no,
 };
 use super::{Config, Durability, SetError, Setting};
+use crate::config::cpu_list::{format_cpu_list, parse_cpu_list};
 use crate::config::output_limits::ClientMemory;
 use crate::config::unix_socket::parse_mode;
-use crate::limits::KEEPALIVE_S_MAX;
-use crate::limits::LOG_WRITES_IN_FLIGHT_MAX;
+use crate::limits::{CORES_MAX, KEEPALIVE_S_MAX, LOG_WRITES_IN_FLIGHT_MAX};
 
 /// Redis allows more samples, but one eviction would then stall the event loop.
 const SAMPLES_MAX: i64 = 1024;
 
 pub static TOPICS: &[(&str, &[Setting])] = &[
     ("The server", SERVER),
-    ("Cores", super::core_rows::CORES),
+    ("Cores", CORES),
     ("Clients", CLIENTS),
     ("TLS", TLS),
     ("Users", ACCESS),
-    ("Tokens and audit log", super::token_rows::TOKENS),
+    ("Tokens and audit log", TOKENS),
     ("Durability and disk", DISK),
     ("Encryption at rest", super::encryption_rows::ENCRYPTION),
     ("Memory", MEMORY),
@@ -35,9 +37,9 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("Defragmentation", super::defrag_rows::DEFRAG),
     ("Clusters", CLUSTERS),
     ("Cluster and Sentinel clients", DISCOVERY),
-    ("Version and role", super::reporting_rows::IDENTITY),
+    ("Version and role", IDENTITY),
     ("Latency and monitoring", MONITORING),
-    ("Command logs", super::reporting_rows::COMMAND_LOGS),
+    ("Command logs", COMMAND_LOGS),
     ("Packed forms of values", PACKED),
     ("Archive", super::archive_rows::ARCHIVE),
 ];
@@ -594,4 +596,203 @@ const fn stale_data(name: &'static str) -> Setting {
         Text(|c, v| put(&mut c.stale_reads, word(v))),
     )
     .changes_everywhere()
+}
+
+pub static CORES: &[Setting] = &[
+    Setting::new(
+        "cores",
+        "COUNT",
+        "Number of server threads",
+        |c| c.cores.to_string(),
+        Text(|c, v| put(&mut c.cores, number(v, 1, CORES_MAX as i64))),
+    )
+    .default_is("one per CPU; fewer on large hosts and in limited containers"),
+    Setting::new(
+        "cpus",
+        "LIST",
+        "CPUs to pin the cores to, such as `2-15,18-31`; background work uses the others",
+        |c| format_cpu_list(&c.cpus),
+        Text(|c, v| put(&mut c.cpus, parse_cpu_list(v))),
+    )
+    .default_is("chosen by the server"),
+    Setting::new(
+        "shards",
+        "COUNT",
+        "Number of shards, ideally one per core; raising it splits a standalone server's shards",
+        |c| c.shards.map_or(String::new(), |shards| shards.to_string()),
+        Text(|c, v| put(&mut c.shards, number(v, 1, crate::limits::SHARDS_MAX).map(Some))),
+    )
+    .default_is("as many as cores"),
+    Setting::new(
+        "client-move-threshold",
+        "COUNT",
+        "Commands for one other core after which a connection moves to that core; 0: never",
+        |c| c.client_move_threshold.to_string(),
+        Text(|c, v| put(&mut c.client_move_threshold, number(v, 0, u32::MAX.into()))),
+    )
+    .changes_everywhere(),
+    Setting::new(
+        "io",
+        "uring|epoll",
+        "I/O backend for sockets and files",
+        |c| c.io.unwrap_or_default().flag().into(),
+        Text(|c, v| put(&mut c.io, word(v).map(Some))),
+    )
+    .default_is("uring, or epoll where io_uring is forbidden")
+    .env("QUORING_IO"),
+    Setting::new(
+        "polling",
+        "yes|no",
+        "Poll briefly for an event that is expected soon; lowers latency and costs CPU",
+        |c| yes_no(c.polls),
+        Text(|c, v| put(&mut c.polls, switch(v))),
+    )
+    .changes(Always),
+    Setting::new(
+        "poll-us",
+        "MICROSECONDS",
+        "Time that a core always polls before it sleeps, whatever `polling` says",
+        |c| c.poll_us.to_string(),
+        Text(|c, v| put(&mut c.poll_us, number(v, 0, u32::MAX.into()))),
+    ),
+    Setting::new(
+        "disable-thp",
+        "yes|no",
+        "Disable transparent huge pages, whose page faults stall a core",
+        |c| yes_no(c.disable_thp),
+        Text(|c, v| put(&mut c.disable_thp, switch(v))),
+    ),
+];
+
+pub static TOKENS: &[Setting] = &[
+    Setting::new(
+        "token-issuers-file",
+        "FILE",
+        "Issuers of JWTs, and access keys of IAM tokens; read again when it changes",
+        |c| text_of(&c.access.issuers_file),
+        Bytes(|c, v| put(&mut c.access.issuers_file, path_of(v))),
+    ),
+    Setting::new(
+        "audit-log",
+        "FILE",
+        "File that records logins, denials, and changes of users, settings and members, as JSON \
+         lines",
+        |c| text_of(&c.access.audit.file),
+        Bytes(|c, v| put(&mut c.access.audit.file, path_of(v))),
+    ),
+    Setting::new(
+        "audit-log-bytes",
+        "BYTES",
+        "The size at which the audit log is rotated",
+        |c| c.access.audit.file_bytes_max.to_string(),
+        Text(|c, v| put(&mut c.access.audit.file_bytes_max, memory(v, 1 << 16, 1 << 50))),
+    ),
+    Setting::new(
+        "audit-log-files",
+        "COUNT",
+        "Rotated files of the audit log that are kept",
+        |c| c.access.audit.files_kept.to_string(),
+        Text(|c, v| put(&mut c.access.audit.files_kept, number(v, 1, 1000))),
+    ),
+];
+
+fn text_of(path: &Option<PathBuf>) -> String {
+    path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
+}
+
+fn path_of(value: &OsStr) -> Result<Option<PathBuf>, SetError> {
+    Ok((!value.is_empty()).then(|| value.into()))
+}
+
+pub(super) static IDENTITY: &[Setting] = &[
+    Setting::new(
+        "reported-version",
+        "X.Y.Z",
+        "The Redis version in INFO, HELLO and scripts. It changes no command",
+        |c| c.discovery.version_text(),
+        Text(|c, v| put(&mut c.discovery.version, version(v))),
+    )
+    .changes_everywhere(),
+    read_only("replica-read-only"),
+    read_only("slave-read-only").alias_of("replica-read-only"),
+];
+
+pub(super) static COMMAND_LOGS: &[Setting] = &[
+    slower_than("slowlog-log-slower-than"),
+    slower_than("commandlog-execution-slower-than").alias_of("slowlog-log-slower-than"),
+    slow_entries("slowlog-max-len"),
+    slow_entries("commandlog-slow-execution-max-len").alias_of("slowlog-max-len"),
+    Setting::new(
+        "commandlog-request-larger-than",
+        "BYTES",
+        "Minimum size of a request in COMMANDLOG; 0: all, -1: none",
+        |c| c.size_logs.bytes_min[0].to_string(),
+        Text(|c, v| put(&mut c.size_logs.bytes_min[0], number(v, -1, i64::MAX))),
+    )
+    .changes_everywhere(),
+    Setting::new(
+        "commandlog-large-request-max-len",
+        "COUNT",
+        "Entries that COMMANDLOG keeps of type `large-request`",
+        |c| c.size_logs.entries_max[0].to_string(),
+        Text(|c, v| put(&mut c.size_logs.entries_max[0], number(v, 0, i64::MAX))),
+    )
+    .changes_everywhere(),
+    Setting::new(
+        "commandlog-reply-larger-than",
+        "BYTES",
+        "Minimum size of a reply in COMMANDLOG; 0: all, -1: none",
+        |c| c.size_logs.bytes_min[1].to_string(),
+        Text(|c, v| put(&mut c.size_logs.bytes_min[1], number(v, -1, i64::MAX))),
+    )
+    .changes_everywhere(),
+    Setting::new(
+        "commandlog-large-reply-max-len",
+        "COUNT",
+        "Entries that COMMANDLOG keeps of type `large-reply`",
+        |c| c.size_logs.entries_max[1].to_string(),
+        Text(|c, v| put(&mut c.size_logs.entries_max[1], number(v, 0, i64::MAX))),
+    )
+    .changes_everywhere(),
+];
+
+const fn read_only(name: &'static str) -> Setting {
+    Setting::new(
+        name,
+        "yes|no",
+        "With `no`, INFO and HELLO call a follower a master. It forwards writes either way",
+        |c| yes_no(c.discovery.replica_read_only),
+        Text(|c, v| put(&mut c.discovery.replica_read_only, switch(v))),
+    )
+    .changes_everywhere()
+}
+
+const fn slower_than(name: &'static str) -> Setting {
+    Setting::new(
+        name,
+        "MICROSECONDS",
+        "Minimum duration of a command in SLOWLOG; 0: every command, -1: none",
+        |c| c.slowlog_slower_than_us.to_string(),
+        Text(|c, v| put(&mut c.slowlog_slower_than_us, number(v, -1, i64::MAX))),
+    )
+    .changes_everywhere()
+}
+
+const fn slow_entries(name: &'static str) -> Setting {
+    Setting::new(
+        name,
+        "COUNT",
+        "Commands that SLOWLOG keeps",
+        |c| c.slowlog_entries_max.to_string(),
+        Text(|c, v| put(&mut c.slowlog_entries_max, number(v, 0, i64::MAX))),
+    )
+    .changes_everywhere()
+}
+
+fn version(text: &str) -> Result<[u8; 3], SetError> {
+    let parts: Option<Vec<u8>> = text.split('.').map(|part| part.parse().ok()).collect();
+    let version = parts.and_then(|parts| parts.try_into().ok());
+    version
+        .filter(|[major, ..]: &[u8; 3]| *major > 0)
+        .ok_or_else(|| "argument must be a version such as 8.2.0".into())
 }

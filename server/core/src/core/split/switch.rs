@@ -13,9 +13,10 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::link::frame::Received;
 
+use crate::backup::cuts;
 use crate::connection::order::Seen;
 use crate::context::COORDINATOR;
-use crate::core::{Core, cuts};
+use crate::core::Core;
 use crate::links::identity::SPLIT_TAG_MASK;
 use crate::mesh::archive::ArchiveMessage;
 use crate::mesh::cuts::DeclineReason;

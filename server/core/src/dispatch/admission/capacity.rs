@@ -7,8 +7,9 @@ use engine::command::table::find_command;
 use engine::error::CommandError;
 use faults::Fault;
 
+use crate::backup::role;
 use crate::connection::Transaction;
-use crate::core::{Core, role};
+use crate::core::Core;
 use crate::eviction::OUT_OF_MEMORY;
 use crate::replica::lead::serving::READ_ONLY;
 use crate::replica::leadership::Mode;

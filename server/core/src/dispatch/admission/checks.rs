@@ -71,7 +71,7 @@ fn check_rights(Core { context, .. }: &mut Core, operation: Operation<'_>) -> Re
     let revision = match operation {
         Operation::Command(connection, spec, args) | Operation::Woken(connection, spec, args) => {
             if context.system.is_sealed {
-                crate::core::role::check_sealed(connection, spec).map_err(Obstacle::Denied)?;
+                crate::backup::role::check_sealed(connection, spec).map_err(Obstacle::Denied)?;
             }
             // The test here saves most commands a copy of their arguments.
             if !connection.login.is_limited() {

@@ -4,7 +4,6 @@
 use faults::Fault;
 use replication::group::NodeId;
 
-use super::limits::ARCHIVE_WAIT_NS_MAX;
 use super::plan::FIRST_SHARD;
 use super::{ArchiveWait, Membership};
 use crate::checkpoint::archiving::Archiving;
@@ -12,6 +11,10 @@ use crate::context::{COORDINATOR, Context};
 use crate::mesh::archive::ArchiveMessage;
 use crate::mesh::message::Message;
 use crate::replica::Replication;
+
+/// How long a learner waits for the archive before it votes anyway. An upload takes seconds, and
+/// the cluster may be short of a replica.
+const ARCHIVE_WAIT_NS_MAX: u64 = 60_000_000_000;
 
 impl Replication {
     /// With a single leader: whether a learner that has caught up may become a voter.

@@ -20,11 +20,10 @@ use crate::mesh::kinds::JOIN;
 use crate::mesh::members::MembershipChange;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
-use crate::replica::leadership::Leadership;
-use crate::replica::leadership::Mode;
+use crate::replica::leadership::{Leadership, Mode};
 use crate::replica::members::plan::members_for_change;
-use crate::replica::members::split::check_split;
 use crate::replica::members::versions::check_version_raise;
+use crate::replica::split::restart::check_split;
 use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
 use crate::store::Store;
 

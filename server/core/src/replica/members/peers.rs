@@ -17,7 +17,6 @@ use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
 
 use super::Membership;
-use super::limits::ROSTERS_PER_GOSSIP_MAX;
 use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
 use crate::mesh::kinds::{REMOVED, ROSTER};
@@ -31,6 +30,9 @@ use crate::replica::members::endpoints::announce_endpoint;
 use crate::replica::members::versions::init_required_version;
 use crate::replica::shard::Replica;
 use crate::store::Store;
+
+/// Peers that get the member list per gossip period. With a single leader this covers all.
+const ROSTERS_PER_GOSSIP_MAX: usize = 8;
 
 impl Replication {
     pub fn roster(&self) -> &Roster {

@@ -146,7 +146,7 @@ impl Replication {
     }
 
     /// Whether all groups on all cores match the current membership of shard 0.
-    pub(super) fn is_plan_complete(&self) -> bool {
+    pub(crate) fn is_plan_complete(&self) -> bool {
         if self.leadership.mode() == Mode::PerShard {
             // Each shard's leader updates its own group.
             return self
@@ -165,7 +165,7 @@ impl Replication {
     }
 
     /// Whether a node is nearly caught up in all groups; with per-shard leaders, in shard 0.
-    pub(super) fn is_nearly_caught_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_nearly_caught_up(&self, node: NodeId) -> bool {
         if let Some(first_shard) =
             self.replicas.get(FIRST_SHARD.0).filter(|_| self.leadership.mode() == Mode::PerShard)
         {
@@ -335,7 +335,7 @@ impl Replicas {
     }
 
     /// Proposes the next change of shard 0's members towards `target`. Returns whether it did.
-    pub(super) fn change_first_shard(&mut self, store: &mut Store, target: &Members) -> bool {
+    pub(crate) fn change_first_shard(&mut self, store: &mut Store, target: &Members) -> bool {
         let Some(mut replica) = self.take(FIRST_SHARD.0) else { return false };
         let mut target = target.clone();
         let layout = &mut target.roster.layout;
@@ -374,7 +374,7 @@ fn with_pinned_keys(links: &Links, context: &Context, members: &Members) -> Opti
 }
 
 /// Shard 0's members, with the roster and known directory IDs filled in: the base for a change.
-pub(super) fn members_for_change(
+pub(crate) fn members_for_change(
     links: &Links,
     replicas: &Replicas,
     context: &Context,
@@ -428,7 +428,7 @@ pub(crate) fn change_members(
 }
 
 /// The shard whose members all other groups follow.
-pub(super) const FIRST_SHARD: ShardId = ShardId(0);
+pub(crate) const FIRST_SHARD: ShardId = ShardId(0);
 
 pub(super) fn without_node(members: &Members, node: NodeId) -> Members {
     let mut remaining = members.clone();

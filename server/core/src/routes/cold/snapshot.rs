@@ -17,8 +17,8 @@ use super::state::{Fence, Waiter};
 use crate::connection::{Connection, CostClass};
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
-use crate::core::lead::IN_DOUBT;
 use crate::dispatch::caller::Caller;
+use crate::failover::lead::IN_DOUBT;
 use crate::mesh::routing::forward::ForwardedHead;
 use crate::store::keys::single_key_position;
 

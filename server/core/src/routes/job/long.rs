@@ -11,9 +11,8 @@ use engine::settings::NO_MEMORY;
 use faults::Fault;
 use lua::Callee;
 
-use super::BUSY;
-use super::large;
 use super::slice::{Halt, JobClient, JobSlice};
+use super::{BUSY, large};
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
@@ -92,7 +91,7 @@ impl Core {
             LargeWork::Command(command) => large::on_command_done(self, *command),
             LargeWork::Rdb(transfer) => crate::dispatch::sync::on_converted(self, transfer),
             LargeWork::Merge(merge) => crate::routes::search::on_merged(self, *merge),
-            LargeWork::Batch(batch) => crate::core::standby::on_large_batch_applied(self, *batch),
+            LargeWork::Batch(batch) => crate::backup::standby::on_large_batch_applied(self, *batch),
             LargeWork::Undo(undo) => large::on_undone(self, *undo),
             LargeWork::Entry(entry) => large::on_entry_applied(self, *entry),
         }

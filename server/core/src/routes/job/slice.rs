@@ -3,14 +3,11 @@
 //! A long job is one that keeps its shards exclusively across several slices.
 
 mod client;
-mod logins;
-mod memory;
-mod rollback;
-mod statistics;
 
 use base::acl::check::Request;
 use base::limits::{EXEC_COMMANDS_PER_READING, SCRIPT_PUBLISHED_BYTES_MAX};
 use base::placement::{ShardSet, add_shard};
+use base::refusal::rollback_prefix;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand, reply_too_long};
 use engine::command::events::streams;
@@ -19,13 +16,21 @@ use engine::command::spec::flag::{ALLOW_BUSY, DENYOOM, MAY_REPLICATE, NOSCRIPT, 
 use engine::command::table::{self, find_command};
 use engine::effect::bytes_of_words;
 use engine::error::{CommandError, CommandResult};
-use engine::limits::{REPLY_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
+use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::reply::{Protocol, Reply};
 use engine::settings::{ENTRY_TOO_LARGE, NO_MEMORY};
 use engine::system::SYSTEM_SHARD;
 use engine::tier::{COLD, UNREADABLE};
+use faults::Fault;
 use lua::{Host, Pace};
 use replication::buggify::{self, Point};
+
+use crate::admin::hello::apply_login;
+use crate::admin::info::requested_sections;
+use crate::connection::Connection;
+use crate::connection::session::SessionChange;
+use crate::long_jobs::job::{COMMANDS_PER_MEASUREMENT, CoreStatsRequest, Rollback};
+use crate::mesh::routing::fan_out::CoreRequest;
 
 pub(crate) use client::JobClient;
 
@@ -599,4 +604,181 @@ fn publication_limit_error() -> Halt {
     Halt::Failed(CommandError::from_text(format!(
         "ERR Script undone: its messages or notifications exceed {SCRIPT_PUBLISHED_BYTES_MAX} bytes"
     )))
+}
+
+const USER_DELETED: &str = "NOPERM The user of this transaction has been deleted";
+
+impl JobSlice<'_> {
+    /// Runs a slice under the logins that earlier slices have made.
+    #[cold]
+    fn run_with_logins(&mut self, transaction: &Transaction) -> Result<(), Halt> {
+        // A delegated job returns to its client's core at its first login.
+        let JobClient::Local(connection) = &mut self.client else {
+            return self.run_transaction(transaction);
+        };
+        let before = [
+            SessionChange::Login(connection.login.clone()),
+            SessionChange::Protocol(connection.protocol),
+            SessionChange::Name(connection.name.clone()),
+        ];
+        let mut made = transaction.logins.iter().filter(|at| self.job.has_succeeded(**at));
+        let context = &self.core.context;
+        let has_user =
+            made.all(|at| apply_login(context, connection, transaction.commands()[*at].as_args()));
+        let result = match has_user {
+            true => self.run_transaction(transaction),
+            false => Err(Halt::Failed(CommandError::new(USER_DELETED))),
+        };
+        if let JobClient::Local(connection) = &mut self.client {
+            before.into_iter().for_each(|change| connection.change_session(change));
+        }
+        result
+    }
+}
+
+/// A script or transaction may take this multiple of `maxmemory`, and at least the bytes below. New
+/// data counts twice, since the log entry has a copy.
+const MAXMEMORY_FACTOR: u64 = 4;
+const ALLOWED_BYTES_MIN: u64 = 256 << 20;
+
+impl JobSlice<'_> {
+    /// Call before each command. The engine checks a command that allocates much by itself.
+    #[inline]
+    fn check_memory(&mut self, args: Args<'_>) -> Result<(), Halt> {
+        self.job.unmeasured_commands += 1;
+        let buffered_bytes = args.span_bytes() + self.job.replies.len();
+        match self.job.unmeasured_commands < COMMANDS_PER_MEASUREMENT
+            && buffered_bytes < UNCHECKED_BYTES_MAX
+        {
+            true => Ok(()),
+            false => self.measure_memory(buffered_bytes).map_err(Halt::Failed),
+        }
+    }
+
+    #[cold]
+    fn measure_memory(&mut self, buffered_bytes: usize) -> Result<(), CommandError> {
+        let (job, context, shards) =
+            (&mut *self.job, &self.core.context, &mut self.core.store.shards);
+        // This keeps the cost per command independent of the number of shards.
+        if job.unmeasured_commands * COMMANDS_PER_MEASUREMENT < job.touched.len()
+            && buffered_bytes < UNCHECKED_BYTES_MAX
+        {
+            return Ok(());
+        }
+        let growth = job
+            .touched
+            .iter()
+            .filter_map(|shard| Some(shards.get_mut((*shard).into())?.growth_bytes()));
+        let bytes = growth.sum::<usize>() + buffered_bytes + job.published_bytes;
+        let allowed_bytes = context.config.maxmemory_bytes.saturating_mul(MAXMEMORY_FACTOR);
+        if allowed_bytes != 0 && bytes as u64 > allowed_bytes.max(ALLOWED_BYTES_MIN) {
+            return Err(CommandError::new(NO_MEMORY));
+        }
+        context.settings.check_growth(job.memory_bytes, bytes)?;
+        (job.unmeasured_commands, job.memory_bytes) = (0, bytes.max(job.memory_bytes));
+        Ok(())
+    }
+}
+
+impl JobSlice<'_> {
+    /// Marks the job for a rollback if the reply of its current command is, or contains, an error.
+    #[cold]
+    fn check_for_failure(&mut self) {
+        let start = self.job.ends.last().copied().unwrap_or(0);
+        if let Some(text) = first_error(&self.job.replies[start..]) {
+            let (error, shards) = (text.trim_ascii_end().to_vec(), self.job.touched.clone());
+            let command_number = self.job.ends.len() + 1;
+            self.job.rollback = Some(Box::new(Rollback { error, shards, command_number }));
+        }
+    }
+
+    /// Undoes the job, which then ends with the error as its only reply.
+    #[cold]
+    fn roll_back(&mut self, is_transaction: bool, db: u16) -> Result<(), Halt> {
+        let Some(rollback) = self.job.rollback.clone() else { return Ok(()) };
+        let huge = self.core.context.config.large.huge_elements();
+        let shards =
+            self.job.touched.iter().filter_map(|it| self.core.store.shards.get((*it).into()));
+        if (1..=shards.map(|shard| shard.undo_elements(huge)).sum()).contains(&huge) {
+            // A thread undoes it. The job keeps its error, and returns here with the shards.
+            return Err(Halt::NeedsShards { shards: ShardSet::new(), can_resume: false });
+        }
+        if Fault::RollbackSkipped.is_injected() {
+            self.core.drop_undo_logs(&self.job.touched);
+        }
+        self.core.undo_job(self.job, db);
+        self.enlist_shards(&rollback.shards, true)?;
+        for shard in rollback.shards.iter().filter(|_| !Fault::RollbackUnfenced.is_injected()) {
+            self.core
+                .store
+                .shards
+                .get_mut((*shard).into())
+                .into_iter()
+                .for_each(|it| it.observe_all());
+        }
+        let prefix = rollback_prefix(rollback.command_number);
+        let prefix = if is_transaction { prefix.as_bytes() } else { b"" };
+        Reply::new(&mut self.job.replies, self.client.protocol())
+            .error([prefix, &rollback.error].concat());
+        Ok(())
+    }
+}
+
+/// The text of the first error in a reply, at any depth.
+fn first_error(mut reply: &[u8]) -> Option<&[u8]> {
+    loop {
+        let line = reply.split_off(..=reply.iter().position(|byte| *byte == b'\n')?)?;
+        match line.trim_ascii_end() {
+            [b'-', text @ ..] => return Some(text),
+            [b'$' | b'=', len @ ..] => {
+                if let Ok(len) = usize::try_from(engine::number::parse_i64(len)?) {
+                    reply = reply.get(len + 2..)?;
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Sections that every core can write alone.
+const LOCAL_SECTIONS: [&str; 5] = ["server", "tls", "cpu", "modules", "cluster"];
+
+impl JobSlice<'_> {
+    /// Pauses the script until the other cores have answered. To count keys it takes all shards
+    /// instead, as DBSIZE does, so that the count includes its own writes.
+    #[cold]
+    fn collect_core_stats(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        can_pause: bool,
+    ) -> Result<(), Halt> {
+        let mut sections = if matches!(spec.run, Run::Server(ServerCommand::Info)) {
+            requested_sections(args)
+        } else {
+            vec!["persistence".into()]
+        };
+        sections.retain(|section| !LOCAL_SECTIONS.contains(&section.as_str()));
+        if !self.core.replication.leadership.routes_by_slot()
+            && !self.client.connection().is_some_and(Connection::is_at_core_port)
+            && sections.pop_if(|section| section == "keyspace").is_some()
+        {
+            self.enlist_shards(&self.core.store.all_shards(), can_pause)?;
+        }
+        let context = &mut self.core.context;
+        if sections.is_empty() || context.config.cores == 1 {
+            return Ok(());
+        }
+        if let Some(collected) = self.job.stats_request.take() {
+            self.core.fan_outs.prefetched = collected.responses;
+            return Ok(());
+        }
+        if self.job.is_long {
+            let (ticket, pending_cores) = (context.next_ticket(), context.config.cores - 1);
+            context.request_from_other_cores(ticket, &CoreRequest::Snapshot);
+            self.job.stats_request =
+                Some(Box::new(CoreStatsRequest { ticket, pending_cores, responses: Vec::new() }));
+        }
+        Err(if can_pause { Halt::OutOfTime } else { Halt::restart() })
+    }
 }

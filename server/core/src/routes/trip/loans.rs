@@ -67,7 +67,7 @@ impl Core {
             Purpose::Wakeup { conn, needed } => self.run_wakeup_trip(loan, &gather, conn, needed),
             Purpose::Job { .. } => self.on_job_shards(loan, &gather),
             Purpose::IdleIndexes => crate::routes::search::idle::on_shards(self, loan, &gather),
-            Purpose::Cut => crate::core::archive::on_cut_shards(self, loan, &gather),
+            Purpose::Cut => crate::backup::archive::on_cut_shards(self, loan, &gather),
         }
     }
 

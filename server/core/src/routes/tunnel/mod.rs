@@ -8,15 +8,12 @@
 //!
 //! - [`follower`]: proxying commands. [`session`]: transferring session state.
 //! - [`upstream`]: the connection to the leader. `replies`: reading from it.
-//! - `doubt`: writes that were in flight when the leader was lost. `fence`: their outcomes.
 //! - [`silence`]: hung followers.
 //! - [`redirect`]: cluster clients are redirected instead.
 //! - `handshakes`: limits concurrent handshakes.
 //!
 //! This file handles the events of tunnels.
 
-pub(crate) mod doubt;
-mod fence;
 pub mod follower;
 mod handshakes;
 pub mod redirect;
@@ -55,8 +52,9 @@ use crate::connection::tunnel::words::{CLOSE, GO_ON, write_command};
 use crate::connection::tunnel::{TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
-use crate::core::{Core, subscribers};
+use crate::core::Core;
 use crate::dispatch::order::{is_writer, may_write};
+use crate::failover::subscribers;
 use crate::mesh::message::{Message, Silence};
 use crate::metrics::counters::Counter;
 use crate::replica::lead::Serving;
@@ -320,7 +318,11 @@ impl Core {
 
     /// Applies the session changes that the leader has run.
     #[cold]
-    fn apply_session_changes(&mut self, connection: &mut Connection, commands: Vec<OwnedArgs>) {
+    pub(crate) fn apply_session_changes(
+        &mut self,
+        connection: &mut Connection,
+        commands: Vec<OwnedArgs>,
+    ) {
         for command in commands {
             let args = command.as_args();
             let Ok(spec) = find_command(args) else { continue };

@@ -31,14 +31,14 @@ pub struct Tunnels {
     pub(super) handshakes: super::handshakes::HandshakeLimiter,
     pub(crate) follower_liveness: super::silence::FollowerLiveness,
     /// The clients whose commands are numbered, by the tag in their ids.
-    pub(super) client_by_tag: BTreeMap<u32, ConnId>,
-    pub(super) last_serial: u32,
-    pub(super) fence: Fence,
+    pub(crate) client_by_tag: BTreeMap<u32, ConnId>,
+    pub(crate) last_serial: u32,
+    pub(crate) fence: Fence,
 }
 
 /// The progress towards settling the terms of former leaders: see `fence`.
 #[derive(Default)]
-pub(super) struct Fence {
+pub(crate) struct Fence {
     /// The outcomes of all terms before this one are known.
     pub settled_term: Option<Term>,
     /// The point that this core has yet to apply.
@@ -72,7 +72,7 @@ impl Tunnels {
         context.shared.client_counts.descriptors() < context.client_descriptors()
     }
 
-    pub(super) fn wake_by(&mut self, at_ns: u64) {
+    pub(crate) fn wake_by(&mut self, at_ns: u64) {
         self.wake_ns = Some(self.wake_ns.map_or(at_ns, |wake_ns| wake_ns.min(at_ns)));
     }
 

@@ -263,7 +263,7 @@ impl Tunnels {
     }
 
     /// Disconnects the client after its buffered replies are sent.
-    pub(super) fn close_after_replies(
+    pub(crate) fn close_after_replies(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
@@ -437,7 +437,7 @@ pub(crate) fn resume_upstream(
 }
 
 impl Tunnels {
-    pub(super) fn close_upstream<M, L>(
+    pub(crate) fn close_upstream<M, L>(
         &mut self,
         upstream: &Upstream,
         outputs: &mut Vec<Output<M, L>>,

@@ -1,7 +1,7 @@
 //! Scenes in which a lasting fault once stopped a cluster, or left a command without an end.
 
+use base::limits::LOG_PER_CHECKPOINT;
 use faults::Fault;
-use server::limits::LOG_PER_CHECKPOINT;
 
 use super::super::bounds::{leader, others};
 use super::super::exactly_once::flat;

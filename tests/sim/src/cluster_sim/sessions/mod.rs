@@ -14,7 +14,7 @@ mod tests;
 
 use std::collections::VecDeque;
 
-use server::machine::io::ConnId;
+use base::machine::io::ConnId;
 
 use self::messages::{Publisher, Subscriber};
 use self::reference::{Frame, Reference, take_frames};

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
+use base::config::Config;
+use base::machine::io::ConnId;
 use engine::rng::Rng;
-use server::config::Config;
-use server::machine::io::ConnId;
 
 use super::script::encode_line;
 use crate::sim::client::{Reply, parse};

@@ -1,7 +1,7 @@
 //! Searches with these clients, and scripts cases that they cannot reach.
 
 use faults::Fault;
-use server::mesh::members::MembershipChange;
+use server_core::mesh::members::MembershipChange;
 
 use crate::cluster_sim::bounds::{MS, leader, others};
 use crate::cluster_sim::plan::{Plan, Trouble};

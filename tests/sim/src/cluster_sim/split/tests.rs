@@ -1,7 +1,7 @@
 //! Online splits in scripted runs.
 
 use archive::catalogue::Catalogue;
-use server::mesh::members::MembershipChange;
+use server_core::mesh::members::MembershipChange;
 
 use crate::cluster_sim::plan::{Plan, Trouble};
 use crate::cluster_sim::world::{World, run};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use engine::rng::Rng;
 use replication::log::BlockBuffer;
-use server::runtime::file::prepare::Step;
+use runtime::file::prepare::Step;
 
 use super::Segments;
 
@@ -42,9 +42,9 @@ pub(super) fn interrupt(
 
 #[cfg(test)]
 mod tests {
+    use base::config::Config;
     use faults::Fault;
     use harness::client::encode;
-    use server::config::Config;
 
     use super::*;
     use crate::sim::client::Reply;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use base::config::Config;
 use engine::rng::Rng;
 use replication::checkpoint::FileOperation;
-use server::config::Config;
 
 use super::{Disk, InFlight};
 use crate::features::Feature;

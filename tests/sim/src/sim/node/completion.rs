@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
+use base::machine::founding::Prepared;
+use base::machine::io::OsError;
 use replication::link::proof::Key;
-use server::machine::founding::Prepared;
-use server::machine::io::OsError;
-use server::storage::checkpoints::CheckpointDirectory;
-use server::storage::orders::LogDone;
+use server_core::completion::LogDone;
+use storage::checkpoints::CheckpointDirectory;
 
 use crate::sim::disk::{Disk, InFlight};
 use crate::sim::hosts::Hosts;

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use server::core::view::Inspection;
-use server::machine::io::ConnId;
+use base::machine::io::ConnId;
+use server_core::core::view::Inspection;
 
 use super::{Effect, QueuedInput};
 use crate::features::Features;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use server::machine::io::ConnId;
+use base::machine::io::ConnId;
 
 use super::{Event, World};
 use crate::sim::checker::is_refused;

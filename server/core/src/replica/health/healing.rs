@@ -29,7 +29,7 @@ impl Replication {
     }
 
     /// Called on each tick of the coordinator.
-    pub(super) fn update_silence_timers(&mut self, context: &Context) {
+    pub(crate) fn update_silence_timers(&mut self, context: &Context) {
         let (now_ns, health) = (context.now.mono_ns, &mut self.membership.health);
         // A pause of this process says nothing about its peers. Nor does time spent in a minority.
         let elapsed_ns = now_ns.saturating_sub(health.silences_updated_ns).min(GOSSIP_NS);
@@ -58,7 +58,7 @@ impl Replication {
 
     /// The members that have the same name as a joining machine. Fails if one of them has not been
     /// silent for long enough to be replaced.
-    pub(super) fn check_same_name_nodes(
+    pub(crate) fn check_same_name_nodes(
         &self,
         context: &Context,
         directory: DirectoryId,
@@ -98,7 +98,7 @@ impl Replication {
 
     /// On the leader: starts to remove a dead node, once nothing depends on its copies. Returns
     /// whether a removal is pending.
-    pub(super) fn remove_dead_node(
+    pub(crate) fn remove_dead_node(
         &mut self,
         context: &Context,
         store: &mut Store,

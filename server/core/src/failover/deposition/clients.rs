@@ -17,7 +17,7 @@ use crate::connection::tunnel::words::write_command;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
-use crate::core::lead::IN_DOUBT;
+use crate::failover::lead::IN_DOUBT;
 use crate::metrics::counters::Counter;
 use crate::replica::lead::serving::READ_ONLY;
 use crate::routes::tunnel::follower::{acts_through_log, is_repeatable};

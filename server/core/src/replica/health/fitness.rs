@@ -12,7 +12,6 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::log::Shortage;
 
-use super::Membership;
 use super::limits::{SLOW_DRAIN_NS_MAX, UNFIT_REPORT_TTL_NS};
 use super::slow_disk::is_far_slower;
 use crate::context::{COORDINATOR, Context};
@@ -22,6 +21,7 @@ use crate::mesh::kinds::{DISK_FULL, FITNESS};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
+use crate::replica::members::Membership;
 use crate::replica::replicas::Replicas;
 use crate::store::Store;
 

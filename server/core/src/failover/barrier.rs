@@ -1,13 +1,13 @@
 //! The effects of the pause barrier on a core: when it has drained, and how its clients resume.
 
-use super::Core;
 use crate::connection::waiting::Waiting;
+use crate::core::Core;
 use crate::replica::lead::barrier::Reason;
 
 impl Core {
     /// Whether no operation is queued, running, waiting to commit, or delivering its messages. A
     /// hand-over, growth and a split each wait for this on all cores.
-    pub(super) fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         let Core { context, store, clients, waiting, trips, jobs, pubsub, .. } = self;
         store.touched.is_empty()
             && store.gate.is_idle()
@@ -26,7 +26,7 @@ impl Core {
     }
 
     /// Holds writes for the archive's final cut, until this time or the next call.
-    pub(super) fn hold_for_final_cut(&mut self, until_ns: u64) {
+    pub(crate) fn hold_for_final_cut(&mut self, until_ns: u64) {
         let barrier = &mut self.replication.handover.barrier;
         barrier.final_cut_until_ns = Some(until_ns);
         barrier.hold(Reason::FinalCut);
@@ -43,7 +43,7 @@ impl Core {
     }
 
     /// The first time at which CLIENT PAUSE or the final cut's hold ends.
-    pub(super) fn pause_wake_ns(&self) -> Option<u64> {
+    pub(crate) fn pause_wake_ns(&self) -> Option<u64> {
         let final_cut_ns = self.replication.handover.barrier.final_cut_until_ns;
         self.context.pause.ends_ns().into_iter().chain(final_cut_ns).min()
     }

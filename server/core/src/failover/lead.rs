@@ -11,11 +11,12 @@ use base::machine::io::{ConnId, Output};
 use base::refusal::RefusalKind;
 use faults::Fault;
 
-use super::{Core, spread, subscribers, system};
+use super::subscribers;
 use crate::admin::sentinel::publish_switch_master;
 use crate::connection::Connection;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
+use crate::core::{Core, spread, system};
 use crate::mesh::lead::{CoordinatorMessage, HandoverStep};
 use crate::replica::lead::Serving;
 use crate::replica::lead::barrier::Reason;
@@ -38,7 +39,7 @@ impl Core {
             spread::drive(self);
         }
         if self.replication.membership.split_cut().is_some() {
-            super::final_cut::drive_for_split(self);
+            crate::backup::final_cut::drive_for_split(self);
         }
         spread::process_local_updates(self);
         for shard in self.replication.replicas.take_discarded() {
@@ -96,7 +97,7 @@ impl Core {
 
     /// Ends the leader epoch. A client with a command in flight is frozen, since its write is in
     /// doubt and its read may show uncommitted data. After a planned hand-over there is none.
-    pub(super) fn end_leader_epoch(&mut self, notify_cores: bool) {
+    pub(crate) fn end_leader_epoch(&mut self, notify_cores: bool) {
         self.end_reservations();
         let epoch = self.replication.leadership.epoch();
         let is_drained = self.replication.leave_epoch(&mut self.context, &self.store, notify_cores);
@@ -249,7 +250,7 @@ impl Core {
 
     /// Unblocks clients waiting on keys after the database became read-only, so that they can move
     /// to the new primary.
-    pub(super) fn unblock_all(&mut self) {
+    pub(crate) fn unblock_all(&mut self) {
         let blocked =
             self.clients.connections.iter().filter(|it| matches!(it.waiting, Waiting::Key(_)));
         for conn in Vec::from_iter(blocked.map(|connection| connection.id)) {
@@ -265,7 +266,7 @@ impl Core {
             return;
         }
         if self.replication.handover.is_growing() {
-            return super::growth::end_turn(self);
+            return crate::core::growth::end_turn(self);
         }
         let is_draining = self.replication.handover.is_draining();
         // This turn's replies may depend on a lease that has ended.

@@ -17,10 +17,10 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::version::Version;
 
-use super::Core;
 use super::archive::{LOG_FULL, NOT_SERVING, SCRIPT_BUSY, skip_cut};
 use crate::checkpoint::cutting::{CutAttempt, CutParticipation, UnloggedCuts, max_cut_gap_ns};
 use crate::context::COORDINATOR;
+use crate::core::Core;
 use crate::mesh::cuts::{CutMessage, DeclineReason, ShardCutPoint, Step};
 use crate::mesh::routing::fan_out::CoreResponse;
 use crate::mesh::spread::{LocalLeadState, SpreadMessage};
@@ -66,7 +66,7 @@ pub(super) fn begin(core: &mut Core) {
 
 /// Advances the cut. Runs after the turn's entries are closed.
 #[cold]
-pub(super) fn drive(core: &mut Core) {
+pub(crate) fn drive(core: &mut Core) {
     let (now_ns, cutting) = (core.context.now.mono_ns, &core.checkpoints.archiving.cutting);
     let is_timed_out = cutting.attempt.as_ref().is_some_and(|attempt| now_ns >= attempt.until_ns);
     match cutting.part.as_ref().map(|participation| participation.held_until_ns) {
@@ -81,7 +81,7 @@ pub(super) fn drive(core: &mut Core) {
 }
 
 #[cold]
-pub(super) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
+pub(crate) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
     let (step, id, notes) = (message.step.clone(), message.id, &message.notes);
     if matches!(step, Step::Hold(_) | Step::Release) && core.context.is_coordinator() {
         for other in core.context.other_cores() {
@@ -118,7 +118,7 @@ pub(super) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
 }
 
 /// This core takes no further part in the cut.
-pub(super) fn decline(core: &mut Core, reason: DeclineReason) {
+pub(crate) fn decline(core: &mut Core, reason: DeclineReason) {
     if let Some(CutParticipation { id, asker: requester, .. }) =
         core.checkpoints.archiving.cutting.part.take()
     {
@@ -128,7 +128,7 @@ pub(super) fn decline(core: &mut Core, reason: DeclineReason) {
 }
 
 /// Aborts the cut that this node coordinates, and lets all nodes resume replies.
-pub(super) fn abort(core: &mut Core, reason: DeclineReason) {
+pub(crate) fn abort(core: &mut Core, reason: DeclineReason) {
     let archiving = &mut core.checkpoints.archiving;
     let Some(attempt) = archiving.cutting.attempt.take() else { return };
     tracing::debug!(?reason, awaited = ?attempt.awaited(), "archive cut aborted");
@@ -283,7 +283,7 @@ fn made_cut(
 
 /// Writes confirmed cuts to the log of shard 0, and answers the marks that are committed there.
 #[cold]
-pub(super) fn log_cuts(core: &mut Core) {
+pub(crate) fn log_cuts(core: &mut Core) {
     let Core { context, store, checkpoints, replication, .. } = core;
     let UnloggedCuts { queue, marks, .. } = &mut checkpoints.archiving.unlogged;
     let mut answers = Vec::new();

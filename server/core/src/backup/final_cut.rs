@@ -12,8 +12,9 @@ use replication::group::NodeId;
 use replication::version::Version;
 
 use super::archive::broadcast;
-use super::{Core, cuts};
+use super::cuts;
 use crate::checkpoint::shutdowns::FinalCut;
+use crate::core::Core;
 use crate::mesh::archive::ArchiveMessage;
 use crate::mesh::cuts::{CutMessage, ShutdownStage, Step};
 use crate::mesh::fitness::UnfitReason;
@@ -35,7 +36,7 @@ pub(crate) fn on_shutdown_request(core: &mut Core, is_immediate: bool) {
 }
 
 /// On core 0: lets this node's shutdown proceed.
-pub(super) fn allow_shutdown(core: &mut Core) {
+pub(crate) fn allow_shutdown(core: &mut Core) {
     if core.checkpoints.archiving.shutdowns.wait_deadline_ns.is_some() {
         broadcast(core, &ArchiveMessage::AllowShutdown);
     }
@@ -166,7 +167,7 @@ fn drive_final_cut(core: &mut Core, cluster_survives: bool, can_cut: bool) -> bo
 /// On the leader's core 0, once all nodes have agreed to a split, which deletes the logs: pauses
 /// writes, and reports when the archive has all of them.
 #[cold]
-pub(super) fn drive_for_split(core: &mut Core) {
+pub(crate) fn drive_for_split(core: &mut Core) {
     let (now_ns, archiving) = (core.context.now.mono_ns, &mut core.checkpoints.archiving);
     let Some(cut) = core.replication.membership.split_cut() else { return };
     if now_ns < cut.next_tick_ns || core.replication.leadership.has_lost_leadership() {

@@ -7,11 +7,11 @@ use base::machine::online_split::OnlineSplit;
 use replication::group::NodeId;
 use replication::group::roster::{Layout, Split};
 
+use super::restart::SPLIT_ASKED_NS_MAX;
 use super::state::{Attempt, Lead};
 use crate::context::Context;
 use crate::mesh::split::PeerStep;
 use crate::replica::Replication;
-use crate::replica::members::limits::SPLIT_ASKED_NS_MAX;
 use crate::replica::members::plan::{FIRST_SHARD, change_members};
 use crate::replica::shard::ReplicaState;
 use crate::store::Store;

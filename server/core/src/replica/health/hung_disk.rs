@@ -7,9 +7,9 @@ use replication::group::{NodeId, Role};
 use replication::log::LogWriter;
 
 use super::DiskWatchdog;
-use super::Membership;
 use crate::context::Context;
 use crate::replica::Replication;
+use crate::replica::members::Membership;
 use crate::store::Store;
 
 impl Replication {

@@ -14,9 +14,10 @@ use base::refusal::RefusalKind;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
-use super::{Core, cuts, final_cut};
+use super::{cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
+use crate::core::Core;
 use crate::mesh::archive::{ArchiveCommand, ArchiveMessage, BackfillMessage, Polled};
 use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::events::EventKind;
@@ -34,8 +35,8 @@ pub(super) const SCRIPT_BUSY: &str = "no cut: a long script holds a shard";
 const VERSION_TOO_OLD: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
 
 #[cold]
-pub(super) fn drive(core: &mut Core) {
-    super::settings::update_period_record(core);
+pub(crate) fn drive(core: &mut Core) {
+    crate::core::settings::update_period_record(core);
     if core.checkpoints.archiving.reset_if_relocated(&core.context) {
         core.checkpoints.may_release = true;
         fail_pending_marks(core, RELOCATED);
@@ -124,7 +125,7 @@ pub(crate) fn on_request(
 }
 
 #[cold]
-pub(super) fn on_message(core: &mut Core, message: ArchiveMessage) {
+pub(crate) fn on_message(core: &mut Core, message: ArchiveMessage) {
     let Core { context, checkpoints, .. } = core;
     match message {
         ArchiveMessage::Poll => {
@@ -152,7 +153,7 @@ pub(super) fn on_message(core: &mut Core, message: ArchiveMessage) {
 }
 
 #[cold]
-pub(super) fn on_step_done(core: &mut Core, mut step: Box<ArchiveStep>) {
+pub(crate) fn on_step_done(core: &mut Core, mut step: Box<ArchiveStep>) {
     if std::mem::take(&mut step.archiver.peers.wants_logs) {
         for to in 0..core.context.config.cores as u16 {
             core.deliver(to, backfill_message(BackfillMessage::LogViewWanted));
@@ -190,7 +191,7 @@ pub(crate) fn on_backfill_message(core: &mut Core, message: BackfillMessage) {
     }
 }
 
-pub(super) fn on_rehearsal_done(core: &mut Core, result: Result<(), String>) {
+pub(crate) fn on_rehearsal_done(core: &mut Core, result: Result<(), String>) {
     let outcome = if result.is_ok() { "passed" } else { "failed" };
     let action = format!("{outcome} a restore rehearsal");
     core.replication.events.record(&mut core.context, EventKind::Archive, &action);

@@ -6,7 +6,6 @@ use base::machine::io::ConnId;
 use faults::Fault;
 use replication::version::Version;
 
-use super::state::Tunnels;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::tunnel::Tunnel;
@@ -19,6 +18,7 @@ use crate::core::Core;
 use crate::metrics::counters::Counter;
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
+use crate::routes::tunnel::state::Tunnels;
 
 /// In election timeouts: longer than a failover with a second election.
 const FAILOVER_TIMEOUTS: u64 = 5;
@@ -61,7 +61,7 @@ impl Tunnels {
     /// replies to earlier ones: the tunnel's tag is running out of numbers, the term has changed,
     /// or a write would overtake a command whose reply is not logged.
     #[inline]
-    pub(super) fn prepare_commands(
+    pub(crate) fn prepare_commands(
         &mut self,
         (context, replication): (&Context, &Replication),
         client: ConnId,
@@ -136,14 +136,14 @@ impl Tunnels {
         write_command(&mut tunnel.preface, words.into_iter());
     }
 
-    pub(super) fn end_ledger(&mut self, tunnel: &mut Tunnel) {
+    pub(crate) fn end_ledger(&mut self, tunnel: &mut Tunnel) {
         if let Some(ledger) = tunnel.ledger.take() {
             self.client_by_tag.remove(&tag_of(ledger.first_id));
         }
     }
 
     /// Handles a connection to the leader that is lost without a last message.
-    pub(super) fn lose_upstream(
+    pub(crate) fn lose_upstream(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
@@ -171,7 +171,7 @@ impl Tunnels {
     }
 
     /// Disconnects a client in doubt once it has waited too long.
-    pub(super) fn limit_doubt(
+    pub(crate) fn limit_doubt(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
@@ -189,7 +189,7 @@ impl Tunnels {
         }
     }
 
-    pub(super) fn give_up(
+    pub(crate) fn give_up(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
@@ -204,7 +204,7 @@ impl Tunnels {
 impl Core {
     /// Answers a client in doubt from the log, once its leader's term is settled.
     #[cold]
-    pub(super) fn settle_doubt(&mut self, connection: &mut Connection) {
+    pub(crate) fn settle_doubt(&mut self, connection: &mut Connection) {
         let Core { context, waiting, tunnels, .. } = self;
         let Some(tunnel) = &mut connection.tunnel else { return };
         let is_settled = |ledger: &&mut Ledger| {

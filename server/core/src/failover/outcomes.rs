@@ -9,17 +9,17 @@ use base::placement::add_shard;
 use engine::keyspace::Shard;
 use engine::shared::SharedBytes;
 
-use super::completion::HeldReply;
 use crate::connection::tunnel::outcome::{Combination, Label, Logged, Outcome, number_of_ticket};
 use crate::context::authors::Record;
 use crate::core::Core;
+use crate::dispatch::completion::HeldReply;
 use crate::mesh::routing::deposition::Author;
 use crate::mesh::routing::scatter::Part;
 use crate::routes::scatter::split::Merge;
 
 impl HeldReply<'_> {
     #[inline(always)]
-    pub(super) fn label(&self) -> Option<Label> {
+    pub(crate) fn label(&self) -> Option<Label> {
         match self {
             HeldReply::Client { connection, .. } | HeldReply::Group { connection, .. } => {
                 connection.replies.origin.label(0)
@@ -32,7 +32,7 @@ impl HeldReply<'_> {
 
     /// The client's core, and its command. The reply must have no label.
     #[inline(always)]
-    pub(super) fn author(&self, local_core: u16) -> (u16, Author) {
+    pub(crate) fn author(&self, local_core: u16) -> (u16, Author) {
         let (core, conn, number) = match self {
             HeldReply::Client { connection, .. } | HeldReply::Group { connection, .. } => {
                 (local_core, connection.id, connection.replies.origin.count)
@@ -73,7 +73,7 @@ impl Core {
 
     /// Call before the reply is held.
     #[inline(never)]
-    pub(super) fn log_outcome(&mut self, label: Label, reply: &mut HeldReply<'_>, shards: &[u16]) {
+    pub(crate) fn log_outcome(&mut self, label: Label, reply: &mut HeldReply<'_>, shards: &[u16]) {
         let pieces = reply.pieces();
         let len = pieces.iter().map(|piece| piece.len()).sum();
         let wrote = |it: &&u16| self.store.shards.get((**it).into()).is_some_and(Shard::wrote);

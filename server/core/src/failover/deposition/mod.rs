@@ -17,6 +17,7 @@ use faults::Fault;
 
 use self::clients::freeze;
 use self::state::{Deposition, FrozenClient};
+use super::doubt::{count_disconnect, doubt_ns_max};
 use crate::connection::tunnel::queue::settlement::Unknowable;
 use crate::context::authors::Record;
 use crate::core::Core;
@@ -24,7 +25,6 @@ use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
 use crate::mesh::routing::deposition::{Author, DepositionReport};
 use crate::replica::lead::survival::Survival;
-use crate::routes::tunnel::doubt::{count_disconnect, doubt_ns_max};
 
 impl Core {
     /// Call at the end of `epoch`, before the replicas stop serving. Every core takes part, because

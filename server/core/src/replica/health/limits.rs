@@ -1,12 +1,4 @@
-//! Limits and timeouts for membership changes, shard splits and fitness checks.
-
-/// Split timeouts: for all nodes to agree, while the leader still serves; then for all to catch up,
-/// while commands are paused. The second is shorter than a command's own timeout.
-pub const SPLIT_ASKED_NS_MAX: u64 = 10_000_000_000;
-pub const SPLIT_HELD_NS_MAX: u64 = 2_000_000_000;
-
-/// Peers that get the member list per gossip period. With a single leader this covers all.
-pub const ROSTERS_PER_GOSSIP_MAX: usize = 8;
+//! Limits and timeouts of the checks of health.
 
 /// Lifetime of a peer's report that it is unfit: three gossip periods.
 pub const UNFIT_REPORT_TTL_NS: u64 = 3 * base::limits::GOSSIP_NS;
@@ -45,7 +37,3 @@ pub const ADDRESS_CONFIRM_NS_MAX: u64 = 10_000_000_000;
 /// How long a node must be silent before a new one with its name may replace it: twice the timeout
 /// of a connection attempt.
 pub const REPLACE_AFTER_SILENCE_NS: u64 = 5_000_000_000;
-
-/// How long a learner waits for the archive before it votes anyway. An upload takes seconds, and
-/// the cluster may be short of a replica.
-pub const ARCHIVE_WAIT_NS_MAX: u64 = 60_000_000_000;

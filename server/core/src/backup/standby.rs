@@ -17,8 +17,9 @@ use base::machine::large::{LargeBatch, LargeWork};
 use engine::keyspace::Shard;
 use replication::buggify::{self, Point};
 
-use super::{Core, role};
+use super::role;
 use crate::context::COORDINATOR;
+use crate::core::Core;
 use crate::mesh::message::Message;
 use crate::mesh::standby::{Report, StandbyMessage};
 use crate::standby::step_interval_ns;
@@ -28,7 +29,7 @@ use crate::store::custody::Loan;
 const RETRY_NS: u64 = 2_000_000;
 
 #[cold]
-pub(super) fn drive(core: &mut Core) {
+pub(crate) fn drive(core: &mut Core) {
     core.standby.due_ns = u64::MAX;
     if core.context.lifecycle.is_draining() {
         return;
@@ -55,7 +56,7 @@ pub(super) fn drive(core: &mut Core) {
 }
 
 #[cold]
-pub(super) fn on_step_done(core: &mut Core, mut step: Box<base::directory::orders::StandbyStep>) {
+pub(crate) fn on_step_done(core: &mut Core, mut step: Box<base::directory::orders::StandbyStep>) {
     let is_current = step.input.shard_count == core.context.shard_count();
     if let Some(count) =
         step.follower.wanted_shards.filter(|_| is_current && step.output.batches.is_empty())
@@ -116,7 +117,7 @@ fn schedule_cycle(core: &mut Core) {
 }
 
 #[cold]
-pub(super) fn on_message(core: &mut Core, message: StandbyMessage) {
+pub(crate) fn on_message(core: &mut Core, message: StandbyMessage) {
     let Core { context, standby, .. } = core;
     match message {
         StandbyMessage::Batches(batches) => {

@@ -21,10 +21,7 @@ use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
 use replication::version::Version;
 
-use super::Membership;
-use super::limits::{SPLIT_ASKED_NS_MAX, SPLIT_HELD_NS_MAX};
-use super::online_split::state::is_online;
-use super::plan::FIRST_SHARD;
+use super::state::is_online;
 use super::{SplitCut, SplitState};
 use crate::context::Context;
 use crate::links::Links;
@@ -32,9 +29,15 @@ use crate::mesh::kinds::SPLIT_VOTE;
 use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::split::SplitMessage;
 use crate::replica::Replication;
-use crate::replica::members::plan::members_for_change;
+use crate::replica::members::Membership;
+use crate::replica::members::plan::{FIRST_SHARD, members_for_change};
 use crate::replica::replicas::Replicas;
 use crate::store::Store;
+
+/// Split timeouts: for all nodes to agree, while the leader still serves; then for all to catch up,
+/// while commands are paused. The second is shorter than a command's own timeout.
+pub(super) const SPLIT_ASKED_NS_MAX: u64 = 10_000_000_000;
+const SPLIT_HELD_NS_MAX: u64 = 2_000_000_000;
 
 const ARCHIVE_VERSION_ERROR: &str = "with an archive this needs version 9 of the cluster. Upgrade \
     all nodes, then run quoring-ctl raise-version";
@@ -42,7 +45,7 @@ const ARCHIVE_VERSION_ERROR: &str = "with an archive this needs version 9 of the
 impl Replication {
     /// Advances a split, on each tick of every core. A peer that connects with more shards has
     /// already split, which proves that the split was decided.
-    pub(super) fn drive_split(&mut self, context: &mut Context) {
+    pub(crate) fn drive_split(&mut self, context: &mut Context) {
         if let Some(count) = self.links.heard_shards.take() {
             if context.host.acquaintances().split_history().promised.is_some() {
                 context
@@ -195,7 +198,7 @@ impl Membership {
 
     /// On the leader: whether all nodes have agreed to the requested split. Abandons the split on a
     /// refusal or timeout.
-    pub(super) fn poll_split_votes(
+    pub(crate) fn poll_split_votes(
         &mut self,
         links: &Links,
         replicas: &mut Replicas,
@@ -259,7 +262,7 @@ impl Membership {
 }
 
 /// The layout that `NODES SPLIT` asks for.
-pub(super) fn check_split(
+pub(crate) fn check_split(
     links: &Links,
     context: &Context,
     members: &Members,

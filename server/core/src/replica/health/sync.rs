@@ -85,7 +85,7 @@ impl Replication {
     }
 
     /// Called on each tick of every core.
-    pub(super) fn sample_replicas(&mut self, context: &Context) {
+    pub(crate) fn sample_replicas(&mut self, context: &Context) {
         let (now_ns, local_node) = (context.now.mono_ns, NodeId(context.node.node));
         if now_ns < self.membership.health.next_sample_ns || !context.config.healing().is_enabled {
             return;
@@ -109,7 +109,7 @@ impl Replication {
     }
 
     /// On each tick of the coordinator: sends this node's health if it has changed, or is due.
-    pub(super) fn gossip_health(&mut self, context: &Context) {
+    pub(crate) fn gossip_health(&mut self, context: &Context) {
         let (now_ns, peers) = (context.now.mono_ns, &self.membership.peers);
         let unreachable: Vec<NodeId> =
             peers.keys().copied().filter(|node| !self.links.is_heard(*node)).collect();

@@ -19,9 +19,10 @@ use engine::system::{SYSTEM_SHARD, Section};
 use faults::Fault;
 use replication::version::Version;
 
-use super::{Core, standby, system};
+use super::standby;
 use crate::admin::loading::LOADING_ERROR;
 use crate::connection::Connection;
+use crate::core::{Core, system};
 use crate::fan_outs::ReplyKind;
 use crate::mesh::events::EventKind;
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};
@@ -42,7 +43,7 @@ impl Core {
 }
 
 /// Applies the committed role and the seal to this core.
-pub(super) fn refresh(core: &mut Core) {
+pub(crate) fn refresh(core: &mut Core) {
     let Core { context, standby, .. } = core;
     let standby_of = &context.config.archive.standby.location;
     let initial = || (!standby_of.is_empty()).then(|| Role::initial(standby_of));

@@ -9,11 +9,11 @@ use engine::args::Args;
 use engine::number::parse_i64;
 use replication::ids::Term;
 
-use super::Core;
 use crate::connection::Connection;
 use crate::connection::session::SessionChange;
 use crate::connection::subscriptions::Kind;
 use crate::connection::tunnel::words::{ARRIVED, MOVED, RESUBSCRIBE, write_command};
+use crate::core::Core;
 use crate::routes::tunnel::session::session_of;
 
 /// The number of this core's subscribers that the next leader is to wait for.
