@@ -6,9 +6,9 @@ mod allocator;
 
 use allocator::allocated_bytes;
 use engine::args::OwnedArgs;
-use server::connection::Transaction;
-use server::connection::replies::Replies;
-use server::connection::watched::{Watched, WatchedKey};
+use server_core::connection::Transaction;
+use server_core::connection::replies::Replies;
+use server_core::connection::watched::{Watched, WatchedKey};
 
 /// By how much what `fill` has made says something else than the allocator, and that at most.
 fn check<T>(what: &str, fill: impl FnOnce() -> T, says: impl FnOnce(&T) -> usize, off_max: f64) {

@@ -3,7 +3,6 @@
 use crate::args::Args;
 use crate::command::spec::CommandSpec;
 use crate::command::spec::flag::FAST;
-use crate::types::json;
 
 /// Whether this is a command of an extension type that may take long even on small values.
 #[inline]

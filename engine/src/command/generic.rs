@@ -7,7 +7,6 @@ use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
 use crate::keyspace::ValueRef;
 use crate::limits::DATABASE_COUNT;
 use crate::number;
-use crate::types::series;
 pub use crate::types::value::encoding_of;
 
 pub fn del(call: &mut Call<'_, '_>) -> CommandResult {

@@ -6,6 +6,7 @@
 //! - [`resp`]: the parser of client requests. [`acl`]: users and permissions.
 //! - [`placement`]: the core of each shard. [`directory`]: the description of a data directory.
 //! - [`refusal`]: the refusals on which tools act. [`loading`]: an incomplete database.
+//! - [`text`]: the encodings of text files.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
@@ -18,3 +19,4 @@ pub mod machine;
 pub mod placement;
 pub mod refusal;
 pub mod resp;
+pub mod text;

@@ -24,7 +24,7 @@ pub mod context;
 pub mod core;
 pub mod dispatch;
 pub mod eviction;
-mod failover;
+pub mod failover;
 mod fan_outs;
 pub mod links;
 mod long_jobs;

@@ -257,7 +257,7 @@ impl Host for Machine {
     }
 
     fn read_text(&self, path: &Path) -> io::Result<String> {
-        fs::read_to_string(path)
+        base::text::read_text(path)
     }
 
     fn replace_text(&self, path: &Path, text: &str) -> io::Result<()> {

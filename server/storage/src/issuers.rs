@@ -56,8 +56,8 @@ pub fn start(path: &Path) -> Result<Arc<Keyring>, String> {
 
 fn load(path: &Path, bytes: &[u8], keyring: &Keyring) -> Result<(), String> {
     let file = path.display();
-    let text = str::from_utf8(bytes).map_err(|_| format!("{file} is not UTF-8"))?;
-    let Issuers { jwt, iam } = Issuers::parse(text).map_err(|why| format!("{file}: {why}"))?;
+    let text = base::text::decode(bytes).map_err(|why| format!("{file}: {why}"))?;
+    let Issuers { jwt, iam } = Issuers::parse(&text).map_err(|why| format!("{file}: {why}"))?;
     if iam.is_some() && path.metadata().is_ok_and(|it| it.permissions().mode() & 0o007 != 0) {
         tracing::warn!("{file} has secrets and is world-readable: chmod o= {file}");
     }

@@ -79,9 +79,10 @@ fn exercise(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
         .split(' ')
         .map(str::as_bytes)
         .collect();
+    let commands = Vec::from_iter(engine::command::table::of_group(kind.group));
     for _ in 0..=random.below(8) {
         for _ in 0..8 {
-            let mut words = vec![random.pick(kind.commands).name.as_bytes(), b"k"];
+            let mut words = vec![random.pick(&commands).name.as_bytes(), b"k"];
             words.extend((0..random.below(5)).map(|_| *random.pick(&choices)));
             run(fixture, &words);
         }

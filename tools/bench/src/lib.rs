@@ -61,3 +61,8 @@ pub fn execute(options: &Options) -> Result<bool> {
     }
     Ok(options.command.is_some() || runs.iter().all(Run::is_sound))
 }
+
+/// Reads UTF-8, or UTF-16 with a byte order mark.
+fn read_text(path: &std::path::Path) -> std::io::Result<String> {
+    Ok(encoding_rs::UTF_8.decode(&std::fs::read(path)?).0.into_owned())
+}

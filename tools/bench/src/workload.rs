@@ -261,11 +261,11 @@ fn read_settings(name: &str) -> Result<Settings> {
     if let Some(preset) = presets.remove(&name.to_lowercase()) {
         return Ok(preset);
     }
-    let text = std::fs::read_to_string(name).with_context(|| {
+    let text = crate::read_text(name.as_ref()).with_context(|| {
         let names: Vec<String> = presets.into_keys().collect();
         format!("workload {name} is none of {}, and no file that can be read", names.join(", "))
     })?;
-    let file = toml::from_str(text.trim_start_matches('\u{feff}'));
+    let file = toml::from_str(&text);
     file.with_context(|| format!("workload {name}"))
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
@@ -12,6 +12,7 @@ use super::health::{Problem, node_findings};
 use super::members::Addresses;
 use super::nodes::{field, find_node, list};
 use super::status::Info;
+use crate::ctl::wait::wait_until;
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// A node of release 0.2 does not report whether it is synced. It counts as synced if it lags by at
@@ -31,9 +32,9 @@ pub struct Options {
 
 /// Prints the verdict, and each new obstacle while waiting. Returns whether the node can stop.
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let (began, mut printed) = (Instant::now(), String::new());
-    loop {
-        let is_last = began.elapsed().as_secs() >= options.wait.unwrap_or(0);
+    let mut printed = String::new();
+    wait_until(POLL_PERIOD, |waited| {
+        let is_last = waited.as_secs() >= options.wait.unwrap_or(0);
         let why = match list(server) {
             Ok(nodes) if !nodes.starts_with("node=") => {
                 let why = restart_obstacle(&ask_members(&options.addresses, server, &nodes)?, 1);
@@ -47,7 +48,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         };
         let Some(why) = why else {
             writeln!(out, "node {} can stop: every shard keeps a majority", options.node)?;
-            return Ok(true);
+            return Ok(Some(true));
         };
         if why != printed {
             writeln!(out, "node {} cannot stop: {why}", options.node)?;
@@ -55,10 +56,10 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
             printed = why;
         }
         if is_last {
-            return Ok(false);
+            return Ok(Some(false));
         }
-        std::thread::sleep(POLL_PERIOD);
-    }
+        Ok(None)
+    })
 }
 
 /// Why a member must keep running, given the reply to NODES.

@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::client::{Server, command};
 use super::console::{self, Console};
+use crate::ctl::wait::wait_until;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 const STOP_MAX: Duration = Duration::from_secs(15);
@@ -194,10 +195,10 @@ impl Drop for Cluster {
         self.0
             .iter()
             .for_each(|node| _ = kill_process(Pid::from_child(&node.process), Signal::TERM));
-        let began = Instant::now();
-        while self.0.iter_mut().any(Node::is_running) && began.elapsed() < STOP_MAX {
-            std::thread::sleep(POLL_PERIOD);
-        }
+        let has_stopped = |waited| {
+            Ok((waited >= STOP_MAX || !self.0.iter_mut().any(Node::is_running)).then_some(()))
+        };
+        let _ = wait_until(POLL_PERIOD, has_stopped);
         self.0
             .iter_mut()
             .for_each(|node| _ = node.process.kill().and_then(|()| node.process.wait()));

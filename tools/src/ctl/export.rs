@@ -29,6 +29,7 @@ use session::{Refusal, Session};
 
 use super::client::{Server, UNEXPECTED};
 use super::masters::are_spread;
+use crate::ctl::wait::wait_until;
 
 /// Well below the time for which a server defers new checkpoints.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -287,10 +288,10 @@ impl Output<'_> {
 /// Waits until no checkpoint and no other export is in progress.
 fn begin(session: &mut Session) -> Result<Snapshot> {
     let mut last_reason = String::new();
-    let reply = loop {
+    let reply = wait_until(RETRY_PAUSE, |_| {
         session.send(&["EXPORTBEGIN"])?;
         let error = match session.read() {
-            Ok(reply) => break reply,
+            Ok(reply) => return Ok(Some(reply)),
             Err(error) => error,
         };
         let refusal = error.downcast_ref::<Refusal>();
@@ -300,8 +301,8 @@ fn begin(session: &mut Session) -> Result<Snapshot> {
         if std::mem::replace(&mut last_reason, why.into()) != why {
             eprintln!("waiting: {why}");
         }
-        std::thread::sleep(RETRY_PAUSE);
-    };
+        Ok(None)
+    })?;
     let [id, at_ms, shards @ ..] = &reply[..] else { bail!(UNEXPECTED) };
     let decode = |shard: &Vec<u8>| (!shard.is_empty()).then(|| Contents::decode(shard)).transpose();
     let shards = shards.iter().map(decode).collect::<Result<_, _>>()?;

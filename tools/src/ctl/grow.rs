@@ -3,13 +3,14 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 
 use super::client::{Server, command};
 use super::nodes::tell;
 use super::token::read_token;
+use crate::ctl::wait::wait_until;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// The fewest voters that tolerate a failure.
@@ -52,8 +53,8 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
             "each new node needs access to the archive, and to its key if it is encrypted"
         )?;
     }
-    let (began, mut printed) = (Instant::now(), Vec::new());
-    loop {
+    let mut printed = Vec::new();
+    wait_until(POLL_PERIOD, |waited| {
         let nodes = command(server, &["NODES"])?;
         for line in nodes.lines().filter_map(describe) {
             if !printed.contains(&line) {
@@ -65,17 +66,17 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
         let voters = nodes.lines().filter_map(describe).filter(|it| it.ends_with(VOTES)).count();
         if voters >= VOTERS {
             writeln!(out, "the cluster has {voters} voters")?;
-            return Ok(true);
+            return Ok(Some(true));
         }
         if let Some(reason) = nodes.lines().find_map(|line| line.strip_prefix("refused: ")) {
             anyhow::bail!("a machine was not added: {reason}");
         }
-        if began.elapsed().as_secs() >= options.wait {
+        if waited.as_secs() >= options.wait {
             writeln!(out, "machines with --join come in by themselves: see quoring-ctl nodes")?;
-            return Ok(options.wait == 0);
+            return Ok(Some(options.wait == 0));
         }
-        std::thread::sleep(POLL_PERIOD);
-    }
+        Ok(None)
+    })
 }
 
 /// Describes a line of NODES for the operator.

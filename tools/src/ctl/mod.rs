@@ -71,13 +71,4 @@ pub mod token;
 pub mod undo_flush;
 pub mod unfinished;
 pub mod verify;
-
-/// The failure of a subcommand, with its causes.
-#[derive(Debug)]
-pub struct CommandError(anyhow::Error);
-
-impl From<CommandError> for anyhow::Error {
-    fn from(error: CommandError) -> anyhow::Error {
-        error.0
-    }
-}
+mod wait;

@@ -18,6 +18,7 @@ use super::masters::are_spread;
 use super::owner::write_as_owner_of;
 use super::parallel;
 use super::shards::{Change, WaitFlags};
+use crate::ctl::wait::wait_until;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,18 +26,14 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a command and prints the reply. Retries during a membership or leader change.
 pub fn tell(server: &Server, args: &[&str], out: &mut impl Write) -> Result<bool> {
-    let began = Instant::now();
-    let reply = loop {
-        match command(server, args) {
-            Err(why)
-                if RefusalKind::Busy.is_in(&why.root_cause().to_string())
-                    && began.elapsed() < RETRY_TIMEOUT =>
-            {
-                std::thread::sleep(RETRY_INTERVAL);
-            }
-            other => break other?,
+    let reply = wait_until(RETRY_INTERVAL, |waited| match command(server, args) {
+        Err(why)
+            if RefusalKind::Busy.is_in(&why.root_cause().to_string()) && waited < RETRY_TIMEOUT =>
+        {
+            Ok(None)
         }
-    };
+        reply => reply.map(Some),
+    })?;
     writeln!(out, "{}", reply.trim_end().replace('\r', ""))?;
     Ok(true)
 }
@@ -50,32 +47,28 @@ fn send_and_await(
     out: &mut impl Write,
 ) -> Result<bool> {
     tell(server, args, out)?;
-    let began = Instant::now();
-    let (mut answered_at, mut is_reported) = (began, false);
-    loop {
+    let mut answered_at = Instant::now();
+    let mut is_reported = false;
+    wait_until(RETRY_INTERVAL, |waited| {
         match list(server) {
-            Ok(nodes) if is_done(&nodes) => return Ok(true),
+            Ok(nodes) if is_done(&nodes) => return Ok(Some(true)),
             Ok(_) => answered_at = Instant::now(),
             // The queried node is the one that was removed.
             Err(why) if RefusalKind::Removed.is_in(&why.root_cause().to_string()) => {
-                return Ok(true);
+                return Ok(Some(true));
             }
             Err(why) if answered_at.elapsed() >= RETRY_TIMEOUT => {
                 return Err(why.context("the change was accepted, but its outcome is unknown"));
             }
             Err(_) => {}
         }
-        let elapsed = began.elapsed();
-        if !is_reported && elapsed >= timeout.min(RETRY_TIMEOUT) {
+        if !is_reported && waited >= timeout.min(RETRY_TIMEOUT) {
             is_reported = true;
             writeln!(out, "the change is still in progress: see quoring-ctl nodes")?;
             out.flush()?;
         }
-        if elapsed >= timeout {
-            return Ok(false);
-        }
-        std::thread::sleep(RETRY_INTERVAL);
-    }
+        Ok((waited >= timeout).then_some(false))
+    })
 }
 
 /// Prints a line for each node.
@@ -170,25 +163,18 @@ pub fn init(server: &Server, out: &mut impl Write) -> Result<bool> {
 
 /// Waits until a new cluster serves clients, or lacks only its restore.
 pub(super) fn await_formed(server: &Server) -> Result<()> {
-    let began = Instant::now();
-    let is_ready = || {
-        let info = command(server, &["INFO", "server"]);
-        // An older server lacks the field, and answers INFO only once it is a node.
-        info.is_ok_and(|info| {
-            !info.contains("quoring_ready:0") || RefusalKind::Incomplete.is_in(&info)
-        })
-    };
-    while !is_ready() {
-        if began.elapsed() > RETRY_TIMEOUT {
-            bail!(
-                "the cluster is formed, and does not serve clients after {} s: see the logs of its \
-                 nodes, and quoring-ctl nodes",
-                RETRY_TIMEOUT.as_secs()
-            );
-        }
-        std::thread::sleep(RETRY_INTERVAL);
-    }
-    Ok(())
+    wait_until(RETRY_INTERVAL, |waited| {
+        let is_ready = command(server, &["INFO", "server"]).is_ok_and(|info| {
+            info.contains("quoring_ready:1") || RefusalKind::Incomplete.is_in(&info)
+        });
+        anyhow::ensure!(
+            is_ready || waited <= RETRY_TIMEOUT,
+            "the cluster is formed, and does not serve clients after {} s: see the logs of its \
+             nodes, and quoring-ctl nodes",
+            RETRY_TIMEOUT.as_secs()
+        );
+        Ok(is_ready.then_some(()))
+    })
 }
 
 /// The reply to NODES. A user who may only look has NODES LIST.
@@ -227,16 +213,12 @@ pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write
     if !send_and_await(server, &args, is_done, RETRY_TIMEOUT, out)? {
         return Ok(false);
     }
-    let began = Instant::now();
-    while version >= Version::SETTINGS.0 && began.elapsed() < RETRY_TIMEOUT {
-        match command(server, &["NODES", "SETTINGS"]) {
-            Ok(text) if !RefusalKind::NoClusterSettings.is_in(&text) => {
-                write!(out, "{}", text.replace('\r', ""))?;
-                break;
-            }
-            _ => std::thread::sleep(RETRY_INTERVAL),
+    wait_until(RETRY_INTERVAL, |waited| match command(server, &["NODES", "SETTINGS"]) {
+        Ok(text) if !RefusalKind::NoClusterSettings.is_in(&text) => {
+            Ok(Some(write!(out, "{}", text.replace('\r', ""))?))
         }
-    }
+        _ => Ok((version < Version::SETTINGS.0 || waited >= RETRY_TIMEOUT).then_some(())),
+    })?;
     Ok(true)
 }
 

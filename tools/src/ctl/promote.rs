@@ -26,6 +26,7 @@ use super::archive::time;
 use super::client::{Server, is_transient};
 use super::operator::{Interrupt, confirm, require_consent};
 use super::status::Info;
+use crate::ctl::wait::wait_until;
 
 const POLL: Duration = Duration::from_millis(20);
 /// Shorter waits are not printed.
@@ -247,21 +248,16 @@ impl<'a, W: Write> Promotion<'a, W> {
 
     /// The standby's leaders may be in an election.
     fn await_infos(&self) -> Result<Vec<Info>> {
-        let began = Instant::now();
-        loop {
-            match self.standby.infos() {
-                Err(error) if is_transient(&error) && began.elapsed() < self.timeout => {
-                    std::thread::sleep(POLL);
-                }
-                infos => return infos.context("cannot check the standby"),
-            }
-        }
+        wait_until(POLL, |waited| match self.standby.infos() {
+            Err(error) if is_transient(&error) && waited < self.timeout => Ok(None),
+            infos => infos.map(Some).context("cannot check the standby"),
+        })
     }
 
     /// Both sides of an unfinished switch are standbys, and each may have been forced.
     fn check_not_sealed(&mut self) -> Result<()> {
-        let (began, first) = (Instant::now(), self.standby.status()?.archive_object);
-        loop {
+        let first = self.standby.status()?.archive_object;
+        wait_until(POLL, |waited| {
             let status = self.standby.status()?;
             if status.is_sealed {
                 bail!(
@@ -272,8 +268,8 @@ impl<'a, W: Write> Promotion<'a, W> {
             }
             let has_looked = status.archive_object > first.map(|it| it + 1);
             if has_looked {
-                return Ok(());
-            } else if began.elapsed() > SEAL_WAIT || self.interrupt.has_come() {
+                return Ok(Some(()));
+            } else if waited > SEAL_WAIT || self.interrupt.has_come() {
                 // An idle server adds no object. It has looked by now, unless its store fails.
                 let fails = |it: &Info| it.text("archive_status").ok() == Some("failing");
                 ensure!(
@@ -281,10 +277,10 @@ impl<'a, W: Write> Promotion<'a, W> {
                     "the server is promoted, but it is unknown whether the other side was \
                      promoted too. Run quoring-ctl status at both before you move the clients"
                 );
-                return Ok(());
+                return Ok(Some(()));
             }
-            std::thread::sleep(POLL);
-        }
+            Ok(None)
+        })
     }
 
     fn drive(&mut self, next: impl Fn(&Status, &Status) -> archive::Result<Step>) -> Result<()> {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, ensure};
 use base::config::cluster::id_of_token;
@@ -19,6 +19,7 @@ use super::members::{Addresses, check_identity, node_of};
 use super::plan::folder::Folder;
 use super::status::Info;
 use super::token::read_token;
+use crate::ctl::wait::wait_until;
 
 const RETRY_PERIOD: Duration = Duration::from_millis(500);
 
@@ -213,21 +214,20 @@ impl<'a, W: Write> Rotation<'a, W> {
 
     /// Repeats all steps until they succeed. Returns false after `--wait`.
     fn retry(&mut self, mut steps: impl FnMut(&mut Self) -> Result<()>) -> Result<bool> {
-        let began = Instant::now();
-        while let Err(error) = steps(self) {
+        wait_until(RETRY_PERIOD, |waited| {
+            let Err(error) = steps(self) else { return Ok(Some(true)) };
             let refusal = error.downcast_ref().map_or("", |Refusal(text)| text);
             ensure!(!refusal.starts_with("ERR unknown"), "{error}: upgrade it to this release");
             if PERMANENT_ERRORS.iter().any(|start| refusal.starts_with(start)) {
                 return Err(error);
             }
             self.report(format!("waiting: {error:#}"))?;
-            if began.elapsed().as_secs() >= self.options.wait {
+            if waited.as_secs() >= self.options.wait {
                 self.report("UNFINISHED. Resolve the above, then repeat this command.".into())?;
-                return Ok(false);
+                return Ok(Some(false));
             }
-            std::thread::sleep(RETRY_PERIOD);
-        }
-        Ok(true)
+            Ok(None)
+        })
     }
 
     fn connect_all(&self) -> Result<BTreeMap<u64, Link>> {

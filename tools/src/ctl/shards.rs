@@ -18,6 +18,7 @@ use placement::{Placement, Shard};
 
 use super::client::{Server, command};
 use super::status::Info;
+use crate::ctl::wait::wait_until;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Minimum interval between progress lines.
@@ -59,15 +60,11 @@ pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
 
 /// The moves that the balancer would begin next.
 pub fn print_plan(server: &Server, out: &mut impl Write) -> Result<bool> {
-    let began = Instant::now();
-    loop {
-        match fetch_plan(server) {
-            Err(why) if is_retryable(&why) && began.elapsed() < LEADER_WAIT => {
-                std::thread::sleep(POLL_PERIOD);
-            }
-            plan => return table::write_plan(&plan?, out).map(|()| true),
-        }
-    }
+    let plan = wait_until(POLL_PERIOD, |waited| match fetch_plan(server) {
+        Err(why) if is_retryable(&why) && waited < LEADER_WAIT => Ok(None),
+        plan => plan.map(Some),
+    })?;
+    table::write_plan(&plan, out).map(|()| true)
 }
 
 /// Requires consent if spreading the leaders would break compaction rules.

@@ -26,13 +26,8 @@ pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
 
 /// Prints the status of one node, its unfinished work, and the verdict on the whole cluster.
 /// Returns false if any of them has a failure.
-pub fn print_cluster(
-    server: &Server,
-    as_json: bool,
-    out: &mut impl Write,
-) -> std::result::Result<bool, super::CommandError> {
-    let printed = if as_json { print_json(server, out) } else { print_text(server, out) };
-    printed.map_err(super::CommandError)
+pub fn print_cluster(server: &Server, as_json: bool, out: &mut impl Write) -> Result<bool> {
+    if as_json { print_json(server, out) } else { print_text(server, out) }
 }
 
 fn print_text(server: &Server, out: &mut impl Write) -> Result<bool> {

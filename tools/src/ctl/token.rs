@@ -49,20 +49,21 @@ pub fn replace(
 
 /// `flag` names the file on the command line.
 pub(super) fn read_token(file: Option<&Path>, flag: &str) -> Result<String> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     match file {
         Some(path) => {
             let file = std::fs::File::open(path).with_context(|| path.display().to_string())?;
-            file.take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text)
+            file.take(TOKEN_BYTES_MAX + 1).read_to_end(&mut bytes)
         }
         None if std::io::stdin().is_terminal() => bail!(
             "pass the new token with {flag} FILE or on standard input. To generate one: openssl \
              rand -hex 16 > FILE"
         ),
-        None => std::io::stdin().take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text),
+        None => std::io::stdin().take(TOKEN_BYTES_MAX + 1).read_to_end(&mut bytes),
     }
     .context("the token cannot be read")?;
-    let token = text.trim_start_matches('\u{feff}').trim();
+    let text = base::text::decode(&bytes).context("the token cannot be read")?;
+    let token = text.trim();
     if token.len() as u64 > TOKEN_BYTES_MAX || token.contains('\n') {
         bail!("a token is one line of at most {TOKEN_BYTES_MAX} bytes");
     }

@@ -21,9 +21,10 @@ const BASE: Layers = &[
     ("placement", "limits"),
     ("refusal", ""),
     ("resp", "limits"),
-    ("acl", "limits machine"),
+    ("text", ""),
+    ("acl", "limits machine text"),
     ("machine", "acl limits placement"),
-    ("config", "acl limits machine placement"),
+    ("config", "acl limits machine placement text"),
     ("directory", "config limits machine"),
 ];
 

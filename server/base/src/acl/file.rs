@@ -9,7 +9,7 @@ use crate::limits::ACL_USER_BYTES_MAX;
 
 /// Parses users. An error names `source` and the line, and never contains a password.
 pub fn parse(source: &str, text: &str, options: ParseOptions) -> Result<Vec<User>, String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n");
     let mut users = BTreeMap::new();
     for (number, line) in (1..).zip(text.split(['\n', '\r']).map(str::trim_ascii)) {
         if line.is_empty() || line.starts_with('#') {

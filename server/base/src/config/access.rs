@@ -79,7 +79,7 @@ impl Access {
             *path = directory.join(&path);
         }
         let source = path.display().to_string();
-        let text = std::fs::read_to_string(path)
+        let text = crate::text::read_text(path)
             .map_err(|error| format!("cannot read the aclfile {source}: {error}"))?;
         self.users = file::parse(&source, &text, self.reading)?.into();
         Ok(())

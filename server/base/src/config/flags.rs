@@ -25,6 +25,7 @@ use super::{ClusterOptions, Config, Durability, rewrite};
 use crate::limits::CORES_MAX;
 use crate::limits::MEMBER_ENTRY;
 use crate::machine::toml_fault::toml_fault;
+use crate::text::read_text;
 
 /// Names and values of settings. A value need not be text.
 type NamedValues = Vec<(String, Vec<u8>)>;
@@ -270,39 +271,13 @@ fn warn_if_public(path: &Path) {
 /// The settings, and whether the file has Redis's format.
 fn read_file(path: &Path) -> Result<(NamedValues, bool), ConfigError> {
     let shown = path.display();
-    let bytes = std::fs::read(path)
+    let text = read_text(path)
         .map_err(|e| ConfigError(format!("cannot read the configuration file {shown}: {e}")))?;
-    let text = decode_text(&bytes)
-        .ok_or_else(|| ConfigError(format!("configuration file {shown}: it is not valid UTF-8")))?;
     let parsed = match is_redis_conf(&text) {
         true => parse_redis_conf(&text).map(|values| (values, true)),
         false => parse_toml(&text).map(|values| (values, false)),
     };
     parsed.map_err(|e| ConfigError(format!("configuration file {shown}: {e}")))
-}
-
-/// Decodes a file with or without a byte order mark.
-fn decode_text(bytes: &[u8]) -> Option<String> {
-    let decode_utf16 = |from: fn([u8; 2]) -> u16| {
-        let pairs = bytes[2..].chunks_exact(2).map(|pair| from([pair[0], pair[1]]));
-        char::decode_utf16(pairs).collect::<Result<String, _>>().ok()
-    };
-    match bytes {
-        [0xFF, 0xFE, ..] => decode_utf16(u16::from_le_bytes),
-        [0xFE, 0xFF, ..] => decode_utf16(u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest),
-        _ => decode_utf8(bytes),
-    }
-}
-
-/// Decodes UTF-8, tolerating other encodings in comment lines.
-fn decode_utf8(bytes: &[u8]) -> Option<String> {
-    let lines =
-        bytes.split_inclusive(|byte| *byte == b'\n').map(|line| match str::from_utf8(line) {
-            Err(_) if line.trim_ascii_start().starts_with(b"#") => Some("#\n"),
-            text => text.ok(),
-        });
-    lines.collect()
 }
 
 fn log_ignored_settings(source: &str, ignored: &[String]) {
@@ -317,10 +292,8 @@ fn log_ignored_settings(source: &str, ignored: &[String]) {
 fn parse_redis_conf(text: &str) -> Result<NamedValues, String> {
     let read = |pattern: &str| {
         let files = expand_include(pattern).map_err(|error| error.to_string())?;
-        let text = |file: PathBuf| {
-            let bytes = std::fs::read(&file).map_err(|error| error.to_string())?;
-            decode_text(&bytes).ok_or_else(|| format!("{} is not valid UTF-8", file.display()))
-        };
+        let text =
+            |file: PathBuf| read_text(&file).map_err(|it| format!("{}: {it}", file.display()));
         files.into_iter().map(text).collect()
     };
     let is_setting = |name: &str| is_startup_setting(name) || redis_files::is_setting(name);

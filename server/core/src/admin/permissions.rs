@@ -14,7 +14,6 @@ use engine::command::spec::flag::{INDEX, LINKED_KEYS, NO_MULTI, UNQUEUED};
 use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Shards;
 use engine::settings::VisibleKeys;
-use engine::types::series;
 
 use super::client::client_line;
 use super::loading::{LOADING_ERROR, is_barred};

@@ -10,7 +10,6 @@ use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ALL_SHARDS, FAST, SYSTEM, WRITE};
 use engine::effect::bytes_of_words;
 use engine::table::alloc_size;
-use engine::types;
 use smallvec::SmallVec;
 
 /// How much work a command may do, judging by its arguments.

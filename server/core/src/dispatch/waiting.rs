@@ -4,7 +4,6 @@ use base::limits::HOUSEKEEPING_PERIOD_NS;
 use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
 use engine::command::table::find_command;
-use engine::types::series;
 use replication::group::NodeId;
 
 use crate::admin::transaction::on_unwatch;

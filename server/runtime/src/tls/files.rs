@@ -127,7 +127,7 @@ fn is_kdf_cost_bounded(derivation: &Kdf) -> bool {
     derivation.pbkdf2().is_some_and(|pbkdf2| pbkdf2.iteration_count <= PBKDF2_ROUNDS_MAX)
 }
 
-/// The ASCII of a file, without indentation. So byte order marks and UTF-16 make no difference.
+/// The text of a file, without indentation.
 fn read_pem(path: &Path) -> Result<String, TlsError> {
     let file = std::fs::metadata(path).map_err(|error| unreadable(path.display(), error))?;
     // Reading a pipe or device could block forever.
@@ -135,10 +135,10 @@ fn read_pem(path: &Path) -> Result<String, TlsError> {
         let why = format!("it is not a regular file of at most {PEM_FILE_BYTES_MAX} bytes");
         return Err(unreadable(path.display(), why));
     }
-    let mut bytes = std::fs::read(path).map_err(|error| unreadable(path.display(), error))?;
-    bytes.retain(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-    // Handle files concatenated without a trailing newline.
-    let text = String::from_utf8_lossy(&bytes).replace("----------BEGIN", "-----\n-----BEGIN");
+    let bytes = std::fs::read(path).map_err(|error| unreadable(path.display(), error))?;
+    // Files may have been concatenated with their byte order marks, and without a final newline.
+    let text = base::text::decode_lossy(&bytes).replace('\u{feff}', "");
+    let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
     Ok(text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect())
 }
 

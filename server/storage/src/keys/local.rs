@@ -43,7 +43,7 @@ impl LocalKeys {
         if let Some(raw) = bytes.try_into().ok().filter(|_| !is_printable) {
             return Ok(LocalKeys(vec![fingerprinted_key(raw)]));
         }
-        let text = decode_text(bytes);
+        let text = base::text::decode_lossy(bytes);
         let lines = text.lines().map(str::trim).zip(1..);
         let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
         let key = |(line, number): (&str, usize)| {
@@ -89,19 +89,6 @@ fn fingerprinted_key(bytes: [u8; 32]) -> DataKey {
         id: KeyId(u64::from_be_bytes(std::array::from_fn(|at| digest[at]))),
         bytes,
         made_s: 0,
-    }
-}
-
-/// UTF-8, or the UTF-16 of a Windows shell.
-fn decode_text(bytes: &[u8]) -> String {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
     }
 }
 

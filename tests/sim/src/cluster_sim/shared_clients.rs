@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use server::failover::lead::IN_DOUBT;
+use server_core::failover::lead::IN_DOUBT;
 
 use super::client::Client;
 use super::operation::{STANDBY_LOADING, refusal};

@@ -4,7 +4,7 @@ use base::placement::home_of;
 use engine::rng::Rng;
 use engine::slot::shard_of_slot;
 use harness::client::encode;
-use server::failover::lead::IN_DOUBT;
+use server_core::failover::lead::IN_DOUBT;
 
 use super::client::PendingOperation;
 use super::history::{Completion, Observed, Record};

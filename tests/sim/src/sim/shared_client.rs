@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use engine::rng::Rng;
 use harness::client::encode;
-use server::failover::lead::IN_DOUBT;
+use server_core::failover::lead::IN_DOUBT;
 
 use super::client::{Reply, parse};
 use crate::features::Features;

@@ -112,8 +112,8 @@ pub fn unseal(session: &mut ClientConnection, mut bytes: &[u8], plain: &mut Vec<
 }
 
 fn read(path: &PathBuf) -> Result<Vec<u8>> {
-    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+    let text = crate::read_text(path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(text.into_bytes())
 }
 
 fn read_certificates(path: &PathBuf) -> Result<Vec<CertificateDer<'static>>> {

@@ -119,10 +119,9 @@ impl EventKind {
 impl Run {
     pub fn read(path: &Path) -> Result<Run> {
         let name = path.display();
-        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {name}"))?;
+        let text = crate::read_text(path).with_context(|| format!("cannot read {name}"))?;
         let failure = || format!("{name} is not the --json file of one run");
-        let value: serde_json::Value =
-            serde_json::from_str(text.trim_start_matches('\u{feff}')).with_context(failure)?;
+        let value: serde_json::Value = serde_json::from_str(&text).with_context(failure)?;
         let format = value["format"].as_u64().with_context(failure)?;
         ensure!(format <= FORMAT.into(), "{name} is from a newer quoring-bench");
         serde_json::from_value(value).with_context(failure)

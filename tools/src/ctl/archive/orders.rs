@@ -14,13 +14,14 @@ use super::location::Location;
 use super::time;
 use crate::ctl::client::{Server, command};
 use crate::ctl::status::Info;
+use crate::ctl::wait::wait_until;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const MARK_POLLS_MAX: usize = 300;
-/// Polls of the server between checks of the store, each of which may call a key service.
-const POLLS_PER_STORE_CHECK: usize = 5;
-/// Polls allowed for a failed store or leader to recover.
-const MARK_RETRY_POLLS: usize = 75;
+const MARK_WAIT: Duration = Duration::from_secs(60);
+/// The time between two checks of the store, each of which may call a key service.
+const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time in which a failed store or leader may recover.
+const RECOVERY_WAIT: Duration = Duration::from_secs(15);
 
 pub fn mark(
     location: &Location,
@@ -29,16 +30,17 @@ pub fn mark(
     out: &mut impl Write,
 ) -> Result<bool> {
     let find = |catalogue: Catalogue| catalogue.marks.into_iter().find(|mark| mark.0 == name);
-    for polls in 1..=MARK_POLLS_MAX {
+    let mut next_store_check = STORE_CHECK_INTERVAL;
+    wait_until(POLL_INTERVAL, |waited| {
+        let info = command(server, &["INFO", "archive"])?;
+        let mut is_over = waited >= MARK_WAIT || !info.contains("archive_status:awaits_base");
         // A follower learns of a base backup only at its next poll, up to a minute later.
-        let has_base = || location.open().is_ok_and(|(_, catalogue)| catalogue.is_whole());
-        let awaits_base =
-            command(server, &["INFO", "archive"])?.contains("archive_status:awaits_base");
-        if !awaits_base || polls % POLLS_PER_STORE_CHECK == 0 && has_base() {
-            break;
+        if !is_over && waited >= next_store_check {
+            next_store_check = waited + STORE_CHECK_INTERVAL;
+            is_over = location.open().is_ok_and(|(_, catalogue)| catalogue.is_whole());
         }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+        Ok(is_over.then_some(()))
+    })?;
     let (store, before) = location.open()?;
     if !before.is_whole() {
         bail!("the archive has no base backup yet, so this moment could not be restored");
@@ -49,25 +51,27 @@ pub fn mark(
         bail!("this mark exists, at {}. Choose another name", time::utc(point.time_ms));
     }
     request_mark(server, name)?;
-    for polls in 0..MARK_POLLS_MAX {
-        std::thread::sleep(POLL_INTERVAL);
+    wait_until(POLL_INTERVAL, |waited| {
         if let Some((_, point)) = Catalogue::fetch(&*store).map_err(Error::msg)?.and_then(find) {
             writeln!(out, "{name} is restorable: {}", time::both(point.time_ms))?;
-            return Ok(true);
+            return Ok(Some(true));
         }
         let info = command(server, &["INFO", "archive"])?;
         let error = info.lines().find_map(|line| line.strip_prefix("archive_last_error:"));
-        if let Some(error) = error.filter(|error| !error.is_empty() && polls >= MARK_RETRY_POLLS) {
+        if let Some(error) = error.filter(|error| !error.is_empty() && waited >= RECOVERY_WAIT) {
             writeln!(out, "the mark has not reached {}: {error}", location.archive)?;
-            return Ok(false);
+            return Ok(Some(false));
         }
-    }
-    writeln!(
-        out,
-        "the mark has not reached {} in a minute. Is it this server's?",
-        location.archive
-    )?;
-    Ok(false)
+        if waited < MARK_WAIT {
+            return Ok(None);
+        }
+        writeln!(
+            out,
+            "the mark has not reached {} in a minute. Is it this server's?",
+            location.archive
+        )?;
+        Ok(Some(false))
+    })
 }
 
 /// Asks the server for a cut, and returns the catalogue that has it. Returns `catalogue` if the
@@ -95,16 +99,11 @@ fn check_owner(location: &Location, catalogue: &Catalogue, server: &Server) -> R
 
 /// Retries during a failover, whose error means that no mark was made.
 fn request_mark(server: &Server, name: &str) -> Result<()> {
-    let mut polls = 0;
-    while let Err(error) = command(server, &["ARCHIVE", "MARK", name]) {
-        let text = error.root_cause().to_string();
-        if !RefusalKind::CutNeedsLeader.is_in(&text) || polls == MARK_RETRY_POLLS {
-            return Err(error);
-        }
-        polls += 1;
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
+    wait_until(POLL_INTERVAL, |waited| {
+        let Err(error) = command(server, &["ARCHIVE", "MARK", name]) else { return Ok(Some(())) };
+        let lacks_leader = RefusalKind::CutNeedsLeader.is_in(&error.root_cause().to_string());
+        if lacks_leader && waited < RECOVERY_WAIT { Ok(None) } else { Err(error) }
+    })
 }
 
 /// Checks that the next restore point's objects exist. Only `verify` reads them.
@@ -118,7 +117,7 @@ fn check_presence(store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<()> 
 
 pub fn rehearse(server: &Server, out: &mut impl Write) -> Result<bool> {
     command(server, &["ARCHIVE", "REHEARSE"])?;
-    loop {
+    wait_until(POLL_INTERVAL, |_| {
         let info = command(server, &["INFO", "archive"])?;
         let field =
             |name| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
@@ -128,8 +127,8 @@ pub fn rehearse(server: &Server, out: &mut impl Write) -> Result<bool> {
                 true => writeln!(out, "ok: the archive restores what this node has")?,
                 false => writeln!(out, "FAILED: {}", field("archive_rehearsal_error:"))?,
             }
-            return Ok(is_ok);
+            return Ok(Some(is_ok));
         }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+        Ok(None)
+    })
 }

@@ -49,14 +49,13 @@ impl PositionFile {
 
     /// `None` if the file does not exist.
     pub fn load(&self, source: &Source, catalogue: &Catalogue) -> Result<Option<Cut>> {
-        let (path, mut text) = (self.path.display(), String::new());
-        match File::open(&self.path)
-            .and_then(|it| it.take(FILE_BYTES_MAX).read_to_string(&mut text))
+        let (path, mut bytes) = (self.path.display(), Vec::new());
+        match File::open(&self.path).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
         {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.with_context(|| format!("cannot read {path}"))?,
         };
-        let position: Position = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        let position: Position = serde_json::from_str(&base::text::decode_lossy(&bytes))
             .with_context(|| format!("{path} is not a position; delete it, and give --from"))?;
         ensure!(position.data == source.data_id, "{path} is a position in other data");
         let foreign = format!("{path} names a cut that this archive does not have");

@@ -12,6 +12,7 @@ use super::target::MARKER;
 use crate::ctl::changes::source::POLL;
 use crate::ctl::client::{Link, Value, encode, unless_transient};
 use crate::ctl::indexes::create;
+use crate::ctl::wait::wait_until;
 
 pub struct Indexes {
     skips_unsupported: bool,
@@ -141,20 +142,20 @@ fn is_temporary(definition: &[&[u8]]) -> bool {
 /// Polls finished indexes too. That restarts the timer of a TEMPORARY one, or shows its expiry.
 fn await_built(names: &[&[u8]], target: &mut Link, out: &mut dyn Write) -> Result<()> {
     let mut reported = None;
-    loop {
+    wait_until(POLL, |_| {
         let mut unfinished = None;
         for name in names {
             if is_building(name, target)? {
                 unfinished = Some(name);
             }
         }
-        let Some(name) = unfinished else { return Ok(()) };
+        let Some(name) = unfinished else { return Ok(Some(())) };
         if reported.replace(name) != Some(name) {
             writeln!(out, "waiting for the target to build the index {}", name.escape_ascii())?;
             out.flush()?;
         }
-        std::thread::sleep(POLL);
-    }
+        Ok(None)
+    })
 }
 
 /// Redis and Valkey name the field differently.

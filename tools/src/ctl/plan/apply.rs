@@ -58,14 +58,7 @@ pub struct Options {
 }
 
 /// Returns false if differences remain.
-pub fn run(
-    options: &Options,
-    out: &mut impl Write,
-) -> std::result::Result<bool, crate::ctl::CommandError> {
-    apply(options, out).map_err(crate::ctl::CommandError)
-}
-
-fn apply(options: &Options, out: &mut impl Write) -> Result<bool> {
+pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     let path = profile::applied().context("apply needs --profile, or QUORING_PROFILE")?;
     let mut folder = Folder::beside(&path)?.context("there is no kit beside the profile")?;
     options.changes.edit(&mut folder.plan);

@@ -1,7 +1,7 @@
 //! `quoring-ctl init` with a profile: forms the cluster if needed, and proves its archive.
 
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
@@ -12,6 +12,7 @@ use crate::ctl::loading;
 use crate::ctl::members::{Addresses, node_of};
 use crate::ctl::restore::cluster;
 use crate::ctl::status::Info;
+use crate::ctl::wait::wait_until;
 
 const ARCHIVE_WAIT: Duration = Duration::from_secs(60);
 const SILENT_WAIT: Duration = Duration::from_secs(5);
@@ -30,21 +31,22 @@ pub fn run(server: &Server, out: &mut impl Write) -> Result<bool> {
     if let Some(work) = loading::unfinished_work(server).ok().flatten() {
         bail!(loading::advice(&work));
     }
-    let began = Instant::now();
     let mut has_reported = false;
-    let nodes = loop {
-        match archived_nodes(server) {
-            Ok(nodes) => break nodes,
-            Err(why) if began.elapsed() > ARCHIVE_WAIT => {
-                writeln!(out, "archive     NOT PROVEN: {why:#}. Correct that, and repeat init")?;
-                return Ok(false);
-            }
-            Err(why) if began.elapsed() > SILENT_WAIT && !has_reported => {
-                has_reported = true;
+    let nodes = wait_until(POLL_INTERVAL, |waited| match archived_nodes(server) {
+        Err(why) if waited <= ARCHIVE_WAIT => {
+            if waited > SILENT_WAIT && !std::mem::replace(&mut has_reported, true) {
                 writeln!(out, "archive     waiting: {why:#}")?;
                 out.flush()?;
             }
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
+            Ok(None)
+        }
+        nodes => Ok(Some(nodes)),
+    })?;
+    let nodes = match nodes {
+        Ok(nodes) => nodes,
+        Err(why) => {
+            writeln!(out, "archive     NOT PROVEN: {why:#}. Correct that, and repeat init")?;
+            return Ok(false);
         }
     };
     let mut is_proven = true;

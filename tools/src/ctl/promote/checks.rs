@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use archive::standby::promotion::MemoryUse;
@@ -14,6 +14,7 @@ use crate::ctl::capacity::{database_bytes, disk_shortage, share_of};
 use crate::ctl::client::{Link, Server, command, escape_controls};
 use crate::ctl::members::reachable_members;
 use crate::ctl::status::{Info, bytes};
+use crate::ctl::wait::wait_until;
 
 /// The least memory that a key with a cold value takes.
 const COLD_KEY_BYTES: u64 = 50;
@@ -79,17 +80,17 @@ pub fn check_switch(
 
 /// A primary that has just started has yet to read its archive, or to begin a new one.
 fn newest_cut_s(primary: &Database, timeout: Duration) -> Result<i64> {
-    let began = Instant::now();
-    loop {
+    wait_until(super::POLL, |waited| {
         let infos = primary.infos()?;
         match infos.iter().filter_map(Info::newest_cut_s).max() {
-            Some(second) => return Ok(second),
             // The switch itself explains a server without an archive.
-            None if infos.iter().all(|it| it.text("archive_status").is_err()) => return Ok(0),
-            None if began.elapsed() < timeout => std::thread::sleep(super::POLL),
-            None => bail!("the primary's archive has no restore point yet; nothing was changed"),
+            None if infos.iter().all(|it| it.text("archive_status").is_err()) => Ok(Some(0)),
+            None if waited >= timeout => {
+                bail!("the primary's archive has no restore point yet; nothing was changed")
+            }
+            newest => Ok(newest),
         }
-    }
+    })
 }
 
 /// Describes a standby whose TEMPORARY indexes would not expire once it is promoted.

@@ -1,7 +1,7 @@
 //! The steps that `restore --cluster` adds to `--all`: forming the cluster, settings and users.
 
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use archive::standby::role::TIERING_RECORD;
@@ -23,6 +23,7 @@ use crate::ctl::nodes;
 use crate::ctl::operator::require_consent;
 use crate::ctl::plan::folder::Folder;
 use crate::ctl::status::Info;
+use crate::ctl::wait::wait_until;
 
 /// Nodes that have just started need a moment to find each other.
 const FORM_WAIT: Duration = Duration::from_secs(30);
@@ -44,27 +45,28 @@ pub fn form_for_restore(server: &Server, out: &mut impl Write) -> Result<()> {
     form_by(server, &["NODES", "INIT", "RESTORE"], out)
 }
 
-fn form_by(server: &Server, mut order: &[&str], out: &mut impl Write) -> Result<()> {
-    let (began, mut has_reported) = (Instant::now(), false);
-    while awaits_init(server)? {
-        let Err(why) = command(server, order) else {
-            nodes::await_formed(server)?;
-            return Ok(writeln!(out, "cluster     formed")?);
-        };
+fn form_by(server: &Server, order: &[&str], out: &mut impl Write) -> Result<()> {
+    let mut has_reported = false;
+    wait_until(Duration::from_millis(100), |waited| {
+        if !awaits_init(server)? {
+            bail!(
+                "the node has entered a cluster meanwhile, and nothing was restored. Repeat this \
+                 command"
+            );
+        }
+        let Err(why) = command(server, order) else { return Ok(Some(())) };
         let cause = refusal_of(&why).unwrap_or_default();
         let is_final = [RefusalKind::ArchiveInUse, RefusalKind::AwaitsRestore];
-        if cause.starts_with("LOADING") && order.len() > 2 {
-            // An older node answers the longer form as it answers any other command.
-            order = &order[..2];
-        } else if began.elapsed() > FORM_WAIT || is_final.iter().any(|kind| kind.is_in(cause)) {
+        if waited > FORM_WAIT || is_final.iter().any(|kind| kind.is_in(cause)) {
             return Err(why);
         } else if !RefusalKind::Busy.is_in(cause) && !std::mem::replace(&mut has_reported, true) {
             writeln!(out, "cluster     waiting: {why:#}")?;
             out.flush()?;
         }
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    bail!("the node has entered a cluster meanwhile, and nothing was restored. Repeat this command")
+        Ok(None)
+    })?;
+    nodes::await_formed(server)?;
+    Ok(writeln!(out, "cluster     formed")?)
 }
 
 pub fn archived_settings(records: &Records) -> Result<ClusterSettings> {

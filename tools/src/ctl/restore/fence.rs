@@ -16,6 +16,7 @@ use crate::ctl::archive::time;
 use crate::ctl::client::{Server, escape_controls};
 use crate::ctl::operator::require_consent;
 use crate::ctl::plan::folder::{self, Folder};
+use crate::ctl::wait::wait_until;
 
 /// An idle cluster makes a cut once a minute. The rest allows for a failover.
 const IDLE_SILENCE: Duration = Duration::from_secs(70);
@@ -120,15 +121,15 @@ impl<'a> OldCluster<'a> {
             writeln!(out, "fence       waiting {wait_s} s for a sign of the old cluster; {hint}")?;
             out.flush()?;
         }
-        loop {
+        wait_until(POLL_INTERVAL, |_| {
             let is_last = Instant::now() >= until;
             let newest = Catalogue::newest_number(self.store).map_err(Error::msg)?;
             let is_silent = newest == Some(self.catalogue.object);
             if is_last || !is_silent {
-                return Ok(is_silent);
+                return Ok(Some(is_silent));
             }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            Ok(None)
+        })
     }
 
     fn seal(&self, cut: u64, successor: &str) -> Result<()> {

@@ -32,6 +32,7 @@ use crate::ctl::client::{Link, Server, UNEXPECTED, command};
 use crate::ctl::members::{Addresses, check_identity, node_of};
 use crate::ctl::memory::{DataFile, MemoryFlags};
 use crate::ctl::status::Info;
+use crate::ctl::wait::wait_until;
 
 /// Added to the highest known Raft term, to exceed any term that the lost nodes may have reached.
 const TERM_MARGIN: u64 = 1 << 20;
@@ -235,16 +236,16 @@ fn remaining_nodes(options: &Options, seed: &Server) -> Result<Vec<(u64, Server)
 fn agreed_position(nodes: &[(u64, Server)], shard: u16) -> Result<Option<(u64, u64)>> {
     let (mut term, mut index) = (0u64, 0u64);
     for (node, server) in nodes {
-        let began = Instant::now();
-        let reply = loop {
-            match command(server, &["NODES", "RESTORE", &shard.to_string()]) {
-                // It may not have applied the removals yet.
-                Err(_) if began.elapsed() < LEADER_WAIT => std::thread::sleep(POLL_PERIOD),
-                Err(why) if RefusalKind::ShardNotLost.is_in(&why.root_cause().to_string()) => {
-                    return Ok(None);
-                }
-                reply => break reply.with_context(|| format!("node {node}"))?,
+        let reply = wait_until(POLL_PERIOD, |waited| {
+            let reply = command(server, &["NODES", "RESTORE", &shard.to_string()]);
+            // The node may not have applied the removals yet.
+            Ok((reply.is_ok() || waited >= LEADER_WAIT).then_some(reply))
+        })?;
+        let reply = match reply {
+            Err(why) if RefusalKind::ShardNotLost.is_in(&why.root_cause().to_string()) => {
+                return Ok(None);
             }
+            reply => reply.with_context(|| format!("node {node}"))?,
         };
         let position = reply.trim().split_once(' ').context("unexpected reply to NODES RESTORE")?;
         (term, index) = (term.max(position.0.parse()?), index.max(position.1.parse()?));

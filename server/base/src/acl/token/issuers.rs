@@ -61,7 +61,6 @@ pub struct AccessKey {
 impl Issuers {
     /// Errors never quote values, which may be secrets.
     pub fn parse(text: &str) -> Result<Issuers, String> {
-        let text = text.trim_start_matches('\u{feff}');
         let issuers: Issuers = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
         if issuers.jwt.len() > ISSUERS_MAX {
             return Err(format!("it has more than {ISSUERS_MAX} issuers"));

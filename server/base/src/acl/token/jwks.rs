@@ -23,8 +23,8 @@ pub struct Key {
 impl KeySet {
     /// Keys of other kinds and for other uses are left out, as the RFC asks.
     pub fn parse(bytes: &[u8]) -> Result<KeySet, String> {
-        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-        let document: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let document: Value =
+            serde_json::from_str(&crate::text::decode_lossy(bytes)).unwrap_or_default();
         let Some(keys) = document["keys"].as_array() else {
             return Err(r#"it is no JSON Web Key Set of the form {"keys": […]}"#.into());
         };

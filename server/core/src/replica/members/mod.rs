@@ -27,10 +27,9 @@ use replication::ids::Lsn;
 
 use super::health::{DiskWatchdog, Fitness, Health};
 use super::split::SplitState;
-use crate::mesh::fitness::{DiskReport, FitnessRanking, UnfitReason};
 use crate::mesh::members::{
     ClientEndpoints, ClusterView, CoreMembers, DiscoveryView, ExclusionReason, MembershipPlan,
-    PlanProgress, SyncState,
+    PlanProgress,
 };
 
 #[derive(Default)]

@@ -12,7 +12,6 @@ use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 use engine::number::parse_i64;
-use engine::types::series;
 use faults::Fault;
 use search::aggregate::OVER_BUDGET;
 use search::limits::RESULT_BYTES_MAX;

@@ -141,7 +141,7 @@ pub fn lasting_access_key(text: &str) -> Option<[String; 2]> {
     profile.get("aws_session_token").is_none().then(|| key.map(String::from))
 }
 
-/// A file in UTF-8, or in the UTF-16 that PowerShell writes.
+/// The trimmed text of a small file.
 pub fn read_text(path: &Path) -> Result<String> {
     let failure = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());
     let file = path.metadata().map_err(|error| failure(&error))?;
@@ -150,16 +150,7 @@ pub fn read_text(path: &Path) -> Result<String> {
             "it is not a regular file of at most {FILE_BYTES_MAX} bytes"
         )));
     }
-    let bytes = std::fs::read(path).map_err(|error| failure(&error))?;
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
-    };
-    let text = match bytes[..] {
-        [0xff, 0xfe, ..] | [_, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(&bytes).into(),
-    };
-    Ok(text.replace('\u{feff}', "").trim().into())
+    Ok(base::text::read_text(path).map_err(|error| failure(&error))?.trim().into())
 }
 
 /// Strips a comment. A secret may itself begin with or contain `#` or `;`.

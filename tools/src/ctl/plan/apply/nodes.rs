@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::Write;
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use base::config::settings;
@@ -22,6 +22,7 @@ use crate::ctl::members::{Addresses, node_of};
 use crate::ctl::nodes::list;
 use crate::ctl::shards::placement::number;
 use crate::ctl::status::Info;
+use crate::ctl::wait::wait_until;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -245,17 +246,17 @@ impl Access {
         out: &mut impl Write,
         mut check: impl FnMut() -> Result<()>,
     ) -> Result<()> {
-        let (began, mut shown) = (Instant::now(), String::new());
-        while let Err(why) = check() {
+        let mut shown = String::new();
+        wait_until(POLL_INTERVAL, |waited| {
+            let Err(why) = check() else { return Ok(Some(())) };
             let line = format!("{subject}: {why:#}");
-            ensure!(began.elapsed().as_secs() < self.wait, line);
-            if began.elapsed().as_secs() >= 5 && line != shown {
+            ensure!(waited.as_secs() < self.wait, line);
+            if waited.as_secs() >= 5 && line != shown {
                 report(out, &format!("waiting: {line}"))?;
                 shown = line;
             }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        Ok(())
+            Ok(None)
+        })
     }
 
     /// The bundle goes through standard input, so no secret is among the arguments.

@@ -1,7 +1,7 @@
 //! Watches a node that `install` has just started, until it has joined, waits, or is refused.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use base::config::Config;
@@ -11,6 +11,7 @@ use runtime::tls::client::Connector;
 
 use crate::ctl::client::{Server, command, refusal_of};
 use crate::ctl::status::Info;
+use crate::ctl::wait::wait_until;
 
 /// A node asks its peers several times a second. So one that waits this long has had their answers.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
@@ -19,10 +20,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The node's state, in a sentence. Fails with the reason if the node cannot take part.
 pub fn await_start(config: &Config) -> Result<String> {
-    let (server, began) = (local_server(config)?, Instant::now());
-    loop {
+    let server = local_server(config)?;
+    wait_until(POLL_INTERVAL, |waited| {
         let info = command(&server, &["INFO", "server", "replication"]).map(|it| Info::parse(&it));
-        let is_last = began.elapsed() > START_TIMEOUT;
+        let is_last = waited > START_TIMEOUT;
         match info {
             Err(error) if refusal_of(&error).is_some_and(|it| it.starts_with("WRONGPASS")) => {
                 bail!(
@@ -34,22 +35,21 @@ pub fn await_start(config: &Config) -> Result<String> {
             Err(_) => {}
             Ok(info) => {
                 let Ok(why) = info.text("quoring_waits_for") else {
-                    return Ok("It has joined.".into());
+                    return Ok(Some("It has joined.".into()));
                 };
                 let refusals =
                     [RefusalKind::NotAdmitted, RefusalKind::OtherToken, RefusalKind::ArchiveInUse];
                 let is_refused = refusals.iter().any(|kind| kind.is_in(why));
                 if is_last && is_refused {
                     bail!("{why}");
-                } else if is_last
-                    || info.awaits_cluster() && !is_refused && began.elapsed() > SETTLING_TIME
+                } else if is_last || info.awaits_cluster() && !is_refused && waited > SETTLING_TIME
                 {
-                    return Ok(format!("It says: {why}."));
+                    return Ok(Some(format!("It says: {why}.")));
                 }
             }
         }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+        Ok(None)
+    })
 }
 
 /// The bundle has no authority to verify the node with, and the connection stays on this machine.
