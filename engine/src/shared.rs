@@ -171,7 +171,9 @@ impl Spliced {
 
     /// As [`Spliced::parts`], owned.
     pub fn into_parts(self) -> Vec<SharedBytes> {
-        let (buffer, mut parts, mut from) = (SharedBytes::from(self.buffer), Vec::new(), 0);
+        let buffer = SharedBytes::from(self.buffer);
+        let mut parts = Vec::new();
+        let mut from = 0;
         for (at, bytes) in self.inserts {
             parts.extend([buffer.slice(std::mem::replace(&mut from, at)..at), bytes]);
         }
@@ -236,7 +238,9 @@ mod tests {
     fn spliced_bytes_read_as_one_buffer() {
         let mut rng = Rng::new(2);
         for _ in 0..300 {
-            let (mut spliced, mut model, mut ends) = (Spliced::default(), Vec::new(), vec![0]);
+            let mut spliced = Spliced::default();
+            let mut model = Vec::new();
+            let mut ends = vec![0];
             for step in 0..12 {
                 let new = vec![step; 1 + rng.below(5) as usize];
                 model.extend_from_slice(&new);

@@ -32,7 +32,8 @@ fn append_short(crc: u32, bytes: &[u8]) -> u32 {
     }
     let mut state = state as u32;
     if let Some((half, tail)) = rest.split_first_chunk::<4>() {
-        (state, rest) = (_mm_crc32_u32(state, u32::from_le_bytes(*half)), tail);
+        state = _mm_crc32_u32(state, u32::from_le_bytes(*half));
+        rest = tail;
     }
     for byte in rest {
         state = _mm_crc32_u8(state, *byte);

@@ -299,7 +299,9 @@ fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
     let mut old = server(leader).client().unwrap();
     let ballast = volumes[leader].fill_up(0).unwrap();
     let filler = format!("SET filler {}", "x".repeat(10_000));
-    let (began, mut taken_at, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
+    let began = Instant::now();
+    let mut taken_at = Instant::now();
+    let mut longest = Duration::ZERO;
     let mut moved_at: Option<Instant> = None;
     while moved_at.is_none_or(|at| at > taken_at) {
         // Retry writes that are refused, or unanswered during the leader change.
@@ -397,7 +399,9 @@ fn refuses_writes(client: &mut Client) -> bool {
 fn fill_under_load(volume: &Volume, probe: &mut Client, load: &Load) -> PathBuf {
     let path = volume.mounted.join("ballast");
     let mut file = File::create(&path).unwrap();
-    let (part, began, mut full_since) = (vec![b'x'; 1 << 20], Instant::now(), None);
+    let part = vec![b'x'; 1 << 20];
+    let began = Instant::now();
+    let mut full_since = None;
     while full_since.is_none_or(|since: Instant| since.elapsed() < FULL) {
         if file.write_all(&part).is_err() {
             std::thread::sleep(Duration::from_millis(5));
@@ -426,7 +430,9 @@ fn fill_and_free(kind: Kind, rounds: u64) {
     let more = [&CHOSEN[..], &["--cores", "2"]].concat();
     let mut server = Server::start(&directory, &more).unwrap();
     let mut versions = vec![vec![0; KEYS as usize]; CLIENTS as usize];
-    let (mut longest, mut taken, mut refused) = (Duration::ZERO, 0, 0);
+    let mut longest = Duration::ZERO;
+    let mut taken = 0;
+    let mut refused = 0;
     for round in 1..=rounds {
         let (load, mut probe) = (Load::default(), server.client().unwrap());
         std::thread::scope(|scope| {

@@ -403,7 +403,9 @@ fn a_majority_is_given_up_only_on_purpose_and_by_a_node_of_a_cluster() {
 #[test]
 fn a_token_is_read_from_a_file_and_one_that_older_programs_lack_is_given_on_purpose_only() {
     let (folder, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (node, shards, voters) = (2, 1, vec![1, 2, 3]);
+    let node = 2;
+    let shards = 1;
+    let voters = vec![1, 2, 3];
     let directory = DirectoryId([2; 16]);
     let old = Identity { cluster: 7, node, shards, voters, directory, ..Identity::default() };
     old.create(folder.path()).unwrap();

@@ -136,7 +136,8 @@ impl<'a> Cell<'a> {
                 self.used_ns = clock::used_ns();
                 if answered != self.clients.answered {
                     answered = self.clients.answered;
-                    (virtual_ns, real_ns) = (self.world.now_ns, self.used_ns);
+                    virtual_ns = self.world.now_ns;
+                    real_ns = self.used_ns;
                 }
                 let stall_ns = (self.world.now_ns - virtual_ns).max(self.used_ns - real_ns);
                 ensure!(stall_ns < STALL_NS_MAX, "the server has stopped answering");

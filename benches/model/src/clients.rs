@@ -98,7 +98,9 @@ impl<'a> Clients<'a> {
 
     pub fn start(&mut self, world: &mut World, source: Source) {
         self.source = source;
-        std::mem::take(&mut self.idle).into_iter().for_each(|client| self.send(world, client));
+        for client in std::mem::take(&mut self.idle) {
+            self.send(world, client);
+        }
         self.on_arrival(world);
     }
 
@@ -187,7 +189,9 @@ impl<'a> Clients<'a> {
     }
 
     fn write(&mut self, client: usize, request: Request) {
-        let (workload, pool, key) = (self.workload, &self.pool, request.key);
+        let workload = self.workload;
+        let pool = &self.pool;
+        let key = request.key;
         let operation = &workload.operations[request.operation];
         let (seed, size) = (self.random.next(), operation.value_size);
         let filling = Filling { workload, pool, key, length: 1, seed, size };

@@ -149,7 +149,8 @@ impl Driver {
             return;
         }
         if !has_work {
-            (self.has_slept, world.activity[self.id]) = (true, Activity::Asleep);
+            self.has_slept = true;
+            world.activity[self.id] = Activity::Asleep;
             return self.arm_timer(world);
         }
         self.charge(

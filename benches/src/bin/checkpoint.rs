@@ -140,8 +140,9 @@ fn write_checkpoint(
     changing: Option<u64>,
 ) -> anyhow::Result<(Vec<u8>, Contents)> {
     let before = resident_bytes()?;
-    let (mut begin, mut slices, mut encode) =
-        (Times::default(), Times::default(), Times::default());
+    let mut begin = Times::default();
+    let mut slices = Times::default();
+    let mut encode = Times::default();
     let (mut sets_baseline, mut sets_during) = (Times::default(), Times::default());
     let mut sets = SetLoad { next: 1 };
     if let Some(count) = changing {

@@ -25,8 +25,8 @@ fn main() -> Result<()> {
     let [port, group, per_second, seconds] = &args[..] else {
         bail!("usage: handshakes PORT GROUP PER_SECOND SECONDS");
     };
-    let (port, settings) =
-        (port.parse()?, TlsSettings { groups: group.clone(), ..Default::default() });
+    let port = port.parse()?;
+    let settings = TlsSettings { groups: group.clone(), ..Default::default() };
     let (interval, began) = (Duration::from_secs(1) / per_second.parse()?, Instant::now());
     let (end, next) = (began + Duration::from_secs_f64(seconds.parse()?), AtomicU32::new(0));
     let work = || -> Result<u32> {

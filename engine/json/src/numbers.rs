@@ -142,7 +142,9 @@ pub fn close_rounded(out: &mut Vec<u8>, at: usize, precision: Precision) -> Resu
 
 fn unbox(body: &[u8]) -> Option<Vec<u8>> {
     let numbers = packed::items(body).map(packed::number);
-    let (mut len, mut integer_bytes, mut has_float) = (0, 0, false);
+    let mut len = 0;
+    let mut integer_bytes = 0;
+    let mut has_float = false;
     for number in numbers.clone() {
         match number? {
             Number::Signed(value) => integer_bytes = packed::signed_len(value).max(integer_bytes),

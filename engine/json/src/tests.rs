@@ -206,7 +206,9 @@ fn edits_agree_with_the_model_and_leave_snapshots_alone() {
 #[test]
 fn members_keep_their_order_while_an_object_grows_and_shrinks() {
     assert_eq!(text(packed(r#"{"b":1,"a":2,"\u0062":3}"#).value()), r#"{"b":3,"a":2}"#);
-    let (mut document, mut names, mut random) = (packed("{}").to_document(), Vec::new(), Random(1));
+    let mut document = packed("{}").to_document();
+    let mut names = Vec::new();
+    let mut random = Random(1);
     for step in 0..4000 {
         let name = format!("n{}", random.below(2000));
         if !names.is_empty() && random.below(10) < if step < 1500 { 2 } else { 8 } {

@@ -251,7 +251,9 @@ impl<'a> Highlighter<'a> {
         text: &[u8],
         meter: &mut Meter<'_>,
     ) -> Result<Vec<Fragment>> {
-        let (mut fragments, mut rest, mut gap_words) = (Vec::<Fragment>::new(), text, 0);
+        let mut fragments = Vec::<Fragment>::new();
+        let mut rest = text;
+        let mut gap_words = 0;
         while let Some(skipped) = rest.iter().position(|byte| is_word_byte(*byte)) {
             rest = &rest[skipped..];
             let (start, word) = (text.len() - rest.len(), take_word(&mut rest));

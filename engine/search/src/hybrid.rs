@@ -77,8 +77,8 @@ impl Hybrid {
         let mut vector_query =
             subquery(request, similarity.filter.unwrap_or(b"*"), &options, window)?;
         vector_query.query.vector = Some(similarity.resolve(request, &options, window)?);
-        (vector_query.columns[0].origin, vector_query.scorer) =
-            (Origin::Distance, Scorer::Document);
+        vector_query.columns[0].origin = Origin::Distance;
+        vector_query.scorer = Scorer::Document;
         Ok(Hybrid { queries: [text, vector_query], fusion })
     }
 
@@ -127,7 +127,9 @@ impl Fusion {
         mut clause: Option<Words<'_>>,
         window: &mut usize,
     ) -> Result<Fusion> {
-        let (mut constant, mut weights, mut is_linear) = (60.0, [None; 2], false);
+        let mut constant = 60.0;
+        let mut weights = [None; 2];
+        let mut is_linear = false;
         if let Some(args) = &mut clause {
             let mut list;
             (is_linear, list) = fusion_method(args)?;

@@ -49,7 +49,8 @@ impl Profile {
                 Clause { kind: "VECTOR", term: None, children, number: None }
             }
         };
-        (request.query.root, request.profile) = (root, Some(Profile { root: clause }));
+        request.query.root = root;
+        request.profile = Some(Profile { root: clause });
         Ok(request)
     }
 }

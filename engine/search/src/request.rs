@@ -510,13 +510,15 @@ impl Request {
             }
             "EXPLAINSCORE" => {
                 let column = self.add_column("\0explanation", Origin::Explanation)?;
-                (self.columns[column].is_hidden, self.explanation) = (true, Some(column));
+                self.columns[column].is_hidden = true;
+                self.explanation = Some(column);
             }
             "WITHPAYLOADS" => {
                 let origin =
                     self.schema.payload_field.clone().map_or(Origin::Computed, Origin::Identifier);
                 let column = self.add_column("__payload", origin)?;
-                (self.columns[column].is_hidden, self.shape.payload) = (true, Some(column));
+                self.columns[column].is_hidden = true;
+                self.shape.payload = Some(column);
             }
             _ => {
                 let filter = self.parse_filter(option, words)?;

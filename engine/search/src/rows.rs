@@ -90,7 +90,9 @@ impl Partial {
         if self.chunks.last().is_none_or(|last| last.len() >= CHUNK_BYTES) {
             self.chunks.push(Vec::with_capacity(1024));
         }
-        self.chunks.last_mut().into_iter().for_each(|last| Cell::Text(row).put(last));
+        if let Some(last) = self.chunks.last_mut() {
+            Cell::Text(row).put(last);
+        }
     }
 
     pub fn count(&self, at: usize) -> f64 {

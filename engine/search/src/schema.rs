@@ -147,7 +147,8 @@ impl Schema {
             // FT.ALTER keeps these words before a name that is also an option. No type is `ADD`.
             let mut ahead = args.clone();
             if !schema.fields.is_empty() && ahead.accept("SCHEMA") && ahead.accept("ADD") {
-                (args, schema.cluster_version) = (ahead, 10);
+                args = ahead;
+                schema.cluster_version = 10;
             }
             schema.add_field(Field::parse(&mut args, schema.key_type)?)?;
         }
@@ -277,8 +278,8 @@ impl Schema {
             "TEMPORARY" => {
                 // As in Redis, -1 means no limit.
                 let seconds = args.number_in(&option, -1, i64::from(u32::MAX))?;
-                (self.idle_ms, self.cluster_version) =
-                    ((seconds >= 0).then_some(seconds * 1000), 9);
+                self.idle_ms = (seconds >= 0).then_some(seconds * 1000);
+                self.cluster_version = 9;
             }
             _ => return Err(format!("Unknown argument `{given}`")),
         }

@@ -254,8 +254,8 @@ impl Extent {
 
 impl Direction {
     fn of(Coord { x: longitude, y: latitude }: Coord) -> Direction {
-        let ((y, x), (z, scale)) =
-            (longitude.to_radians().sin_cos(), latitude.to_radians().sin_cos());
+        let (y, x) = longitude.to_radians().sin_cos();
+        let (z, scale) = latitude.to_radians().sin_cos();
         Direction([x * scale, y * scale, z])
     }
 

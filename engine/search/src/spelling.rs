@@ -41,7 +41,9 @@ type Spellings<'a> = BTreeMap<&'a [u8], &'a [u8]>;
 
 impl Spelling {
     pub(crate) fn parse(request: &mut Request, mut words: Words<'_>) -> Result<()> {
-        let (text, mut distance, mut others) = (words.value("the query")?, 1, Vec::new());
+        let text = words.value("the query")?;
+        let mut distance = 1;
+        let mut others = Vec::new();
         while !words.0.is_empty() {
             if words.accept("DISTANCE") {
                 let error = "bad distance given, distance must be a natural number between 1 to 4";
@@ -77,7 +79,9 @@ impl Spelling {
         (word, occurrences): (&[u8], &[Occurrence]),
         (segment, at): (&Segment, Snapshot),
     ) -> Option<Vec<u8>> {
-        let (mut count, mut count_in_fields, mut item) = (0.0, 0.0, Vec::new());
+        let mut count = 0.0;
+        let mut count_in_fields = 0.0;
+        let mut item = Vec::new();
         for found in occurrences.chunk_by(|a, b| a.doc == b.doc) {
             let mut typed = found.iter().filter(|it| !it.is_derived()).peekable();
             if typed.peek().is_some() && segment.is_visible(found[0].doc.into(), at) {
@@ -87,7 +91,9 @@ impl Spelling {
         }
         Cell::Number(number as f64).put(&mut item);
         Cell::Text(word).put(&mut item);
-        [count, count_in_fields].into_iter().for_each(|it| Cell::Number(it).put(&mut item));
+        for it in [count, count_in_fields] {
+            Cell::Number(it).put(&mut item);
+        }
         (count > 0.0 && !word.is_empty()).then_some(item)
     }
 

@@ -35,7 +35,9 @@ type Hash = BTreeMap<String, Vec<u8>>;
 
 impl Source for BTreeMap<String, Hash> {
     fn read(&self, key: &[u8], _: KeyType, visit: &mut dyn FnMut(&dyn Document)) {
-        self.get(str::from_utf8(key).unwrap()).into_iter().for_each(|it| visit(it));
+        if let Some(it) = self.get(str::from_utf8(key).unwrap()) {
+            visit(it);
+        }
     }
 }
 
@@ -45,7 +47,9 @@ impl Document for Hash {
     }
 
     fn values(&self, name: &str, visit: &mut dyn FnMut(Scalar<'_>)) {
-        self.get(name).into_iter().for_each(|it| visit(Scalar::Text(it)));
+        if let Some(it) = self.get(name) {
+            visit(Scalar::Text(it));
+        }
     }
 
     fn vectors(&self, name: &str, field: &VectorField, out: &mut Vec<f32>) -> bool {
@@ -53,7 +57,9 @@ impl Document for Hash {
     }
 
     fn render(&self, name: &str, _: bool, visit: &mut dyn FnMut(Option<&[u8]>)) {
-        self.get(name).into_iter().for_each(|it| visit(Some(it)));
+        if let Some(it) = self.get(name) {
+            visit(Some(it));
+        }
     }
 
     fn render_all(&self, _: bool, visit: &mut dyn FnMut(&[u8], &[u8])) {
@@ -323,11 +329,12 @@ fn random_query(rng: &mut Rng, depth: usize) -> (String, Test) {
 
 #[test]
 fn random_queries_equal_a_scan_through_updates_and_compaction() {
-    let (mut shard, mut rng, mut model) =
-        (Shard::new("t TEXT g TAG n NUMERIC"), Rng(3), BTreeMap::new());
+    let mut shard = Shard::new("t TEXT g TAG n NUMERIC");
+    let mut rng = Rng(3);
+    let mut model = BTreeMap::new();
     for round in 0..20_000 {
-        let (key, new @ [a, b, g, n]) =
-            (rng.below(600).to_string(), [9; 4].map(|it| rng.below(it)));
+        let key = rng.below(600).to_string();
+        let new @ [a, b, g, n] = [9; 4].map(|it| rng.below(it));
         shard.set(
             &key,
             if a == b { Hash::new() } else { hash(&format!("t=w{a} w{b};g={g};n={n}")) },
@@ -400,12 +407,10 @@ fn a_sliced_scan_returns_each_document_once_and_only_while_it_matches() {
 #[test]
 fn approximate_search_keeps_its_recall_with_filters_and_after_the_data_has_moved() {
     for (metric, offset) in [("L2", 1e4), ("COSINE", 0.0), ("IP", 0.0)] {
-        let (mut shard, mut rng) = (
-            Shard::new(&format!(
-                "n NUMERIC v VECTOR HNSW 6 TYPE FLOAT32 DIM 48 DISTANCE_METRIC {metric}"
-            )),
-            Rng(5),
-        );
+        let mut shard = Shard::new(&format!(
+            "n NUMERIC v VECTOR HNSW 6 TYPE FLOAT32 DIM 48 DISTANCE_METRIC {metric}"
+        ));
+        let mut rng = Rng(5);
         let mut draw = |era: usize| {
             let center = Rng((era * 100 + rng.below(50)) as u64).vector(48);
             Vec::from_iter(center.iter().zip(rng.vector(48)).map(|(a, b)| a + b + offset))
@@ -430,8 +435,8 @@ fn approximate_search_keeps_its_recall_with_filters_and_after_the_data_has_moved
                         .unwrap()
                         .1
                 });
-                (found, wanted) =
-                    (found + all.iter().filter(|it| some.contains(it)).count(), wanted + all.len());
+                found = found + all.iter().filter(|it| some.contains(it)).count();
+                wanted = wanted + all.len();
             }
             assert!(
                 wanted >= 100 && found * 100 >= wanted * 95,

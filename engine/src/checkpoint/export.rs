@@ -64,7 +64,8 @@ impl Shard {
     ) -> Option<Fetched<'_>> {
         let mut export =
             self.export.take_if(|it| (it.id, it.read_count) == (Some(id), read_count))?;
-        (export.used_at_ms, export.read_count) = (now_ms, read_count + 1);
+        export.used_at_ms = now_ms;
+        export.read_count = read_count + 1;
         if export.sent_bytes == export.block.len() {
             let progress = self.walk_checkpoint(limits, EXPORT_SLICE_BYTES);
             export.block = self.take_checkpoint_block().unwrap_or_default();

@@ -85,8 +85,8 @@ impl Packer {
             self.add_value(head, value, hasher);
             return Ok(());
         }
-        let (shard_index, reference) =
-            (self.count_key(head), appender.add_value(value.view())?.encode());
+        let shard_index = self.count_key(head);
+        let reference = appender.add_value(value.view())?.encode();
         self.shards[shard_index]
             .1
             .put(|out| record::put_whole(out, record::REFERENCE, head, &reference));
@@ -108,8 +108,9 @@ impl Packer {
         shard: &mut Shard,
         mut drain: impl FnMut(&mut Packer) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (limits, mut id_map, mut progress) =
-            (EncodingLimits::default(), BTreeMap::new(), Progress::More);
+        let limits = EncodingLimits::default();
+        let mut id_map = BTreeMap::new();
+        let mut progress = Progress::More;
         shard.effects.clear();
         shard.begin_checkpoint();
         while progress != Progress::Done {

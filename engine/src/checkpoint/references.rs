@@ -81,7 +81,9 @@ impl Resolver {
         if self.pending.is_empty() {
             self.records.clear();
         }
-        let (mut batch, mut bytes, mut result) = (Vec::new(), 0, Ok(()));
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut result = Ok(());
         while bytes < CHECKPOINT_BLOCK_BYTES
             && batch.len() < TIER_BATCH_VALUES
             && let Some((_, at)) = self.pending.pop()
@@ -124,7 +126,9 @@ pub fn referenced_records(
 ) -> Result<(), String> {
     for_each_record(block, |_, reference| {
         let record = reference.and_then(|it| Reference::file_id(it).zip(Reference::extent(it)));
-        record.into_iter().for_each(|(id, extent)| visit(id, extent));
+        if let Some((id, extent)) = record {
+            visit(id, extent);
+        }
         Ok(())
     })
 }

@@ -238,7 +238,9 @@ impl World {
     }
 
     fn field_command(&mut self, key: &str) -> String {
-        let (seconds, x, y) = (self.below(9), self.below(30), self.below(30));
+        let seconds = self.below(9);
+        let x = self.below(30);
+        let y = self.below(30);
         match self.below(4) {
             0 => format!("HEXPIRE {key} {seconds} FIELDS 2 e{x} e{y}"),
             1 => format!("HPERSIST {key} FIELDS 1 e{x}"),
@@ -277,7 +279,9 @@ impl World {
 fn state_of(shards: &mut Shards) -> State {
     let others: Vec<_> = (1..shards.count()).filter_map(|place| shards.take(place)).collect();
     let state = contents(shards);
-    others.into_iter().for_each(|shard| shards.put(shard));
+    for shard in others {
+        shards.put(shard);
+    }
     state
 }
 
@@ -531,7 +535,8 @@ fn a_value_is_whole_up_to_a_size_and_beyond_it_in_pieces() {
             if progress == Progress::Done {
                 break;
             }
-            (steps, most) = (steps + usize::from(more >= 100), most.max(more));
+            steps = steps + usize::from(more >= 100);
+            most = most.max(more);
         }
         assert!(most <= CHECKPOINT_PIECE_BYTES + 20, "{most} bytes in a step of {len}");
         assert_eq!(steps, if pieces { 3 } else { 1 }, "{len} bytes in so many steps");

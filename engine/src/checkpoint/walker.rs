@@ -280,7 +280,8 @@ impl Walker {
             // Finish this database's large values first.
             None if !self.walks[usize::from(origin)].is_empty() => {}
             None => {
-                (self.database, self.cursor) = (origin + 1, 0);
+                self.database = origin + 1;
+                self.cursor = 0;
                 if let Some(database) = find(origin, databases, &mut []) {
                     database.table.main.end_walk();
                 }
@@ -319,8 +320,8 @@ impl Walker {
     ) -> Option<ValueWalk> {
         let announced = self.announce(entry);
         let value = entry.resident().expect("a cold value is taken by its reference");
-        let (head, kind) =
-            (Head { db: origin, expires_at_ms, key: entry.key() }, image::kind_of(value));
+        let head = Head { db: origin, expires_at_ms, key: entry.key() };
+        let kind = image::kind_of(value);
         if let Some((walk, total)) = announced {
             self.work += self.output.put(|out| record::put_begin(out, head, walk.id, kind, total));
             let ValueRef::Extension(value) = value else { return Some(walk) };

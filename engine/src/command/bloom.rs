@@ -76,7 +76,9 @@ pub fn madd(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// As in Redis, the first letters of an option identify it.
 pub fn insert(call: &mut Call<'_, '_>) -> CommandResult {
-    let (mut options, mut creates, mut words) = (DEFAULTS, true, call.args.iter_from(2));
+    let mut options = DEFAULTS;
+    let mut creates = true;
+    let mut words = call.args.iter_from(2);
     let mut next = || words.next().ok_or_else(|| wrong_arity("bf.insert"));
     let within = |word, range: RangeInclusive<i64>, error| {
         parse_i64(word).filter(|it| range.contains(it)).ok_or(CommandError::new(error))
@@ -121,7 +123,9 @@ fn add_items(
     options: Option<Options>,
 ) -> Result<(usize, CommandResult), CommandError> {
     let Call { args, space, reply, bound, .. } = call;
-    let (key, mut items, settings) = (args.at(1), args.iter_from(first), space.settings);
+    let key = args.at(1);
+    let mut items = args.iter_from(first);
+    let settings = space.settings;
     let missing = if options.is_some() { Missing::Create } else { Missing::Skip };
     let added = space.edit_extension(key, &TYPE, missing, |editor| {
         let new =

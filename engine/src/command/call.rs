@@ -231,7 +231,8 @@ pub fn run(handler: Handler, is_read: bool, call: &mut Call<'_, '_>) -> bool {
         Err(CommandError(text)) => {
             call.reply.truncate(start);
             call.reply.error(&text);
-            (call.block, call.shared) = (None, None);
+            call.block = None;
+            call.shared = None;
             true
         }
     }
@@ -357,7 +358,8 @@ mod tests {
     fn a_small_copy_needs_no_spare_memory() {
         let mut fixture = Fixture::new(2);
         (0..20_000).for_each(|n| _ = fixture.run(&format!("ZADD z {n} member-{n}")));
-        (fixture.settings.can_spare, fixture.settings.is_in_job) = (|_| false, true);
+        fixture.settings.can_spare = |_| false;
+        fixture.settings.is_in_job = true;
         fixture.settings.entry.copied_bytes_max = 1 << 30;
         assert_eq!(fixture.run("COPY z copy"), ":1\r\n");
         assert_eq!(fixture.run("ZUNIONSTORE union 1 z"), ":20000\r\n");

@@ -130,7 +130,9 @@ fn digest_in_memory(shard: &crate::keyspace::Shard, db: u16) -> Digest {
             expires_at_ms: entry.expires_at_ms(),
             key: entry.key(),
         };
-        entry.resident().into_iter().for_each(|value| sum ^= digest_of_key(head, value));
+        if let Some(value) = entry.resident() {
+            sum ^= digest_of_key(head, value);
+        }
     }
     sum
 }

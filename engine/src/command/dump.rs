@@ -61,11 +61,13 @@ fn parse_options(mut args: Args<'_>) -> Result<Options, CommandError> {
             _ if args.is(0, "absttl") => options.absolute = true,
             (Some(word), None | Some(Usage::IdleSeconds(_))) if args.is(0, "idletime") => {
                 let seconds = integer(word)?.try_into().map_err(|_| IDLE_RANGE)?;
-                (options.usage, args) = (Some(Usage::IdleSeconds(seconds)), args.tail(1));
+                options.usage = Some(Usage::IdleSeconds(seconds));
+                args = args.tail(1);
             }
             (Some(word), None | Some(Usage::Frequency(_))) if args.is(0, "freq") => {
                 let counter = integer(word)?.try_into().map_err(|_| FREQ_RANGE)?;
-                (options.usage, args) = (Some(Usage::Frequency(counter)), args.tail(1));
+                options.usage = Some(Usage::Frequency(counter));
+                args = args.tail(1);
             }
             _ => return Err(SYNTAX),
         }

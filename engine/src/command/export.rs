@@ -39,7 +39,9 @@ pub fn begin(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn read(call: &mut Call<'_, '_>) -> CommandResult {
     let [shard, id, read_count] = [1, 2, 3].map(|at| integer(call.args.at(at)));
-    let (shard, id, read_count) = (shard?, id?, read_count?);
+    let shard = shard?;
+    let id = id?;
+    let read_count = read_count?;
     let (now_ms, limits) = (call.space.now_ms(), &call.space.settings.encoding);
     let target = call.space.shards.shown_mut().find(|target| i64::from(target.id()) == shard);
     if target.as_ref().and_then(|it| it.walker.as_ref()).is_some_and(|it| it.stored.has_read_error)

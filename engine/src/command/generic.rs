@@ -89,7 +89,9 @@ pub fn renamenx(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn copy(call: &mut Call<'_, '_>) -> CommandResult {
-    let (args, from, to) = (call.args, call.args.at(1), call.args.at(2));
+    let args = call.args;
+    let from = call.args.at(1);
+    let to = call.args.at(2);
     let (mut db, mut replace) = (call.space.db(), false);
     let mut at = 3;
     while at < args.len() {

@@ -254,7 +254,10 @@ impl<'a> SetOptions<'a> {
             ))),
             false => Ok(()),
         };
-        let (mut key_exists, mut fields_exist, mut action, mut at) = (None, None, None, 2);
+        let mut key_exists = None;
+        let mut fields_exist = None;
+        let mut action = None;
+        let mut at = 2;
         while let Some(word) = args.get(at).filter(|_| !args.is(at, "fields")) {
             let form = TimeForm::from_option(word);
             if form.is_some() || args.is(at, "keepttl") {

@@ -56,7 +56,9 @@ fn parse_options(args: Args<'_>) -> Result<Options<'_>, CommandError> {
 }
 
 fn increment<N: Number>(call: &mut Call<'_, '_>, by: N, options: &Options<'_>) -> CommandResult {
-    let (key, now_ms, [min, zero, max]) = (call.args.at(1), call.space.now_ms(), N::range());
+    let key = call.args.at(1);
+    let now_ms = call.space.now_ms();
+    let [min, zero, max] = N::range();
     let lower = options.lower.map_or(Ok(min), |text| parse("LBOUND", text))?;
     let upper = options.upper.map_or(Ok(max), |text| parse("UBOUND", text))?;
     if lower.order() > upper.order() {

@@ -164,7 +164,9 @@ pub fn lset(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn linsert(call: &mut Call<'_, '_>) -> CommandResult {
-    let (key, pivot, element) = (call.args.at(1), call.args.at(3), call.args.at(4));
+    let key = call.args.at(1);
+    let pivot = call.args.at(3);
+    let element = call.args.at(4);
     let pivot_offset = if call.args.is(2, "after") {
         1
     } else if call.args.is(2, "before") {

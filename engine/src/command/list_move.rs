@@ -112,7 +112,9 @@ pub(super) fn rotate(list: &mut Update<'_, List>, from: End, to: End, mut pushed
     }
     let at = if from == End::Head { 0 } else { list.len() - pushed.len() };
     list.remove_range(at, pushed.len());
-    pushed.iter().for_each(|element| push_one(list, to, element));
+    for element in pushed {
+        push_one(list, to, element);
+    }
 }
 
 pub fn blpop(call: &mut Call<'_, '_>) -> CommandResult {

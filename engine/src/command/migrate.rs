@@ -43,7 +43,8 @@ impl Migrate {
                 (b"auth", 1..) => (migrate.credentials, at) = (at..at + 1, at + 1),
                 (b"auth2", 2..) => (migrate.credentials, at) = (at..at + 2, at + 2),
                 (b"keys", _) if args.at(3).is_empty() => {
-                    (migrate.keys, at) = (at..args.len(), args.len());
+                    migrate.keys = at..args.len();
+                    at = args.len();
                 }
                 (b"keys", _) => {
                     return Err(CommandError::new(

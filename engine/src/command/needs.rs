@@ -62,7 +62,9 @@ impl Shards {
         args: Args<'_>,
         settings: &Settings,
     ) -> CommandResult {
-        let (mut needed, mut cold_count, mut bytes) = (std::collections::HashSet::new(), 0, 0);
+        let mut needed = std::collections::HashSet::new();
+        let mut cold_count = 0;
+        let mut bytes = 0;
         self.needed_entries(db, spec, args, |entry| {
             if let Some(reference) = entry.slot().and_then(Slot::reference)
                 && needed.insert(reference.id())

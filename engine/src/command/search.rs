@@ -272,7 +272,9 @@ pub(crate) fn scan_all(
     statistics: &[f64],
     budget: &mut Budget,
 ) -> search::Result<Partial> {
-    let (mut all, count, now_ms) = (Partial::default(), space.shards.count(), space.now_ms());
+    let mut all = Partial::default();
+    let count = space.shards.count();
+    let now_ms = space.now_ms();
     let (mut cutoff, mut spare_bytes) = (Cutoff::default(), space.settings.backfill_spare_bytes);
     for shard in space.shards.held_mut() {
         let (mut query, earlier_bytes) = (ShardQuery::default(), all.bytes());
@@ -322,7 +324,9 @@ pub fn dump_dictionary(call: &mut Call<'_, '_>) -> CommandResult {
     call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
     let words: std::collections::BTreeSet<_> = set.pairs().map(|(_, word)| word).collect();
     call.reply.set(words.len());
-    words.into_iter().for_each(|word| call.reply.bulk(word));
+    for word in words {
+        call.reply.bulk(word);
+    }
     Ok(())
 }
 

@@ -68,7 +68,9 @@ pub fn smembers(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn smove(call: &mut Call<'_, '_>) -> CommandResult {
-    let (from, to, member) = (call.args.at(1), call.args.at(2), call.args.at(3));
+    let from = call.args.at(1);
+    let to = call.args.at(2);
+    let member = call.args.at(3);
     let Some(source) = call.space.set(from)? else {
         call.reply.flag(false);
         return Ok(());
@@ -139,7 +141,9 @@ fn spop_count(call: &mut Call<'_, '_>) -> CommandResult {
         }
     })?;
     call.reply.set(popped.len());
-    popped.iter().for_each(|member| call.reply.bulk(member));
+    for member in &popped {
+        call.reply.bulk(member);
+    }
     Ok(())
 }
 

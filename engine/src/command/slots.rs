@@ -94,7 +94,9 @@ fn keys_in<'s>(
     space: &'s mut Space<'_>,
     slots: RangeInclusive<u16>,
 ) -> impl Iterator<Item = (u16, &'s [u8])> {
-    let (db, now_ms, count) = (space.db(), space.now_ms(), space.shards.count());
+    let db = space.db();
+    let now_ms = space.now_ms();
+    let count = space.shards.count();
     let shards = shard_of_slot(*slots.start(), count)..=shard_of_slot(*slots.end(), count);
     let held = space.shards.shown_mut().filter(move |shard| shards.contains(&shard.id().into()));
     let entries = held.flat_map(move |shard| {
@@ -128,7 +130,9 @@ fn parse_order(args: Args<'_>) -> Result<Order, CommandError> {
     if !args.is(3, "key-count") {
         return Err(CommandError::new("ERR Unrecognized sort metric for ORDERBY."));
     }
-    let (mut limit, mut ascends, mut at) = (None, None, 4);
+    let mut limit = None;
+    let mut ascends = None;
+    let mut at = 4;
     while at < args.len() {
         let is_repeated = if args.is(at, "limit") && at + 1 < args.len() {
             at += 1;

@@ -187,7 +187,9 @@ fn load(
             call.bound.admit(set.len())?;
             if options.unsorted && needs_order {
                 // Stored results and script results must not depend on hash table order.
-                (options.unsorted, options.alpha, options.by) = (false, true, None);
+                options.unsorted = false;
+                options.alpha = true;
+                options.by = None;
             }
             let members: Vec<Element> = set.iter().map(|member| Box::from(&*member)).collect();
             let window = options.window(members.len());

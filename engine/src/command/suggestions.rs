@@ -54,7 +54,9 @@ fn parse_add(args: Args<'_>) -> Result<(bool, &[u8]), CommandError> {
     if args.len() > 7 {
         return Err(wrong_arity("ft.sugadd"));
     }
-    let (mut words, mut increments, mut payload) = (args.iter_from(4), false, &[][..]);
+    let mut words = args.iter_from(4);
+    let mut increments = false;
+    let mut payload = &[][..];
     while let Some(word) = words.next() {
         if word.eq_ignore_ascii_case(b"incr") {
             increments = true;
@@ -126,8 +128,8 @@ pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 fn parse_get(args: Args<'_>) -> Result<GetOptions, CommandError> {
-    let (mut options, mut words) =
-        (GetOptions { count: 5, ..GetOptions::default() }, args.iter_from(3));
+    let mut options = GetOptions { count: 5, ..GetOptions::default() };
+    let mut words = args.iter_from(3);
     while let Some(word) = words.next() {
         match &word[..word.len().min(16)].to_ascii_lowercase()[..] {
             b"fuzzy" => options.is_fuzzy = true,

@@ -41,9 +41,9 @@ fn pop(
             let start = if matches!(side, Side::Min) { 0 } else { zset.len() - popped.len() };
             return zset.remove_ranks(start..start + popped.len(), true).map(|()| popped);
         }
-        popped.iter().for_each(|(member, _)| {
+        for (member, _) in &popped {
             zset.remove(member);
-        });
+        }
         Ok(popped)
     })?;
     popped.transpose()

@@ -63,7 +63,9 @@ mod tests {
                     }
                 }
             }
-            let (plain, marked, mut found) = (plain.payload(), marked.payload(), Vec::new());
+            let plain = plain.payload();
+            let marked = marked.payload();
+            let mut found = Vec::new();
             for_each_outcome(&marked, |contents| found.push(contents.to_vec()));
             assert_eq!(found, expected);
             assert!(Decoder::new(&marked).eq(Decoder::new(&plain)));

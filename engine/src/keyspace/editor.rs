@@ -119,7 +119,9 @@ impl Space<'_> {
         missing: Missing,
         change: impl FnOnce(&mut Editor<'_, '_>) -> Result<R, CommandError>,
     ) -> Result<Option<R>, CommandError> {
-        let (mut removed, mut must_reindex, db) = (Vec::new(), false, self.db());
+        let mut removed = Vec::new();
+        let mut must_reindex = false;
+        let db = self.db();
         let result = self.update(key, missing, |update: &mut Update<'_, Extension>| {
             if !update.is(kind) && !update.is_blank() {
                 return Err(WRONG_TYPE);

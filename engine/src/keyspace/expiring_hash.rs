@@ -45,7 +45,9 @@ impl Space<'_> {
         key: &[u8],
         fields: impl IntoIterator<Item = &'f [u8]>,
     ) -> Result<bool, CommandError> {
-        let (db, now_ms, mut has_deleted) = (self.db(), self.now_ms(), false);
+        let db = self.db();
+        let now_ms = self.now_ms();
+        let mut has_deleted = false;
         let is_left = self.update_expiring(key, |hash| {
             for field in fields {
                 if hash.deadline_ms(field).is_some_and(|at_ms| at_ms < now_ms) {

@@ -140,7 +140,9 @@ impl Garbage {
                     });
                     work += len - database.len() + 1;
                     self.bytes -= bytes - if done { 0 } else { database.memory_bytes() };
-                    large.into_iter().for_each(|value| self.enqueue(value));
+                    for value in large {
+                        self.enqueue(value);
+                    }
                     done
                 }
                 Discarded::Extension(value, bytes) => {
@@ -271,7 +273,9 @@ mod tests {
     #[test]
     fn work_per_slice_is_bounded_for_every_type() {
         let (limits, hasher) = (EncodingLimits::default(), Hasher64::new([1, 2, 3, 4]));
-        let (mut hash, mut list, mut zset) = (Hash::new(), List::new(), ZSet::new());
+        let mut hash = Hash::new();
+        let mut list = List::new();
+        let mut zset = ZSet::new();
         let (slice, slices_least) = (FREED_AT_ONCE_MAX, 20);
         let count = slice * slices_least;
         for n in 0..count {

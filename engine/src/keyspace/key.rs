@@ -25,7 +25,9 @@ impl Space<'_> {
 
     /// Sets a key's expiry time. A past time deletes the key. False if the key is missing.
     pub fn expire(&mut self, key: &[u8], at_ms: i64) -> bool {
-        let (db, now_ms, clock) = (self.db(), self.now_ms(), self.access_clock());
+        let db = self.db();
+        let now_ms = self.now_ms();
+        let clock = self.access_clock();
         let (shard, hash) = self.shard_of(key);
         if at_ms <= now_ms {
             return shard.delete(db, hash, key);
@@ -132,7 +134,9 @@ impl Space<'_> {
     /// Overwrites a key with a whole value: for RESTORE, the `…STORE` commands, and moves between
     /// shards or databases. A past expiry time deletes the key instead.
     pub fn put(&mut self, key: &[u8], value: Value, expires_at_ms: Option<i64>) {
-        let (db, now_ms, clock) = (self.db(), self.now_ms(), self.access_clock());
+        let db = self.db();
+        let now_ms = self.now_ms();
+        let clock = self.access_clock();
         let has_log = self.settings.has_log;
         let (shard, hash) = self.shard_of(key);
         if expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms) {

@@ -202,7 +202,9 @@ impl KeyTable {
         if !parts.is_merging {
             let entries = main.take_segment(&mut parts.moved_segments)?;
             let count = entries.len();
-            entries.into_iter().for_each(|entry| parts.insert(main.hash(entry.key()), entry));
+            for entry in entries {
+                parts.insert(main.hash(entry.key()), entry);
+            }
             return Some(count);
         }
         let entries = parts.take_segment().unwrap_or_default();
@@ -210,7 +212,9 @@ impl KeyTable {
         for entry in entries {
             let (hash, at_ms) = (main.hash(entry.key()), entry.expires_at_ms());
             main.insert(hash, entry);
-            at_ms.into_iter().for_each(|at_ms| main.lower_deadline(hash, at_ms));
+            if let Some(at_ms) = at_ms {
+                main.lower_deadline(hash, at_ms);
+            }
         }
         slot.take_if(|parts| parts.len == 0);
         Some(count)
@@ -345,11 +349,15 @@ impl Share {
         database.entry_bytes += self.bytes;
         database.set_terms(key, &self.label_terms);
         database.volatile += usize::from(self.expires_at_ms.is_some());
-        self.timer_ms.into_iter().for_each(|at_ms| database.start_timer(key, at_ms));
+        if let Some(at_ms) = self.timer_ms {
+            database.start_timer(key, at_ms);
+        }
     }
 
     fn lower_deadline(&self, database: &mut Database, hash: u64) {
-        self.expires_at_ms.into_iter().for_each(|ms| database.table.lower_deadline(hash, ms));
+        if let Some(ms) = self.expires_at_ms {
+            database.table.lower_deadline(hash, ms);
+        }
     }
 
     fn subtract_from(&self, database: &mut Database, key: &[u8]) {

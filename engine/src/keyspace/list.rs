@@ -144,7 +144,9 @@ impl Update<'_, List> {
 
     fn save_range(&mut self, range: std::ops::Range<usize>) {
         self.save(|list| {
-            let (at, count, mut elements) = (range.start, range.len(), Vec::new());
+            let at = range.start;
+            let count = range.len();
+            let mut elements = Vec::new();
             list.range(range).for_each(|element| put_bytes(&mut elements, &element));
             Part::Removed { at, count, elements }
         });

@@ -463,7 +463,9 @@ impl Shard {
             Some(walker) => walker.keep(&self.databases[usize::from(db)], key, value),
             None => Some(value),
         };
-        unneeded.into_iter().for_each(|value| self.garbage.add_value(value));
+        if let Some(value) = unneeded {
+            self.garbage.add_value(value);
+        }
     }
 
     /// Frees a value that may share parts with others, lazily if it owns many.
@@ -477,7 +479,9 @@ impl Shard {
             Some(walker) => walker.keep_database(database),
             None => Some(database),
         };
-        unneeded.into_iter().for_each(|database| self.garbage.add_database(database));
+        if let Some(database) = unneeded {
+            self.garbage.add_database(database);
+        }
     }
 
     /// Lazily frees data that a checkpoint no longer needs, and recounts memory.
@@ -515,7 +519,9 @@ impl Shard {
         self.finish_checkpoint(limits);
         self.effects.clear();
         self.data_bytes -= self.index_bytes();
-        self.indexes.take().into_iter().for_each(|indexes| self.garbage.add_indexes(indexes));
+        if let Some(indexes) = self.indexes.take() {
+            self.garbage.add_indexes(indexes);
+        }
         for db in 0..DATABASE_COUNT as u16 {
             let database = self.take_database(db);
             self.garbage.add_database(database);

@@ -98,7 +98,8 @@ impl Shards {
     pub fn set_count(&mut self, shard_count: usize) {
         assert!(self.held().next().is_none(), "a shard's keys depend on the count");
         self.by_id.resize_with(shard_count, || None);
-        (self.in_use, self.cached) = (ShardBits::new(shard_count), CachedLocation::EMPTY);
+        self.in_use = ShardBits::new(shard_count);
+        self.cached = CachedLocation::EMPTY;
     }
 
     /// Number of shards of the node, held here or not.

@@ -91,7 +91,9 @@ impl<'a> Space<'a> {
 
     #[inline(always)]
     fn shard_at(&mut self, key: &[u8], location: KeyPlace) -> (&mut Shard, u64) {
-        let (db, now_ms, keeps_expired) = (self.db, self.now_ms, self.keeps_expired);
+        let db = self.db;
+        let now_ms = self.now_ms;
+        let keeps_expired = self.keeps_expired;
         let (shard, hash) = self.shards.at(location);
         if !keeps_expired {
             shard.expire_if_due(db, hash, key, now_ms);
@@ -166,7 +168,9 @@ impl<'a> Space<'a> {
 
     #[inline(always)]
     fn read_at(&mut self, key: &[u8], location: KeyPlace) -> Option<&Entry> {
-        let (db, clock, notes_access) = (self.db, self.access_clock, self.notes_access);
+        let db = self.db;
+        let clock = self.access_clock;
+        let notes_access = self.notes_access;
         let hidden_before_ms = self.hidden_before_ms();
         let (shard, hash) = self.shard_at(key, location);
         shard.observe(hash);

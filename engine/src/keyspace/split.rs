@@ -19,7 +19,9 @@ impl Shard {
         if self.walker.is_some() {
             return counts.is_none();
         }
-        self.tier.iter_mut().for_each(|tier| tier.on_keys_moved());
+        if let Some(tier) = &mut self.tier {
+            tier.on_keys_moved();
+        }
         let is_done = self.databases.iter_mut().all(|database| {
             while *budget > 0 {
                 let Some(count) = database.table.move_segment(children.as_ref()) else {
@@ -61,11 +63,9 @@ impl Shard {
                 shard.update_database(db, |database| *database = part);
             }
             self.garbage.add_labels_of(database);
-            database
-                .timers
-                .take()
-                .into_iter()
-                .for_each(|it| self.garbage.add_value(Value::ZSet(it)));
+            if let Some(it) = database.timers.take() {
+                self.garbage.add_value(Value::ZSet(it));
+            }
         }
         self.waiters.for_each(|db, key, waiter, reading| {
             let waiters = &mut shards[children.position_of(key)].waiters;
@@ -75,16 +75,21 @@ impl Shard {
         let watched = std::mem::take(&mut self.watched).split(&children);
         let mut indexes = self.indexes.as_mut().map(|it| it.take_children()).into_iter().flatten();
         for (shard, watched) in shards.iter_mut().zip(watched) {
-            (shard.watched, shard.indexes) = (watched, indexes.next().map(Box::new));
+            shard.watched = watched;
+            shard.indexes = indexes.next().map(Box::new);
             shard.tier = self.tier.as_mut().map(|tier| tier.child());
             shard.resume_after(index);
             shard.recount_data_bytes();
         }
-        self.indexes.take().into_iter().for_each(|indexes| self.garbage.add_indexes(indexes));
+        if let Some(indexes) = self.indexes.take() {
+            self.garbage.add_indexes(indexes);
+        }
         shards[0].event_counts = self.event_counts;
         let (Shard { system, stats, notices, garbage, .. }, first) = (*self, &mut *shards[0]);
-        (first.system, first.stats, first.notices, first.garbage) =
-            (system, stats, notices, garbage);
+        first.system = system;
+        first.stats = stats;
+        first.notices = notices;
+        first.garbage = garbage;
         shards
     }
 
@@ -99,8 +104,10 @@ impl Shard {
         child.links = self.links.for_child();
         child.upstream.clone_from(&self.upstream);
         child.cluster_version = self.cluster_version;
-        (child.unobserved_ms, child.last_expired_ms) = (self.unobserved_ms, self.last_expired_ms);
-        (child.stats_epoch, child.notices.is_on) = (self.stats_epoch, self.notices.is_on);
+        child.unobserved_ms = self.unobserved_ms;
+        child.last_expired_ms = self.last_expired_ms;
+        child.stats_epoch = self.stats_epoch;
+        child.notices.is_on = self.notices.is_on;
         child
     }
 }

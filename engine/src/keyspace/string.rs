@@ -74,7 +74,9 @@ impl Space<'_> {
         replace: impl FnOnce(&mut Entry, &[u8]) -> Replaced,
         create: impl FnOnce(&[u8], &[u8], Option<i64>) -> Entry,
     ) {
-        let (db, now_ms, clock) = (self.db(), self.now_ms(), self.access_clock());
+        let db = self.db();
+        let now_ms = self.now_ms();
+        let clock = self.access_clock();
         let omits_value = value.len() >= UNLOGGED_STRING_BYTES_MIN && !self.settings.has_log;
         let (shard, hash) = self.shard_of(key);
         if let Expiry::At(at_ms) = expiry

@@ -23,7 +23,9 @@ impl Space<'_> {
         if !self.settings.has_archive {
             return;
         }
-        let (db, now_ms, until_ms) = (self.db(), self.now_ms(), self.settings.tombstones_until_ms);
+        let db = self.db();
+        let now_ms = self.now_ms();
+        let until_ms = self.settings.tombstones_until_ms;
         let (shard, _) = self.shards.of_key(key);
         if now_ms <= until_ms.max(shard.tombstones_until_ms) && !shard.effects.muted() {
             shard.log_tombstone(db, key);

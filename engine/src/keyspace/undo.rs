@@ -17,12 +17,15 @@ use crate::value::{ExpiringHash, Hash, List, Set, ZSet};
 impl Shard {
     /// Starts recording. The current log entry must stay open until commit or rollback.
     pub fn begin_undo_log(&mut self, whole_bytes_max: usize) {
-        (self.undo.data_bytes, self.undo.measured) =
-            (self.data_bytes + self.garbage_bytes(), (0, 0));
+        self.undo.data_bytes = self.data_bytes + self.garbage_bytes();
+        self.undo.measured = (0, 0);
         let log = &mut self.undo;
         assert!(!log.is_on && log.steps.is_empty());
-        (log.is_on, log.whole_bytes_max, log.first_valid) = (true, whole_bytes_max, 0);
-        (log.effects_len, log.stats) = (self.effects.len(), self.stats);
+        log.is_on = true;
+        log.whole_bytes_max = whole_bytes_max;
+        log.first_valid = 0;
+        log.effects_len = self.effects.len();
+        log.stats = self.stats;
         log.notices_len = self.notices.len();
         log.event_counts = self.event_counts;
         self.watched.begin_undo_log();

@@ -145,7 +145,9 @@ impl Space<'_> {
     ) -> Result<Option<R>, CommandError> {
         let (db, clock) = (self.db(), self.access_clock());
         let (limits, entry) = (&self.settings.encoding, self.settings.entry);
-        let (db_index, now_ms, hasher) = (usize::from(db), self.now_ms(), self.shards.hasher());
+        let db_index = usize::from(db);
+        let now_ms = self.now_ms();
+        let hasher = self.shards.hasher();
         let (shard, hash) = self.shards.of_key(key);
         shard.expire_if_due(db, hash, key, now_ms);
         shard.observe(hash);

@@ -22,7 +22,9 @@ impl Shard {
 impl Space<'_> {
     /// A key's access field for clients. Time under another leader never counts as idle.
     pub(crate) fn access_of(&mut self, key: &[u8]) -> Option<u32> {
-        let (db, clock, now_ms) = (self.db(), self.access_clock(), self.now_ms());
+        let db = self.db();
+        let clock = self.access_clock();
+        let now_ms = self.now_ms();
         let (shard, hash) = self.shard_of(key);
         let (first_ms, last_ms) = shard.unobserved_ms.unwrap_or((now_ms, now_ms));
         let access = clock.or_since(shard.database(db).table.get(hash, key)?.access(), last_ms);

@@ -284,7 +284,8 @@ impl Waiters {
         let name = (db, Box::from(key));
         let Some(queue) = self.queues.get_mut(&name) else { return };
         if has_changed {
-            (queue.unmet_before, queue.cause) = (0, None);
+            queue.unmet_before = 0;
+            queue.cause = None;
             if !std::mem::replace(&mut queue.is_pending, true) {
                 self.last_ready_seq += 1;
                 self.ready.remove(&std::mem::replace(&mut queue.ready_seq, self.last_ready_seq));
@@ -365,7 +366,8 @@ impl Shard {
         let (found, unmet_before) =
             self.waiters.search(queue, after, self.condition_checker(&name, now_ms));
         let queue = self.waiters.queues.get_mut(&name)?;
-        (queue.unmet_before, queue.is_pending) = (unmet_before, found.is_some());
+        queue.unmet_before = unmet_before;
+        queue.is_pending = found.is_some();
         found
     }
 

@@ -92,7 +92,9 @@ impl Update<'_, ZSet> {
             let removal = Removal::Ranks { start: ranks.start, count: ranks.len() };
             let mut saved = self.saved.as_deref_mut();
             self.value.remove_range(ranks, |member, score| {
-                saved.iter_mut().for_each(|it| it.push(Part::Score(member.into(), Some(score))));
+                if let Some(it) = &mut saved {
+                    it.push(Part::Score(member.into(), Some(score)));
+                }
             });
             self.emit(Kind::Extension, |a| removal.write(a));
         }

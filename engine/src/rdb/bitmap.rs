@@ -71,7 +71,8 @@ fn read_runs(input: &mut Input<'_>, array_len: Option<u64>, bits: &mut [u8]) -> 
         bits[first / 8] |= 0xff >> (first % 8);
         bits[first / 8 + 1..last / 8 + 1].fill(0xff);
         bits[last / 8] &= 0xff << (7 - last % 8);
-        (next, bit_count) = (last + 1, bit_count + last + 1 - first);
+        next = last + 1;
+        bit_count = bit_count + last + 1 - first;
     }
     Ok(bit_count as u64)
 }

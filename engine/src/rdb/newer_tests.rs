@@ -74,7 +74,9 @@ fn templates_of_every_form_become_hashes() {
 fn random_bitmap(rng: &mut Rng) -> (Vec<u8>, Vec<u8>) {
     let count = 1 + rng.below(5) as u16;
     let run_flags = rng.below(1 << count) as u8;
-    let (mut headers, mut bodies, mut bits) = (Vec::new(), Vec::new(), Vec::new());
+    let mut headers = Vec::new();
+    let mut bodies = Vec::new();
+    let mut bits = Vec::new();
     for index in 0..count {
         let (first, more) = (rng.below(60_000) as u16, [0, 9, 4095, 4096][rng.below(4) as usize]);
         let (range, start) = (first..=first + more, usize::from(index) * 2 * 8192);

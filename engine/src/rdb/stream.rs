@@ -27,7 +27,9 @@ pub fn walk(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
     read_counted(input, |input| read_node(input, &mut first_id, visit).map(|live| len += live))?;
     // Early writers stored a wrong length, and Redis 7.0 and Valkey load their files.
     require(input.length()? == len || kind <= kind::STREAM_2, "length of a stream")?;
-    let (last_id, mut max_deleted_id, mut entries_added) = (read_id(input)?, Id::ZERO, len);
+    let last_id = read_id(input)?;
+    let mut max_deleted_id = Id::ZERO;
+    let mut entries_added = len;
     if kind >= kind::STREAM_2 {
         // The first id follows from the entries.
         (_, max_deleted_id, entries_added) = (read_id(input)?, read_id(input)?, input.length()?);
@@ -50,7 +52,9 @@ fn read_node(input: &mut Input<'_>, first_id: &mut Id, visit: Visit<'_>) -> Resu
     let (base, bytes) = (Id::from(u128::from_be_bytes(base)), input.string()?);
     let mut node = Packed::open(Container::Listpack, &bytes)?;
     let (announced, shared_count) = ([node.integer()?, node.integer()?], node.integer()?);
-    let (mut shared, mut entry_fields, mut values) = (Vec::new(), Vec::new(), Vec::new());
+    let mut shared = Vec::new();
+    let mut entry_fields = Vec::new();
+    let mut values = Vec::new();
     (0..shared_count).try_for_each(|_| node.word().map(|field| field.put(&mut shared)))?;
     require(node.integer()? == 0, NODE)?;
     let (mut live, mut deleted) = (0, 0);
@@ -134,7 +138,9 @@ fn read_claimed(input: &mut Input<'_>, unclaimed: &mut Unclaimed) -> Result<Vec<
 }
 
 fn read_idempotence(input: &mut Input<'_>, visit: Visit<'_>) -> Result<()> {
-    let (duration_s, len_max, default) = (input.length()?, input.length()?, Idempotence::default());
+    let duration_s = input.length()?;
+    let len_max = input.length()?;
+    let default = Idempotence::default();
     let in_range = |bound| (1..=u64::from(u32::MAX)).contains(&bound);
     require(in_range(duration_s) && in_range(len_max), "bound of idempotent ids")?;
     let counters = |added, duplicates| {

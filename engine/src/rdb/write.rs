@@ -113,7 +113,9 @@ impl Output {
     pub fn value(&mut self, key: Option<&[u8]>, value: ValueRef<'_>) {
         let kind = self.kind_of(value);
         self.kind(kind);
-        key.into_iter().for_each(|key| self.string(key));
+        if let Some(key) = key {
+            self.string(key);
+        }
         match value {
             ValueRef::Integer(integer) => self.string(integer.to_string().as_bytes()),
             ValueRef::Embedded(text) => self.string(text),

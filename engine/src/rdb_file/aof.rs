@@ -61,7 +61,9 @@ fn expect(bytes: &[u8], at: &mut usize, text: &[u8]) -> Result<()> {
 /// The names of a manifest's files, in the order of loading. An error names its line.
 pub fn manifest(text: &[u8]) -> std::result::Result<Vec<Vec<u8>>, String> {
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let (mut base, mut increments, mut last_sequence) = (None, Vec::new(), None);
+    let mut base = None;
+    let mut increments = Vec::new();
+    let mut last_sequence = None;
     for (line, number) in text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).zip(1..) {
         if line.is_empty() || line.starts_with(b"#") {
             continue;
@@ -90,7 +92,9 @@ pub fn manifest(text: &[u8]) -> std::result::Result<Vec<Vec<u8>>, String> {
 
 /// The name, the sequence number and the type. Newer servers add other pairs.
 fn manifest_line(mut line: &[u8]) -> Option<(Vec<u8>, u64, Vec<u8>)> {
-    let (mut name, mut sequence, mut kind) = (None, None, None);
+    let mut name = None;
+    let mut sequence = None;
+    let mut kind = None;
     while !line.is_empty() {
         let (key, value) = (manifest_word(&mut line)?, manifest_word(&mut line)?);
         let field = match &key.to_ascii_lowercase()[..] {

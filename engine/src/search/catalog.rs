@@ -198,8 +198,8 @@ pub fn definition_edits(
         false => Ok(()),
     };
     require(if is_lexicon_edit(command) { LEXICON_VERSION } else { CLUSTER_VERSION })?;
-    let (table, words) =
-        (first.system.records().table(Section::Indexes), args.iter_from(2).collect::<Vec<_>>());
+    let table = first.system.records().table(Section::Indexes);
+    let words = args.iter_from(2).collect::<Vec<_>>();
     let edits = match db {
         _ if is_dictionary_edit(command) => {
             lexicon::edit_dictionary(table, args.at(1), &words, command == "ft.dictadd")

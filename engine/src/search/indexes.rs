@@ -107,7 +107,8 @@ impl Indexes {
         let is_queued = self.is_reset || self.queue.back().is_some_and(|last| **last == *key);
         if db == 0 && !is_queued && self.prefixes.covers(key) {
             self.queue.push_back(key.into());
-            (self.is_reset, self.is_idle) = (self.queue.len() >= QUEUED_KEYS_MAX, false);
+            self.is_reset = self.queue.len() >= QUEUED_KEYS_MAX;
+            self.is_idle = false;
         }
     }
 
@@ -183,7 +184,8 @@ impl Indexes {
             self.queue = VecDeque::new();
         }
         self.busy = (0..self.active.len()).filter(|at| self.active[*at].is_busy).collect();
-        (self.table, self.prefixes) = (catalog.table.clone(), catalog.prefixes.clone());
+        self.table = catalog.table.clone();
+        self.prefixes = catalog.prefixes.clone();
         self.is_idle = false;
     }
 
@@ -206,7 +208,8 @@ impl Indexes {
             let bytes = active.index.memory_bytes() - garbage_bytes;
             self.bytes = self.bytes + bytes - active.bytes;
             self.garbage_bytes = self.garbage_bytes + garbage_bytes - active.garbage_bytes;
-            (active.bytes, active.garbage_bytes) = (bytes, garbage_bytes);
+            active.bytes = bytes;
+            active.garbage_bytes = garbage_bytes;
             // Compaction may wait for a query to release a segment.
             active.is_busy = !self.is_idle || active.index.has_waste();
         }
@@ -361,7 +364,8 @@ impl Shard {
 
     pub(crate) fn reindex_all(&mut self, db: u16) {
         if let Some(indexes) = self.indexes.as_mut().filter(|_| db == 0) {
-            (indexes.is_reset, indexes.is_idle) = (true, false);
+            indexes.is_reset = true;
+            indexes.is_idle = false;
             indexes.retire_children();
         }
     }
@@ -468,10 +472,9 @@ impl ShardQuery {
         shard.set_index_time(now_ms);
         shard.with_indexes(catalog, |indexes, keys| {
             indexes.index_queued(keys, budget);
-            indexes
-                .position(&request.schema)
-                .into_iter()
-                .for_each(|at| indexes.active[at].run_backfill(keys, budget, spare_bytes));
+            if let Some(at) = indexes.position(&request.schema) {
+                indexes.active[at].run_backfill(keys, budget, spare_bytes);
+            }
         });
         shard.observe_all();
         let indexes = shard.indexes.as_mut().ok_or(super::catalog::UNKNOWN)?;
@@ -503,7 +506,8 @@ impl ShardQuery {
             });
             let Some(result) = scan.run(view, cutoff, budget)? else { return Ok(None) };
             self.result.merge(result);
-            (self.scan, self.scans_done) = (None, self.scans_done + 1);
+            self.scan = None;
+            self.scans_done = self.scans_done + 1;
         }
         let mut result = std::mem::take(self).result;
         if request.command == Command::Info {

@@ -33,12 +33,11 @@ pub fn cursor_counts(total: usize, index_capacity: usize, index_total: usize) ->
 
 pub fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
     let stat = |it: IndexStat| partial.count(it as usize);
-    let (count, megabytes) =
-        (|it| Count(stat(it) as usize), |it| Double(stat(it) / f64::from(1 << 20)));
+    let count = |it| Count(stat(it) as usize);
+    let megabytes = |it| Double(stat(it) / f64::from(1 << 20));
     let per = |sum: f64, count| Double(sum / stat(count).max(1.0));
-    let (unread, zeros) = (stat(IndexStat::UnreadKeys), |names: &'static str| {
-        names.split(' ').map(|name| (name, Double(0.0)))
-    });
+    let unread = stat(IndexStat::UnreadKeys);
+    let zeros = |names: &'static str| names.split(' ').map(|name| (name, Double(0.0)));
     let text_bytes = stat(IndexStat::Bytes) - stat(IndexStat::VectorBytes);
     let attributes = schema.fields.iter().map(|it| attribute(it, reply.is_resp3()));
     let mut all = vec![

@@ -73,7 +73,9 @@ fn write_merged(
             Meter::new(request, budget).reserve(set_bytes + partial.bytes())?;
             let tags: BTreeSet<_> = partial.items().collect();
             reply.set(tags.len());
-            tags.into_iter().for_each(|tag| reply.bulk(tag));
+            for tag in tags {
+                reply.bulk(tag);
+            }
         }
         Command::Hybrid => {
             let (total, records, names) = run_pipeline(request, partial, stages, budget)?;

@@ -98,7 +98,9 @@ fn delete_documents(space: &mut Space<'_>, schema: &Schema) -> (usize, bool) {
     if schema.spares_documents {
         return (0, true);
     }
-    let (mut keys, mut bytes, mut is_complete) = (Vec::new(), 0, true);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    let mut is_complete = true;
     let (mut budget, now_ms) = (Budget(STEP_INDEXING_NS), space.now_ms());
     for shard in space.shards.held_mut() {
         shard.set_index_time(now_ms);

@@ -108,11 +108,13 @@ mod tests {
 
     #[test]
     fn edit_matches_a_btree_and_leaves_the_other_chunks_shared() {
-        let (mut map, mut model, mut rng) = (SharedMap::default(), BTreeMap::new(), Rng::new(1));
+        let mut map = SharedMap::default();
+        let mut model = BTreeMap::new();
+        let mut rng = Rng::new(1);
         for step in 0..8000_u32 {
             let name = Bytes::from(rng.below(600).to_be_bytes());
-            let (before, value) =
-                (map.clone(), (step < 2000).then(|| Bytes::from(step.to_be_bytes())));
+            let before = map.clone();
+            let value = (step < 2000).then(|| Bytes::from(step.to_be_bytes()));
             map.set(name.clone(), value.clone());
             let old = model.remove(&name);
             model.extend(value.clone().map(|value| (name, value)));

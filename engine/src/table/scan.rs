@@ -105,7 +105,8 @@ impl<E: Entry> Table<E> {
                     visit(entry);
                 }
             });
-            (from, chunks_left) = (segment.cursor_after(home), chunks_left.saturating_sub(1));
+            from = segment.cursor_after(home);
+            chunks_left = chunks_left.saturating_sub(1);
             if visited >= at_least || chunks_left == 0 {
                 end = end.min(from.next_multiple_of(step));
             }

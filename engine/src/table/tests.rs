@@ -198,7 +198,9 @@ proptest! {
 fn memory_stays_under_twelve_bytes_an_entry() {
     let mut table = Table::new(hasher());
     let mut n = 0;
-    let (mut sum, mut count, mut worst) = (0.0, 0.0, 0.0_f64);
+    let mut sum = 0.0;
+    let mut count = 0.0;
+    let mut worst = 0.0_f64;
     let mut target = 1000.0_f64;
     while target < 3_000_000.0 {
         while n < target as u64 {
@@ -347,9 +349,13 @@ fn random_choice_is_even_after_any_history() {
     ];
     for (history, added, removed) in histories {
         for mut table in [Table::new(hasher()), Table::with_room(hasher(), 100_000)] {
-            added.iter().for_each(|n| add(&mut table, *n));
+            for n in added {
+                add(&mut table, *n);
+            }
             removed.iter().for_each(|n| take(&mut table, *n));
-            fresh.iter().for_each(|n| add(&mut table, *n + 1_000_000));
+            for n in &fresh {
+                add(&mut table, *n + 1_000_000);
+            }
             check(&table);
             assert_even(history, &table, |random, count| {
                 count(number(table.random(random).expect("it is not empty")))
@@ -395,7 +401,9 @@ fn deadlines_follow_the_segments() {
         }
     }
     assert!(due.len() > 1, "the splits inherited it");
-    due.into_iter().for_each(|hash| table.set_deadline(hash, NO_DEADLINE));
+    for hash in due {
+        table.set_deadline(hash, NO_DEADLINE);
+    }
     assert!(table.find_due(i64::MAX - 1, 0, usize::MAX).0.is_none());
 
     // All segments together hold everything, in order.

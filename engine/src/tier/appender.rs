@@ -116,7 +116,9 @@ impl Appender {
 
     /// Ends the current file. Does not block.
     pub(super) fn close(&mut self) {
-        self.file.take().into_iter().for_each(|file| file.is_open.store(false, Relaxed));
+        if let Some(file) = self.file.take() {
+            file.is_open.store(false, Relaxed);
+        }
     }
 }
 

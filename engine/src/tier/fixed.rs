@@ -63,7 +63,9 @@ impl Shard {
         settings: &Settings,
         shard_count: usize,
     ) -> u64 {
-        let (mut cursor, mut sampled_keys, mut bytes) = (Cursor::default(), 0, 0);
+        let mut cursor = Cursor::default();
+        let mut sampled_keys = 0;
+        let mut bytes = 0;
         for _ in 0..TIER_SLICE_SEGMENTS {
             let is_end = cursor.step(self, |db, entry| {
                 sampled_keys += usize::from(db == 0);

@@ -28,7 +28,9 @@ impl Shard {
         else {
             return Vec::new();
         };
-        self.walker.iter_mut().for_each(|walker| reads.append(&mut walker.stored.wanted));
+        if let Some(walker) = &mut self.walker {
+            reads.append(&mut walker.stored.wanted);
+        }
         if self.indexes.is_some() {
             reads.extend(
                 self.awaited_documents()
@@ -64,8 +66,8 @@ impl Shard {
         let is_wanted = slot.set(Flag::Loading, false) || slot.has(Flag::Unreadable) || is_forced;
         match result {
             Ok(loaded) if entry.is_cold() && is_wanted => {
-                let (was_unreadable, slot) =
-                    (slot.has(Flag::Unreadable), Slot::new(reference, false));
+                let was_unreadable = slot.has(Flag::Unreadable);
+                let slot = Slot::new(reference, false);
                 slot.set(Flag::Fresh, !is_used);
                 self.make_resident(tier, db, loaded, Some(slot));
                 if was_unreadable {
@@ -191,7 +193,9 @@ impl Shard {
         cold.extend(table.iter().filter(|entry| visit(entry, entry).is_none()));
         cold.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.slot().and_then(Slot::id)));
         while let Some(tier) = self.tier.as_ref().filter(|_| !cold.is_empty()) {
-            let (mut batch, mut bytes, mut result) = (Vec::new(), 0, Ok(()));
+            let mut batch = Vec::new();
+            let mut bytes = 0;
+            let mut result = Ok(());
             while bytes < TIER_BATCH_BYTES
                 && batch.len() < TIER_BATCH_VALUES
                 && let Some(entry) = cold.pop()
@@ -239,10 +243,9 @@ impl Shard {
         shard_count: usize,
     ) -> Result<(), String> {
         // Otherwise offloading would drop the further ones before their use.
-        let (limits, room_bytes) = (
-            &settings.encoding,
-            self.loading_bytes_max(settings, shard_count).saturating_sub(self.data_bytes),
-        );
+        let limits = &settings.encoding;
+        let room_bytes =
+            self.loading_bytes_max(settings, shard_count).saturating_sub(self.data_bytes);
         let mut reads = effects.map(|effect| self.edited_entry(effect)?.begin_read());
         let Some(Some(first)) = reads.next() else { return Ok(()) };
         let mut bytes = 0;

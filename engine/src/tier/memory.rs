@@ -107,7 +107,9 @@ impl Tiering {
     /// Every value goes to small files of `volume`.
     pub fn in_memory(volume: &MemoryVolume) -> Tiering {
         let store = ValueStore::open(Box::new(volume.clone()), Box::new(Plain), 1).ok();
-        let (mode, value_bytes_min, file_bytes_min) = (Mode::Always, 0, 64 << 10);
+        let mode = Mode::Always;
+        let value_bytes_min = 0;
+        let file_bytes_min = 64 << 10;
         Tiering { store, mode, value_bytes_min, file_bytes_min, ..Tiering::default() }
     }
 }

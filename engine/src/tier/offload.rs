@@ -137,7 +137,9 @@ impl Shard {
 
     /// Call when values may be written again.
     pub fn retry_offloading(&mut self) {
-        self.tier.iter_mut().for_each(|tier| tier.offload.forget_exhaustion());
+        if let Some(tier) = &mut self.tier {
+            tier.offload.forget_exhaustion();
+        }
     }
 
     /// The memory that writes in progress will free.
@@ -191,7 +193,9 @@ impl Shard {
             self.tier.as_mut().map(|it| &mut it.offload)
         {
             fixed.on_evicted(bytes);
-            exhausted_at.iter_mut().for_each(|(size, _)| *size = size.saturating_sub(bytes));
+            if let Some((size, _)) = exhausted_at {
+                *size = size.saturating_sub(bytes);
+            }
         }
     }
 
@@ -204,10 +208,11 @@ impl Shard {
         wanted_bytes: &mut usize,
         may_write: bool,
     ) -> bool {
-        let (clock, takes_all) =
-            (AccessClock::new(now_ms, &settings.eviction), settings.tiering.mode == Mode::Always);
-        let (mut keys, mut candidates, offload) =
-            (KeyArena::default(), Vec::new(), &mut tier.offload);
+        let clock = AccessClock::new(now_ms, &settings.eviction);
+        let takes_all = settings.tiering.mode == Mode::Always;
+        let mut keys = KeyArena::default();
+        let mut candidates = Vec::new();
+        let offload = &mut tier.offload;
         if offload.sweep_start.is_none() {
             offload.sweep_start = Some((self.data_bytes, self.stats.changes + offload.loads));
             offload.fixed.changes = Some(self.stats.changes);
@@ -294,7 +299,9 @@ impl Shard {
                     None
                 }
             });
-        freed.into_iter().for_each(|old| self.garbage.add_entry(old));
+        if let Some(old) = freed {
+            self.garbage.add_entry(old);
+        }
     }
 
     /// Whether the dirty values have been written since the first of these calls, which begins
@@ -381,14 +388,16 @@ impl Shard {
 
     pub(super) fn finish_write(&mut self, tier: &mut Tier, batch: WriteBatch, is_written: bool) {
         let offload = &mut tier.offload;
-        (offload.is_writing, offload.appender) = (false, batch.appender);
+        offload.is_writing = false;
+        offload.appender = batch.appender;
         offload.spare_images = batch.images;
         offload.finished_ticket = batch.items.last().map_or(0, |item| item.ticket);
         offload.leaving_bytes -= batch.leaving_bytes;
         if !is_written {
             // The checkpoint will hold the values itself.
-            (offload.flush, offload.exhausted_at, offload.sweep_start) =
-                (Flush::AwaitingTicket(0), None, None);
+            offload.flush = Flush::AwaitingTicket(0);
+            offload.exhausted_at = None;
+            offload.sweep_start = None;
             return;
         }
         for (item, reference) in batch.items.iter().zip(batch.references) {
@@ -466,7 +475,8 @@ impl Offload {
 
     pub fn on_review(&mut self) {
         if std::mem::take(&mut self.has_fresh_values) {
-            (self.ages_values, self.exhausted_at) = (true, None);
+            self.ages_values = true;
+            self.exhausted_at = None;
         }
         if !self.is_busy() {
             (self.spare_images, self.batch) = Default::default();
@@ -476,7 +486,8 @@ impl Offload {
 
     /// Call when values that a load or a write has kept in memory may leave.
     pub fn on_unpinned(&mut self) {
-        (self.exhausted_at, self.has_unpinned) = (None, self.sweep_start.is_some());
+        self.exhausted_at = None;
+        self.has_unpinned = self.sweep_start.is_some();
     }
 
     pub fn is_busy(&self) -> bool {
@@ -485,7 +496,8 @@ impl Offload {
 
     /// Values may leave again for reasons that no counter shows, such as a dropped index.
     pub fn forget_exhaustion(&mut self) {
-        (self.exhausted_at, self.fixed.changes) = (None, None);
+        self.exhausted_at = None;
+        self.fixed.changes = None;
     }
 
     /// False for a value that is being written, or that no further sweep could move at present.
@@ -548,15 +560,15 @@ impl Offload {
     }
 
     fn add(&mut self, entry: &mut Entry, leaves_memory: bool) {
-        let (batch, value) =
-            (&mut self.batch, entry.resident().expect("a value without a reference is in memory"));
+        let batch = &mut self.batch;
+        let value = entry.resident().expect("a value without a reference is in memory");
         let shared = if let ValueRef::Raw(text) = value { text.shared().cloned() } else { None };
         let (start, (stored, form)) = (batch.images.len(), record::stored_form(value));
         if shared.is_none() {
             image::write(stored, &mut batch.images);
         }
-        let (image, leaving_bytes) =
-            (start..batch.images.len(), if leaves_memory { value.memory_bytes() } else { 0 });
+        let image = start..batch.images.len();
+        let leaving_bytes = if leaves_memory { value.memory_bytes() } else { 0 };
         batch.bytes += entry.key().len() + shared.as_ref().map_or(image.len(), |it| it.len());
         batch.leaving_bytes += leaving_bytes;
         self.leaving_bytes += leaving_bytes;
@@ -582,10 +594,8 @@ impl WriteBatch {
 
     /// Blocks.
     pub fn write(&mut self) -> Result<u64, String> {
-        let (appender, images) = (
-            self.appender.as_mut().expect("a task has the appender"),
-            std::mem::take(&mut self.images),
-        );
+        let appender = self.appender.as_mut().expect("a task has the appender");
+        let images = std::mem::take(&mut self.images);
         for item in &mut self.items {
             let long = item.shared.take().map(|text| [&[image::STRING], &text[..]].concat());
             self.references.push(appender.add_image(

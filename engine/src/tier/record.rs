@@ -160,14 +160,14 @@ pub(super) fn entry_of(
     limits: &EncodingLimits,
     hasher: &Hasher64,
 ) -> Option<Entry> {
-    let (image, form, mut limits) = (image_of(content)?, content[0] & !COMPRESSED, *limits);
+    let image = image_of(content)?;
+    let form = content[0] & !COMPRESSED;
+    let mut limits = *limits;
     if form == EXPANDED {
         limits.set_max_intset_entries = 0;
-        (
-            limits.hash_max_listpack_entries,
-            limits.set_max_listpack_entries,
-            limits.zset_max_listpack_entries,
-        ) = (0, 0, 0);
+        limits.hash_max_listpack_entries = 0;
+        limits.set_max_listpack_entries = 0;
+        limits.zset_max_listpack_entries = 0;
     }
     Some(match (&*image, form) {
         ([image::STRING, text @ ..], TEXT) => Entry::text(key, text, None),

@@ -167,7 +167,8 @@ impl Slot {
     /// Marks a value as being written. A change of the value removes the mark.
     pub fn writing(ticket: u64) -> Slot {
         let mut slot = Slot::default();
-        (slot.offset, slot.len) = (ticket as u32, (ticket >> 32) as u32);
+        slot.offset = ticket as u32;
+        slot.len = (ticket >> 32) as u32;
         slot
     }
 

@@ -36,7 +36,9 @@ impl Shard {
                 previous.map_or(Bound::Unbounded, Bound::Excluded),
                 Bound::Unbounded,
             ));
-            let (mut reads, mut gone, mut bytes) = (Vec::new(), Vec::new(), 0);
+            let mut reads = Vec::new();
+            let mut gone = Vec::new();
+            let mut bytes = 0;
             for key in later.chain(&tier.unreadable).take(count_max.min(tier.unreadable.len())) {
                 match shard.find_slot(key, |slot| slot.has(Flag::Unreadable)) {
                     Some(_) if bytes >= bytes_max => break,
@@ -65,12 +67,15 @@ impl Shard {
         let (mut reference, expires_at_ms) = (old.slot()?.reference()?, old.expires_at_ms());
         // A read of the record may still be in progress, and must not find the key.
         reference.offset += u32::from(is_stale && reference.len > 1);
-        (reference.len, reference.summary.digest) = (1, 0);
+        reference.len = 1;
+        reference.summary.digest = 0;
         let key = if let Change::Rename { to } = effect.change { to } else { effect.key };
         let [old_hash, hash] = [effect.key, key].map(|it| self.database(db).table.hash(it));
         self.remove_entry(db, old_hash, effect.key);
         self.remove_entry(db, hash, key);
-        [effect.key, key].into_iter().for_each(|it| self.reindex(db, it));
+        for it in [effect.key, key] {
+            self.reindex(db, it);
+        }
         self.with_tier(|shard, tier| {
             let slot = tier.slot(reference, true);
             slot.set(Flag::Unreadable, true);

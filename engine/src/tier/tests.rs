@@ -150,7 +150,9 @@ fn cleaning_bounds_the_garbage_and_switching_off_frees_all_files() {
     fixture.settings.tiering.mode = Mode::No;
     (0..3).for_each(|_| run_turns(&mut fixture, 0));
     let store = fixture.settings.tiering.store.clone().unwrap();
-    store.unheld_files().into_iter().for_each(|id| store.remove(id).unwrap());
+    for id in store.unheld_files() {
+        store.remove(id).unwrap();
+    }
     assert_eq!((store.usage().files, store.may_have_cold_values()), (0, false));
     assert_eq!(contents(fixture.shards()), before);
 }
@@ -180,7 +182,9 @@ fn scrub_finds_any_flipped_bit_and_only_the_right_copy_repairs_it() {
 
 #[test]
 fn decoders_bear_changed_content() {
-    let (fixture, mut rng, mut accepted) = (cold_fixture().0, Rng::new(2), 0);
+    let fixture = cold_fixture().0;
+    let mut rng = Rng::new(2);
+    let mut accepted = 0;
     for key in (0..1000).flat_map(|_| keys()) {
         let mut content = Vec::new();
         record::put_content(0, &image_of(&fixture, key), true, &mut content);

@@ -111,12 +111,10 @@ impl Shard {
             && let Some((purpose, mut files)) = tier.select(tiering, now_ms, spare_disk_bytes)
         {
             files.sort_unstable();
-            let (appender, decoding) = (
-                tier.upkeep.appender.take(),
-                (settings.encoding, self.databases[0].table.hasher().clone()),
-            );
-            let (appender, cursor) =
-                (tier.prepare_appender(appender, tiering), Some(Cursor::default()));
+            let appender = tier.upkeep.appender.take();
+            let decoding = (settings.encoding, self.databases[0].table.hasher().clone());
+            let appender = tier.prepare_appender(appender, tiering);
+            let cursor = Some(Cursor::default());
             let (keys, records, is_sorted, reads, moves) = Default::default();
             tier.upkeep.pass = Some(Box::new(Pass {
                 purpose,
@@ -208,9 +206,9 @@ impl Shard {
                     .extend(slot.reference().map(|it| (it, pass.keys.push(entry.key())))),
             }
         });
-        released
-            .into_iter()
-            .for_each(|(db, key)| self.relocate_value(db, pass.keys.get(key), Entry::clear_slot));
+        for (db, key) in released {
+            self.relocate_value(db, pass.keys.get(key), Entry::clear_slot);
+        }
         pass.cursor.take_if(|_| is_end);
     }
 
@@ -230,10 +228,8 @@ impl Shard {
             else {
                 continue;
             };
-            let (was_loading, slot) = (
-                slot.has(Flag::Loading) || slot.has(Flag::Unreadable),
-                tier.slot(new, entry.is_cold()),
-            );
+            let was_loading = slot.has(Flag::Loading) || slot.has(Flag::Unreadable);
+            let slot = tier.slot(new, entry.is_cold());
             // The result of a read of the old record will be dropped.
             tier.wanted.extend(self.relocate_value(db, key, |entry| {
                 entry.set_slot(slot);
@@ -243,7 +239,8 @@ impl Shard {
         if !is_written {
             pass.records.clear();
         }
-        (tier.upkeep.pass, tier.upkeep.is_on_thread) = (Some(pass), false);
+        tier.upkeep.pass = Some(pass);
+        tier.upkeep.is_on_thread = false;
     }
 }
 
@@ -300,10 +297,8 @@ impl Tier {
         spare_disk_bytes: u64,
     ) -> Option<(Purpose, Vec<u64>)> {
         let usage = self.usage();
-        let (pass_bytes, keeps_references) = (
-            (usage.live_bytes / PASS_DIVISOR).max(tiering.file_bytes_min),
-            tiering.has_incremental_checkpoints,
-        );
+        let pass_bytes = (usage.live_bytes / PASS_DIVISOR).max(tiering.file_bytes_min);
+        let keeps_references = tiering.has_incremental_checkpoints;
 
         if tiering.mode == Mode::No && (self.cold_token.is_some() || !keeps_references) {
             let (files, _) = take_files(
@@ -355,8 +350,8 @@ impl Tier {
         let is_worthwhile = |file: &&Arc<ValueFile>| {
             !file.is_open.load(Relaxed) && live_percent(file) < 100 - 100 / divisor
         };
-        let (mut files, mut left_bytes) =
-            (Vec::from_iter(self.unsettled_files().filter(is_worthwhile)), share_bytes);
+        let mut files = Vec::from_iter(self.unsettled_files().filter(is_worthwhile));
+        let mut left_bytes = share_bytes;
         files.sort_by_cached_key(|file| live_percent(file));
         files.retain(|file| {
             left_bytes
@@ -382,8 +377,8 @@ impl Tier {
         now_ms: u64,
         pass_bytes: u64,
     ) -> Option<Vec<u64>> {
-        let (live_bytes, Upkeep { last_scrubs, next_scrub_ms, .. }) =
-            (self.usage().live_bytes, &mut self.upkeep);
+        let live_bytes = self.usage().live_bytes;
+        let Upkeep { last_scrubs, next_scrub_ms, .. } = &mut self.upkeep;
         let period_ms = tiering.scrub_period_s * 1000;
         let due_ms = next_scrub_ms.get_or_insert(now_ms + period_ms / PASS_DIVISOR);
         *due_ms = (*due_ms).min(now_ms + period_ms);
@@ -434,7 +429,9 @@ impl Pass {
         if !std::mem::replace(&mut self.is_sorted, true) {
             self.records.sort_unstable_by_key(|(reference, _)| std::cmp::Reverse(reference.id()));
         }
-        let (mut batch, mut bytes, mut error) = (Vec::new(), 0, None);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut error = None;
         while bytes < TIER_BATCH_BYTES
             && batch.len() < TIER_BATCH_VALUES
             && let Some(record) = self.records.pop()

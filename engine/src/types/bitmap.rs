@@ -183,7 +183,8 @@ impl Node {
                 }
             }
         }
-        (*self, *budget) = (Node::Zeros, budget.saturating_sub(1));
+        *self = Node::Zeros;
+        *budget = budget.saturating_sub(1);
         true
     }
 }

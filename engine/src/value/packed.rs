@@ -394,7 +394,9 @@ impl Packed {
 impl<'a> FromIterator<&'a [u8]> for Packed {
     fn from_iter<I: IntoIterator<Item = &'a [u8]>>(items: I) -> Self {
         let mut packed = Self::new();
-        items.into_iter().for_each(|item| packed.push_back(item));
+        for item in items {
+            packed.push_back(item);
+        }
         packed
     }
 }

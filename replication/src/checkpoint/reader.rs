@@ -84,7 +84,9 @@ impl<S: CheckpointSource> CheckpointReader<S> {
     /// Goes back to the first block.
     pub fn rewind(&mut self) -> Result<(), FileError> {
         self.chain = Chain::new(&self.summary);
-        (self.offset, self.block_at, self.used) = (PAGE_BYTES as u64, 0, 0);
+        self.offset = PAGE_BYTES as u64;
+        self.block_at = 0;
+        self.used = 0;
         self.window.clear();
         if self.summary.has_group_block {
             let (offset, what) = (PAGE_BYTES as u64, "malformed Raft group metadata");

@@ -53,7 +53,9 @@ impl Keyring {
         let (salt_count, newest, none) = Default::default();
         let shared = Shared { seed, salt_count, newest, keys: none };
         let keyring = Keyring { shared: Some(Arc::new(shared)), accepts_plaintext: false };
-        keys.into_iter().for_each(|key| keyring.add(key));
+        for key in keys {
+            keyring.add(key);
+        }
         keyring
     }
 

@@ -83,7 +83,10 @@ fn write_log(keyring: &Keyring, payloads: &[&[u8]], between: impl Fn()) -> Vec<u
     let tail = Tail { segment: 1, offset: 4096, segment_bytes: 1 << 20, ..Tail::default() };
     let mut log = LogWriter::new(LOG, keyring, 1 << 20, tail, Incarnation(1));
     for (index, payload) in (1..).zip(payloads) {
-        let (shard, term, index, decided) = (ShardId(0), Term(1), Index(index), Index(0));
+        let shard = ShardId(0);
+        let term = Term(1);
+        let index = Index(index);
+        let decided = Index(0);
         log.append(EntryRef { shard, term, index, decided, transaction: None, payload });
         between();
     }

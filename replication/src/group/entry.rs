@@ -121,7 +121,8 @@ impl Members {
             let survivor = (1..).map(NodeId).find(|node| !excluded.contains(node));
             self.learners.retain(|node| Some(*node) != survivor);
             self.voters.extend(survivor);
-            (self.voters_outgoing, self.learners_next) = (Vec::new(), Vec::new());
+            self.voters_outgoing = Vec::new();
+            self.learners_next = Vec::new();
             self.auto_leave = false;
         }
         self
@@ -207,7 +208,8 @@ impl SnapshotMeta {
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
         metadata.set_conf_state(ConfState::from(&self.members));
-        (metadata.index, metadata.term) = (self.index, self.term);
+        metadata.index = self.index;
+        metadata.term = self.term;
         let mut roster = Vec::new();
         self.members.roster.encode(&mut roster);
         snapshot.data = roster.into();

@@ -43,7 +43,9 @@ impl Group {
         self.raft.raft.become_follower(term, 0);
         let mut timeout_now = Message::default();
         timeout_now.set_msg_type(MessageType::MsgTimeoutNow);
-        (timeout_now.from, timeout_now.to, timeout_now.term) = (id, id, term);
+        timeout_now.from = id;
+        timeout_now.to = id;
+        timeout_now.term = term;
         // Refused only during a membership change; a normal election then follows.
         let _ = self.raft.raft.step(timeout_now);
         self.sync_after_step();

@@ -131,7 +131,8 @@ impl Lease {
 
     /// Call before a leadership transfer, since the successor does not wait for the timeout.
     pub fn give_up(&mut self) {
-        (self.until_ns, self.renewal_ns) = (0, 0);
+        self.until_ns = 0;
+        self.renewal_ns = 0;
         self.given_up = true;
         self.in_flight.clear();
     }

@@ -164,7 +164,8 @@ impl Group {
         let is_sole_voter = members.voters == [node] && members.voters_outgoing.is_empty();
         if is_sole_voter && base.term > hard_state.term {
             // A restored checkpoint is durable before its term is.
-            (hard_state.term, hard_state.vote) = (base.term, 0);
+            hard_state.term = base.term;
+            hard_state.vote = 0;
         }
         let entries = start.entries.iter().map(Into::into).collect();
         let store = EntryStore::new(base, start.terms, entries, hard_state, start.checkpoint);
@@ -328,7 +329,9 @@ impl Group {
             return Ok(());
         }
         let result = self.raft.step(message);
-        timeout_now.into_iter().for_each(|timeout_now| self.defer_timeout_now(*timeout_now));
+        if let Some(timeout_now) = timeout_now {
+            self.defer_timeout_now(*timeout_now);
+        }
         if is_from_leader && self.raft.raft.leader_id == from {
             self.promise.renew(lease);
             self.grace_ticks_used = 0;

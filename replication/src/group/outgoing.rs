@@ -96,7 +96,9 @@ mod tests {
             let mut message = append(2, 5, count, 4);
             let data = Bytes::from((0..PART_BYTES).map(|at| at as u8).collect::<Vec<_>>());
             let last = message.entries.last_mut().unwrap();
-            (last.index, last.term, last.data) = (7, 1, data.clone());
+            last.index = 7;
+            last.term = 1;
+            last.data = data.clone();
             let Envelope { bytes, long_entry, .. } = to_envelope(&message).unwrap();
             assert_eq!(long_entry.map(|entry| entry.as_ptr()), Some(data.as_ptr()));
             assert!(Message::parse_from_bytes(&[&bytes[..], &data].concat()).unwrap() == message);

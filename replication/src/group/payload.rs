@@ -278,7 +278,9 @@ mod tests {
             (EntryKind::Members, Bytes::from_static(b"change")),
         ];
         for (kind, payload) in cases {
-            let (shard, index, term) = (ShardId(5), Index(9), Term(2));
+            let shard = ShardId(5);
+            let index = Index(9);
+            let term = Term(2);
             let entry = Entry { index, term, kind, payload };
             let content = content(&entry, shard).unwrap();
             let incarnation = Incarnation(1);

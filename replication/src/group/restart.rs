@@ -142,7 +142,8 @@ impl<P: Deref<Target = [u8]>> Restart<P> {
             Content::Members { installed: true, .. } => {
                 replica.pending.clear();
                 replica.cached.clear();
-                (replica.before_cached, replica.cached_bytes) = (replica.applied, 0);
+                replica.before_cached = replica.applied;
+                replica.cached_bytes = 0;
             }
             Content::Members { members, .. } => replica.record_members(index, members),
             // The checkpoint covers this entry. Writing it overwrote all entries with a higher
@@ -192,7 +193,9 @@ fn declared_version<P: Deref<Target = [u8]>>(content: &Content<P>) -> Version {
 
 impl<P: Deref<Target = [u8]>> ShardRecovery<P> {
     fn push_pending(&mut self, record: PositionedRecord<P>) -> Result<(), Contradiction> {
-        let (shard, index, term) = (record.shard, record.index, record.term);
+        let shard = record.shard;
+        let index = record.index;
+        let term = record.term;
         // Regardless of term: a leader may overwrite an interim leader's entries with older ones.
         while self.pending.back().is_some_and(|last| last.index >= index) {
             self.pending.pop_back();
@@ -263,7 +266,8 @@ impl<P: Deref<Target = [u8]>> ShardRecovery<P> {
     fn cache_entry(&mut self, record: &PositionedRecord<P>) {
         if record.content.payload().is_some_and(|it| it.len() > self.cached_bytes_max) {
             self.cached.clear();
-            (self.before_cached, self.cached_bytes) = ((record.index, record.term), 0);
+            self.before_cached = (record.index, record.term);
+            self.cached_bytes = 0;
             return;
         }
         let Some(entry) = from_record(record) else { return };
@@ -323,7 +327,9 @@ mod tests {
         decided: u64,
         content: Content<Vec<u8>>,
     ) -> PositionedRecord<Vec<u8>> {
-        let (index, decided, term) = (Index(index), Index(decided), Term(term));
+        let index = Index(index);
+        let decided = Index(decided);
+        let term = Term(term);
         PositionedRecord {
             incarnation: Incarnation(1),
             shard: SHARD,

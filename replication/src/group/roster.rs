@@ -103,8 +103,8 @@ impl Layout {
     fn decode(rest: &mut &[u8], version: Version) -> Option<Layout> {
         let [leaders, replicas, is_balanced @ (0 | 1)] = take(rest)? else { return None };
         let modes = [Leaders::Together, Leaders::Spreading, Leaders::Spread];
-        let (leaders, revision) =
-            (*modes.get(usize::from(leaders))?, u64::from_le_bytes(take(rest)?));
+        let leaders = *modes.get(usize::from(leaders))?;
+        let revision = u64::from_le_bytes(take(rest)?);
         let split = match (version >= Version::WIDE).then(|| take(rest)).flatten() {
             None => Split::None,
             Some([0, low, high]) => Split::Asked(u16::from_le_bytes([low, high])),
@@ -308,7 +308,8 @@ mod tests {
         assert_eq!(Roster::decode(&[&before[..], &[0; 11]].concat()), None);
         assert_eq!(Roster::decode(&[&bytes[..], &[0, 2, 1]].concat()), None, "it needs version 7");
         for (split, end) in [(Split::Asked(0x102), [0, 2, 1]), (Split::Decided(3), [1, 3, 0])] {
-            (roster.version, roster.layout.split) = (Version::WIDE, split);
+            roster.version = Version::WIDE;
+            roster.layout.split = split;
             bytes.clear();
             roster.encode(&mut bytes);
             assert!(bytes.ends_with(&end));

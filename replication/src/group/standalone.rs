@@ -29,7 +29,8 @@ impl GroupStart {
         let count =
             self.entries.partition_point(|e| e.term == STANDALONE_TERM && e.index <= self.applied);
         if let Some(last) = self.entries.drain(..count).next_back() {
-            (self.base.index, self.base.term) = (last.index.0, STANDALONE_TERM.0);
+            self.base.index = last.index.0;
+            self.base.term = STANDALONE_TERM.0;
         }
         // Keep the last standalone entry's term, for log matching. That entry itself is never sent.
         match self.terms.first_above(STANDALONE_TERM) {

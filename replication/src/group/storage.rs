@@ -54,7 +54,8 @@ impl EntryStore {
             && on_disk.get(Index(last_evicted)) == Some(Term(base.term));
         match on_disk.first().filter(|_| usable) {
             Some(first) => {
-                (base.index, base.term) = (first.0, on_disk.get(first).map_or(0, |term| term.0));
+                base.index = first.0;
+                base.term = on_disk.get(first).map_or(0, |term| term.0);
                 on_disk.cut_before(Index(first.0 + 1));
             }
             None => on_disk.clear(),

@@ -131,7 +131,9 @@ fn violation(scenario: Scenario, expected: &str) -> Option<u64> {
 
 #[test]
 fn nothing_acknowledged_is_lost_and_no_read_is_stale() {
-    let (mut acknowledged, mut lease_reads, mut reads) = (0, 0, 0);
+    let mut acknowledged = 0;
+    let mut lease_reads = 0;
+    let mut reads = 0;
     for seed in 0..60 {
         let world = run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
         acknowledged += world.acknowledged;
@@ -156,7 +158,9 @@ fn what_leaves_together_is_right_one_by_one() {
 
 #[test]
 fn what_memory_has_forgotten_comes_from_the_disk() {
-    let (mut from_disk, mut installed, mut acknowledged) = (0, 0, 0);
+    let mut from_disk = 0;
+    let mut installed = 0;
+    let mut acknowledged = 0;
     for seed in 0..60 {
         let world = run_forgetful(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
         from_disk += world.from_disk;
@@ -274,7 +278,9 @@ fn a_sole_voter_campaigns_only_once_its_log_is_durable() {
     let receive_timeout_now = |group: &mut Group| {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgTimeoutNow);
-        (message.from, message.to, message.term) = (2, 1, group.term().0);
+        message.from = 2;
+        message.to = 1;
+        message.term = group.term().0;
         group.receive(&message.write_to_bytes().unwrap(), |_| true).unwrap();
     };
     for start_election in [time_out, campaign, receive_timeout_now] {
@@ -303,7 +309,9 @@ fn a_sole_voter_campaigns_only_once_its_log_is_durable() {
 /// The host finds a file at the vacant replica's position, but that file has no data.
 #[test]
 fn a_vacant_replica_installs_no_checkpoint_at_its_own_position() {
-    let (own, leader, position) = (NodeId(2), NodeId(1), 220);
+    let own = NodeId(2);
+    let leader = NodeId(1);
+    let position = 220;
     let members = Members { is_vacant: true, ..Members::of_voters([leader]) };
     let base = SnapshotMeta { index: position, term: 1, members, ended: None };
     let start = GroupStart { applied: Index(position), base, ..GroupStart::default() };
@@ -312,7 +320,9 @@ fn a_vacant_replica_installs_no_checkpoint_at_its_own_position() {
         let members = Members { learners: vec![own], ..Members::of_voters([leader]) };
         let mut message = Message::default();
         message.set_msg_type(kind);
-        (message.from, message.to, message.term) = (leader.0, own.0, 2);
+        message.from = leader.0;
+        message.to = own.0;
+        message.term = 2;
         message.set_snapshot(SnapshotMeta { index, term: 1, members, ended: None }.to_snapshot());
         group.receive(&message.write_to_bytes().unwrap(), |_| true).unwrap();
         let (_, replies) = said(&mut group, leader);

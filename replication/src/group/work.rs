@@ -100,7 +100,9 @@ impl Work {
             items.clear();
             items.shrink_to(SPARE_ITEMS_MAX);
         }
-        (self.number, self.vote, self.install) = (0, None, None);
+        self.number = 0;
+        self.vote = None;
+        self.install = None;
         recycle(&mut self.entries);
         recycle(&mut self.messages);
         recycle(&mut self.committed);

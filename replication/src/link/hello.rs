@@ -358,7 +358,9 @@ impl Hello {
         }
         self.check_notice(peer)?;
         if peer.epoch != self.epoch {
-            let (node, epoch, local) = (peer.node, peer.epoch, self.epoch);
+            let node = peer.node;
+            let epoch = peer.epoch;
+            let local = self.epoch;
             return Err(LinkError::OtherEpoch { node, epoch, own: local });
         }
         if peer.known_by.is_some_and(|known| known != self.directory)
@@ -379,7 +381,9 @@ impl Hello {
             return Err(LinkError::OtherLink { link: peer.link });
         }
         if peer.shards != self.shards {
-            let (node, shards, local) = (peer.node, peer.shards, self.shards);
+            let node = peer.node;
+            let shards = peer.shards;
+            let local = self.shards;
             return Err(LinkError::OtherShards { node, shards, own: local });
         }
         let version = self.versions.1.min(peer.versions.1);

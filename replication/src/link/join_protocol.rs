@@ -296,8 +296,8 @@ mod tests {
         let directory = DirectoryId([3; 16]);
         let (shards, election_timeout_ms) = (4, 300);
         let supported = Versions { least: Version(1), most: Version(4) };
-        let (cluster, capabilities) =
-            ([1; 16], JoinerCapabilities { has_key: false, has_archive: true });
+        let cluster = [1; 16];
+        let capabilities = JoinerCapabilities { has_key: false, has_archive: true };
         let question = JoinRequest {
             cluster,
             directory,

@@ -481,7 +481,9 @@ mod tests {
     /// During a rolling token rotation, two nodes use their newest common key.
     #[test]
     fn two_sides_find_the_newest_key_that_both_have() {
-        let (first, second, third) = (Key([1; 32]), Key([2; 32]), Key([3; 32]));
+        let first = Key([1; 32]);
+        let second = Key([2; 32]);
+        let third = Key([3; 32]);
         let both = Keys::from(first).replaced_by(second).unwrap();
         let wrong = Keys::from(first).replaced_by(third).unwrap();
         let mended = wrong.replaced_by(second).unwrap();

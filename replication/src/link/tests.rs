@@ -116,7 +116,9 @@ fn a_hello_lies_as_its_table_says() {
     bytes.extend(0xdd563c4e_u32.to_le_bytes());
     let older = Hello { versions: (3, 3), ..hellos().1 };
     assert_eq!(older.encode().as_slice(), bytes);
-    let (founded, version, applied) = (Version(2), Version(2), range(1, 0x0103));
+    let founded = Version(2);
+    let version = Version(2);
+    let applied = range(1, 0x0103);
     let newer = Hello { founded, version, applied, ..older };
     bytes.truncate(102);
     bytes.extend(b"\x01\0\0\0\x02\x01\x01\0");

@@ -38,7 +38,8 @@ impl Congestion {
 
     /// Records a log write that has just ended. Returns the number of halvings when a period ends.
     pub fn on_latency(&mut self, now_ns: u64, latency_ns: u64, is_saving: bool) -> Option<u32> {
-        (self.total_ns, self.samples) = (self.total_ns + latency_ns, self.samples + 1);
+        self.total_ns = self.total_ns + latency_ns;
+        self.samples = self.samples + 1;
         self.has_background |=
             is_saving || self.paid_ns.is_some_and(|at_ns| now_ns < at_ns + BACKGROUND_BATCH_NS_MAX);
         if now_ns < self.period_end_ns {
@@ -53,7 +54,8 @@ impl Congestion {
                 usual_ns => (7 * usual_ns + mean_ns.min(2 * usual_ns)) / 8,
             };
         } else if mean_ns > CONGESTED_WRITE_NS_MIN.max(2 * self.usual_ns) {
-            (self.halvings, self.calm_periods) = (HALVINGS_MAX.min(self.halvings + 1), 0);
+            self.halvings = HALVINGS_MAX.min(self.halvings + 1);
+            self.calm_periods = 0;
         } else {
             self.calm_periods = (self.calm_periods + 1) % CALM_PERIODS;
             self.halvings = self.halvings.saturating_sub(u32::from(self.calm_periods == 0));

@@ -235,7 +235,8 @@ impl DeviceState {
 
     /// Makes other small writes gather in the journal until this one has ended.
     pub fn begin_lone_write(&mut self, core: u16, bytes: usize) {
-        (self.lone_writer, self.last_write_bytes) = (Some(core), bytes);
+        self.lone_writer = Some(core);
+        self.last_write_bytes = bytes;
         self.gathering.end(bytes);
     }
 
@@ -274,7 +275,8 @@ impl DeviceState {
             return is_timer_core.then_some(JournalStep::WakeAt(start_ns));
         }
         let (number, offset, buffer) = self.journal.as_mut()?.take_write();
-        (self.last_write_bytes, self.timer_core) = (bytes, None);
+        self.last_write_bytes = bytes;
+        self.timer_core = None;
         self.gathering.end(bytes);
         self.journal_writes += 1;
         self.reserve_write(now_ns);

@@ -66,7 +66,8 @@ impl Encryptor {
         self.last_lsn = header.lsn.0;
         let is_outdated = |cipher: &Cipher| !self.keyring.is_newest(cipher.label().key);
         if self.cipher_bytes >= CIPHER_BYTES_MAX || self.cipher.as_ref().is_some_and(is_outdated) {
-            (self.cipher, self.cipher_bytes) = (self.keyring.begin(&[&purpose(&self.identity)]), 0);
+            self.cipher = self.keyring.begin(&[&purpose(&self.identity)]);
+            self.cipher_bytes = 0;
         }
         let cipher = self.cipher.as_ref().expect("a keyring never loses its keys");
         header.is_encrypted = true;

@@ -30,7 +30,8 @@ impl Gathering {
     /// The device has become idle. `bytes` counts the ended write and the records that wait. Most
     /// of them are expected again.
     pub fn begin(&mut self, purpose: Purpose, until_ns: u64, bytes: usize) {
-        (self.purpose, self.expected_bytes) = (purpose, bytes * 3 / 4);
+        self.purpose = purpose;
+        self.expected_bytes = bytes * 3 / 4;
         self.until_ns = if self.backoff.takes_turn() { until_ns } else { 0 };
     }
 
@@ -48,8 +49,8 @@ impl Gathering {
     pub fn end(&mut self, bytes: usize) {
         self.until_ns = 0;
         let Some((since_ns, early_bytes)) = self.delayed.take() else { return };
-        let (late_bytes, delay_ns) =
-            (bytes.saturating_sub(early_bytes), self.now_ns.saturating_sub(since_ns));
+        let late_bytes = bytes.saturating_sub(early_bytes);
+        let delay_ns = self.now_ns.saturating_sub(since_ns);
         self.backoff.record(match self.purpose {
             Purpose::FewerWrites => late_bytes > early_bytes / 4,
             // The early records have lost the delay. The late ones would have waited for a write.

@@ -112,7 +112,9 @@ impl JournalHeader {
 /// Reads a whole journal file. `None` if its header is corrupt or of another format.
 pub fn read_journal(file: &[u8]) -> Option<JournalContents<'_>> {
     let header = JournalHeader::decode(file)?;
-    let (mut pieces, mut numbers, mut newest) = (Vec::new(), BTreeSet::new(), [0, 0, 1]);
+    let mut pieces = Vec::new();
+    let mut numbers = BTreeSet::new();
+    let mut newest = [0, 0, 1];
     for offset in (BLOCK_BYTES..file.len()).step_by(BLOCK_BYTES) {
         let Some(write) = write_at(&header, &file[offset..]) else { continue };
         let [number, durable, needed] = [12, 20, 28].map(|at| u64::from_le_bytes(field(write, at)));
@@ -215,7 +217,8 @@ impl JournalWriter {
         }
         let (position, ranges) = (self.position, std::mem::take(&mut self.open_ranges));
         self.needed.push_back(Write { number, position, ranges, is_done: false });
-        (self.position, self.next_number) = (position + len, number + 1);
+        self.position = position + len;
+        self.next_number = number + 1;
         (number, BLOCK_BYTES as u64 + position % ring_bytes, buffer)
     }
 

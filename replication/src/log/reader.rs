@@ -99,7 +99,8 @@ impl LogReader {
             return Err(self.error("the segment ends within a record"));
         }
         self.buffer.clear();
-        (self.segment, self.offset) = (segment, BLOCK_BYTES as u64);
+        self.segment = segment;
+        self.offset = BLOCK_BYTES as u64;
         Ok(())
     }
 
@@ -118,7 +119,8 @@ impl LogReader {
             match RecordHeader::read(&buffer[used..], self.checksum_start) {
                 Ok((header, payload, crc)) if self.continues_chain(&header) => {
                     self.handle_record(&header, payload, &term_of, &mut entries)?;
-                    (self.lsn.0, self.previous_crc) = (header.lsn.0 + 1, Some(crc));
+                    self.lsn.0 = header.lsn.0 + 1;
+                    self.previous_crc = Some(crc);
                     used += HEADER_BYTES + payload.len();
                     self.offset += (HEADER_BYTES + payload.len()) as u64;
                 }

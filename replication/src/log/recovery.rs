@@ -180,7 +180,9 @@ pub fn recover_uncovered<S: SegmentSource>(
         }),
         Verdict::Corrupt => {
             let (segment, offset) = damaged_at.unwrap_or((tail.segment, tail.offset));
-            let (file, lsn, durable) = (file_name(segment), next.0, past_end.durable.0);
+            let file = file_name(segment);
+            let lsn = next.0;
+            let durable = past_end.durable.0;
             Err(RecoveryError::Corrupt { file, offset, lsn, durable })
         }
         Verdict::CleanEnd | Verdict::TornTail if first > first_needed => {
@@ -188,7 +190,8 @@ pub fn recover_uncovered<S: SegmentSource>(
         }
         Verdict::CleanEnd | Verdict::TornTail => {
             tail.incarnation = tail.incarnation.max(past_end.incarnation);
-            (tail.cut_records, tail.torn_at) = (past_end.records, torn_at);
+            tail.cut_records = past_end.records;
+            tail.torn_at = torn_at;
             Ok(tail)
         }
     }
@@ -376,7 +379,8 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                 if header.kind == RecordKind::Release
                     && let Some((first, released)) = uses::decode_release(payload)
                 {
-                    (self.first_needed, self.tail.released) = (first, released);
+                    self.first_needed = first;
+                    self.tail.released = released;
                 }
                 if header.kind == RecordKind::Vote {
                     let vote = decode_vote(&header, payload).ok_or_else(|| {
@@ -387,7 +391,8 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                 }
                 self.index_record(&mut usage, (&header, crc), (start, end));
                 self.last_record_at = (number, start);
-                (offset, self.tail.last_end) = (end, end);
+                offset = end;
+                self.tail.last_end = end;
                 self.tail.last_lsn = header.lsn;
                 self.tail.last_crc = crc;
                 self.tail.sealed = header.kind == RecordKind::Seal;

@@ -124,7 +124,8 @@ impl ReleaseTracker {
     /// now on no report may be lost.
     pub fn begin_deciding(&mut self) {
         self.early_reports.clear();
-        (self.early_count, self.early_max) = (0, usize::MAX);
+        self.early_count = 0;
+        self.early_max = usize::MAX;
     }
 
     /// Drops a shard's early reports whose index satisfies `predicate`.
@@ -137,7 +138,8 @@ impl ReleaseTracker {
     pub fn resume(&mut self, shard: ShardId, index: Index) {
         let state = &mut self.shards[usize::from(shard.0)];
         assert!(state.undecided.is_empty(), "a shard resumes before it has entries");
-        (state.committed, state.released) = (index, index);
+        state.committed = index;
+        state.released = index;
     }
 
     /// Restores the recovered value of [`ReleaseTracker::note_ended`].
@@ -153,7 +155,8 @@ impl ReleaseTracker {
         let state = &mut self.shards[usize::from(shard.0)];
         assert!(index >= state.released, "released entries cannot be dropped");
         state.undecided.clear();
-        (state.committed, state.released) = (index, index);
+        state.committed = index;
+        state.released = index;
     }
 
     /// Everything of the shard up to here is committed and decided.

@@ -192,7 +192,8 @@ impl Archiver {
             self.written.record(&std::mem::take(&mut draft.body), bytes);
             let before = self.stored.replace(draft.head.catalogue.clone());
             self.is_swept &= before.is_some_and(|it| it.bases == draft.head.catalogue.bases);
-            (self.unsent, draft.is_catalogue_dirty) = (None, false);
+            self.unsent = None;
+            draft.is_catalogue_dirty = false;
             draft.head.cuts.clear();
             draft.head.catalogue.object += 1;
             store.maintain(false)?;

@@ -125,12 +125,13 @@ impl Upload {
 
     /// Makes the next object, or names the shard that needs a newer checkpoint.
     fn prepare(&mut self, files: &mut dyn NodeFiles, input: &StepInput) -> Result<Option<u16>> {
-        let (shard, mut body) =
-            (self.images.len() - usize::from(self.reader.is_some()), Vec::new());
+        let shard = self.images.len() - usize::from(self.reader.is_some());
+        let mut body = Vec::new();
         if shard == self.min_indexes.len() {
             let name = self.base.manifest_name();
             let bytes = object::seal(&name, &self.images, &[]);
-            (self.unsent, self.has_manifest) = (Some((name, bytes)), true);
+            self.unsent = Some((name, bytes));
+            self.has_manifest = true;
             return Ok(None);
         }
         if let Some((image, stored_bytes)) = self.increments.image(shard) {

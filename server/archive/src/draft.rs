@@ -139,7 +139,8 @@ impl Draft {
                     entries.into_iter().rev().for_each(|entry| queue.push_front(entry));
                 }
                 Answer::Unavailable => {
-                    (peers, self.backfill) = (None, None);
+                    peers = None;
+                    self.backfill = None;
                     self.skip_to_present(input);
                 }
             }
@@ -206,7 +207,9 @@ impl Draft {
             let Some(log) = earlier.next_log(awaited) else { break };
             let shard =
                 earlier.read_record(files, input, (log, &mut self.tails), &mut self.entries);
-            shard?.into_iter().for_each(|shard| self.add_decided(shard, input));
+            if let Some(shard) = shard? {
+                self.add_decided(shard, input);
+            }
             self.add_cut_if_covered(input);
         }
         Ok(())
@@ -285,7 +288,8 @@ impl Draft {
             if let Some((cut, has_more)) =
                 CutEffect::of_entry(&effects).filter(|_| input.share.is_none())
             {
-                (self.pending_cut, has_changes) = (Some(cut.clone()), has_more);
+                self.pending_cut = Some(cut.clone());
+                has_changes = has_more;
                 if (1..input.shard_count).any(|other| self.is_behind_cut(other)) {
                     return self.entries[shard].decided.push_front((index, effects));
                 }
@@ -325,7 +329,8 @@ impl Draft {
             catalogue.join_across_split();
         }
         self.head.cuts.push(cut);
-        (self.pending_cut, self.is_catalogue_dirty) = (None, true);
+        self.pending_cut = None;
+        self.is_catalogue_dirty = true;
     }
 
     /// Skips entries that no node supplies. Later cuts are restorable only with a new base.
@@ -339,7 +344,9 @@ impl Draft {
             self.head.catalogue.end_range(End::Gap);
             self.has_gap = true;
         }
-        (self.bases, self.pending_cut, self.is_catalogue_dirty) = (Bases::default(), None, true);
+        self.bases = Bases::default();
+        self.pending_cut = None;
+        self.is_catalogue_dirty = true;
     }
 }
 

@@ -112,7 +112,9 @@ mod tests {
             (false, [9, 9], &[(1, 2), (2, 3), (3, 4)]),
         ] {
             let mut flushes = Flushes::default();
-            [(0, 2, 1), (1, 3, 1), (0, 4, 1)].into_iter().for_each(|entry| flushes.add(entry));
+            for entry in [(0, 2, 1), (1, 3, 1), (0, 4, 1)] {
+                flushes.add(entry);
+            }
             (1..6).for_each(|cut| flushes.on_cut((cut, 0), (&[cut, cut], &keys), is_spread, true));
             let found: Vec<_> = flushes.listed.iter().map(|it| (it.before, it.after)).collect();
             assert_eq!(found, expected);

@@ -161,8 +161,8 @@ mod tests {
                 catalogue.next_cut(CutEffect { mark, time_ms, indexes: vec![], keys: vec![] });
             let base = Base { name: "base".into(), first_object: 0, bytes: 0, from: cut.point };
             catalogue.add_cut(&cut, Some(base).filter(|_| object == 0));
-            let (name, head) =
-                (log_name(object), Head { cuts: vec![cut], catalogue: catalogue.clone() });
+            let name = log_name(object);
+            let head = Head { cuts: vec![cut], catalogue: catalogue.clone() };
             store.create(&name, &seal(&name, &head, b"")).unwrap();
         }
         let cuts = cuts_at(&store, &catalogue, second * 1000).unwrap();

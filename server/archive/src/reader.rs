@@ -150,7 +150,8 @@ impl Reader {
             let entry_object = self.first_unread.take().unwrap_or(number);
             self.cursor =
                 Cursor { cut: cut.point.number, cut_object: cut.point.object, entry_object };
-            (self.cache, self.next_body) = (self.cache.split_off(&entry_object), entry_object);
+            self.cache = self.cache.split_off(&entry_object);
+            self.next_body = entry_object;
             self.cuts.pop_front();
             return Ok(None);
         }

@@ -31,8 +31,8 @@ pub struct Replay<'a> {
 
 impl<'a> Replay<'a> {
     pub fn new(plan: &'a Plan, shard: u16, settings: &'a Settings, hasher: Hasher64) -> Replay<'a> {
-        let (through, shards) =
-            (plan.cut.indexes[usize::from(shard)], Shards::new(plan.images.len(), hasher));
+        let through = plan.cut.indexes[usize::from(shard)];
+        let shards = Shards::new(plan.images.len(), hasher);
         Replay {
             plan,
             settings,
@@ -147,7 +147,8 @@ impl<'a> Replay<'a> {
                 .into_iter()
                 .flat_map(|it| it.split(counts, 0))
                 .for_each(|it| self.shards.put(it));
-            (self.indexes, self.splits) = (vec![split.index; self.shards.held().count()], later);
+            self.indexes = vec![split.index; self.shards.held().count()];
+            self.splits = later;
         }
         Ok(())
     }

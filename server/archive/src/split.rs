@@ -132,7 +132,8 @@ impl Catalogue {
             if new.first.time_ms < old.last.time_ms {
                 return old.end = End::Clock;
             }
-            (old.last, old.end) = (new.last, new.end);
+            old.last = new.last;
+            old.end = new.end;
             self.ranges.pop();
         }
     }

@@ -202,7 +202,8 @@ impl Archiver {
             self.inspection.sizes.set(head.catalogue.object, store.listed_size(bytes.len() as u64));
             self.written.record(&draft.body, &bytes);
         }
-        (draft.body, draft.has_gap) = (Vec::new(), false);
+        draft.body = Vec::new();
+        draft.has_gap = false;
         draft.head.catalogue.flushes.pending.clear();
         draft.logged_cuts.cuts.drain(..logged_count);
         if has_changed {

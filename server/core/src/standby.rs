@@ -65,19 +65,26 @@ impl Standby {
     }
 
     pub fn on_role_changed(&mut self) {
-        (self.due_ns, self.next_cycle_ns, self.next_step_ns, self.forced_cuts) = (0, 0, 0, 0);
+        self.due_ns = 0;
+        self.next_cycle_ns = 0;
+        self.next_step_ns = 0;
+        self.forced_cuts = 0;
         self.stats.is_source_replica = false;
     }
 
     /// Drops the cycle and the batches of the old shards.
     pub fn on_split(&mut self) {
         (self.queues, self.report, self.cycle, self.last_step, self.batches) = Default::default();
-        (self.due_ns, self.next_cycle_ns, self.next_step_ns) = (0, 0, 0);
+        self.due_ns = 0;
+        self.next_cycle_ns = 0;
+        self.next_step_ns = 0;
     }
 
     /// Frees the reader's cache after a promotion.
     pub fn stop_following(&mut self) {
-        (self.last_step, self.batches, self.stats.status.error) = (None, Vec::new(), None);
+        self.last_step = None;
+        self.batches = Vec::new();
+        self.stats.status.error = None;
     }
 
     /// Returns the batches by core.
@@ -212,8 +219,10 @@ impl Standby {
         if !(output.has_more && output.batches.is_empty()) {
             self.record_error(output.error);
         }
-        (self.batches, self.last_step) = (output.batches, Some(step));
-        (self.is_step_running, self.due_ns) = (false, 0);
+        self.batches = output.batches;
+        self.last_step = Some(step);
+        self.is_step_running = false;
+        self.due_ns = 0;
     }
 
     fn record_error(&mut self, error: Option<String>) {

@@ -32,8 +32,12 @@ impl Variadic {
 /// `None` if the source needs no change.
 pub fn rewrite(source: &[u8]) -> Option<Vec<u8>> {
     let mut lexer = Lexer { source, at: 0, edits: Vec::new() };
-    let (mut open, mut depth, mut previous) = (Vec::<Variadic>::new(), 0_usize, &b""[..]);
-    let (mut in_header, mut in_names, mut may_shadow) = (false, false, false);
+    let mut open = Vec::<Variadic>::new();
+    let mut depth = 0_usize;
+    let mut previous = &b""[..];
+    let mut in_header = false;
+    let mut in_names = false;
+    let mut may_shadow = false;
     while let Some(token) = lexer.next_token() {
         let is_declared = in_header || in_names && matches!(previous, b"local" | b"for" | b",");
         in_names = is_declared && !in_header

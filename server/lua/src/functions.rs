@@ -43,7 +43,9 @@ pub fn split_head(source: &[u8]) -> Result<(Bytes, &[u8]), CommandError> {
     check(!has_bom, "ERR Missing library metadata: save the file as UTF-8 without a BOM")?;
     check(source.starts_with(b"#!"), "ERR Missing library metadata")?;
     let end = memchr::memchr(b'\n', source).ok_or(CommandError::new(INVALID))?;
-    let (mut bytes, mut ranges, mut name) = (Vec::new(), Vec::new(), None);
+    let mut bytes = Vec::new();
+    let mut ranges = Vec::new();
+    let mut name = None;
     check(end < INLINE_BYTES_MAX && split_words(&source[..end], &mut bytes, &mut ranges), INVALID)?;
     let words = Args::new(&bytes, &ranges);
     for word in words.iter_from(1) {

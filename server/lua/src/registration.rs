@@ -10,8 +10,9 @@ pub type Registered = Vec<(Declaration, Function)>;
 
 /// Reads the two results of `opener.lua`: the declarations and the library's environment.
 pub fn read(frame: &mut Frame<'_>) -> Result<Registered, Vec<u8>> {
-    let (stack, mut declarations, mut bytes_left) =
-        (&mut frame.stack, Vec::new(), SYSTEM_RECORD_BYTES_MAX);
+    let stack = &mut frame.stack;
+    let mut declarations = Vec::new();
+    let mut bytes_left = SYSTEM_RECORD_BYTES_MAX;
     loop {
         let fields = stack.push_element(1, declarations.len() + 1);
         if stack.get(fields) != Value::Table {

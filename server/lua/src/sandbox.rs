@@ -105,7 +105,8 @@ impl Sandbox {
                 uses_fiber: false,
             })
         });
-        (run.callee, run.uses_fiber) = (callee.clone(), false);
+        run.callee = callee.clone();
+        run.uses_fiber = false;
         self.state.prepare(&mut run.thread, function, callee.is_function(), |stack| {
             for range in [0..key_count, key_count..args.len()] {
                 let table = stack.push_table(range.len(), 0);
@@ -179,8 +180,8 @@ impl Sandbox {
         if self.version != version {
             self.version = version;
             let [major, minor, patch] = version;
-            let (text, number) =
-                (format!("{major}.{minor}.{patch}"), u32::from_be_bytes([0, major, minor, patch]));
+            let text = format!("{major}.{minor}.{patch}");
+            let number = u32::from_be_bytes([0, major, minor, patch]);
             self.state.set_constant(c"REDIS_VERSION", Value::Bytes(text.as_bytes()));
             self.state.set_constant(c"REDIS_VERSION_NUM", Value::Number(number.into()));
         }

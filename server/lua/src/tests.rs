@@ -98,7 +98,9 @@ fn endless_script_is_stopped_wherever_it_loops() {
         let mut place = start(&mut sandbox, &format!("{common} {body}"), "");
         (0..5).for_each(|_| _ = step_on_fiber(&mut sandbox, &mut place));
         assert_eq!(place.is_none(), body == "return wide", "{body}");
-        place.into_iter().for_each(|run| sandbox.abandon(*run));
+        if let Some(run) = place {
+            sandbox.abandon(*run);
+        }
         assert_eq!(run(&mut sandbox, &format!("{common} {body}"), ""), None, "{body}");
         assert_eq!(run(&mut sandbox, "return 0.1 + 0.2 .. ''", "").unwrap(), "$3\r\n0.3\r\n");
     }

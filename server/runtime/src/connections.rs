@@ -139,7 +139,9 @@ impl Connections {
         self.queued_sends.push(conn.index);
         let slot = &mut self.slots[conn.index as usize];
         assert!(slot.send == SendState::Idle, "a send is already in flight on this connection");
-        (slot.send, slot.sent_bytes, slot.await_sent) = (SendState::Queued, 0, await_sent);
+        slot.send = SendState::Queued;
+        slot.sent_bytes = 0;
+        slot.await_sent = await_sent;
         Some(slot)
     }
 

@@ -319,7 +319,8 @@ impl Epoll {
             match token.kind {
                 Kind::Accept => self.accept(fd, token),
                 Kind::Event => {
-                    (socket.is_readable, socket.pending_read) = (false, None);
+                    socket.is_readable = false;
+                    socket.pending_read = None;
                     self.completions.push_back(Completion::last(token, 8));
                 }
                 _ => {

@@ -108,7 +108,9 @@ impl Jobs {
             if next.is_none() {
                 return Ok(());
             }
-            let (sender, shared, idle) = (sender.clone(), shared.clone(), idle.clone());
+            let sender = sender.clone();
+            let shared = shared.clone();
+            let idle = idle.clone();
             let work = move || {
                 let (began, cpus) = (Instant::now(), placement::worker_cpus(core.0.into()));
                 placement::allocate_near(core.0.into());

@@ -50,7 +50,9 @@ impl NewestFiles {
         }
         let Some(incarnation) = incarnations.iter().copied().max() else { return Ok(None) };
         let directory = marker_directory(data, incarnation);
-        let (mut segments, mut ends, mut reached) = (Vec::new(), Vec::new(), Vec::new());
+        let mut segments = Vec::new();
+        let mut ends = Vec::new();
+        let mut reached = Vec::new();
         let (mut ends_incarnation, mut reached_incarnation) = (None, None);
         for entry in fs::read_dir(&directory)? {
             let name = entry?.file_name();

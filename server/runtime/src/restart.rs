@@ -95,8 +95,8 @@ pub fn keep_name() {
 
 /// The current binary with its arguments, even if its file was replaced.
 fn own_program() -> Command {
-    let (mut command, mut arguments) =
-        (Command::new("/proc/self/exe"), crate::arguments::original().iter().cloned());
+    let mut command = Command::new("/proc/self/exe");
+    let mut arguments = crate::arguments::original().iter().cloned();
     command.arg0(arguments.next().unwrap_or_default()).args(arguments).env_remove(SETTINGS_ENV);
     command
 }

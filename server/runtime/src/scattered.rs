@@ -35,8 +35,8 @@ impl Scattered {
         };
         self.iovecs.clear();
         self.iovecs.extend(self.bytes.parts_in(range).take(SEND_AREAS_MAX).map(to_iovec));
-        (self.header.msg_iov, self.header.msg_iovlen) =
-            (self.iovecs.as_mut_ptr(), self.iovecs.len() as _);
+        self.header.msg_iov = self.iovecs.as_mut_ptr();
+        self.header.msg_iovlen = self.iovecs.len() as _;
         &self.header
     }
 }

@@ -121,9 +121,9 @@ pub fn listen_all(
                 .map_err(|error| RuntimeError::Listen { address: *address, error: error.into() })?;
         }
     }
-    exclusive
-        .into_iter()
-        .for_each(|(core, fd)| listeners[usize::from(core.0)].push((Port::Client, fd)));
+    for (core, fd) in exclusive {
+        listeners[usize::from(core.0)].push((Port::Client, fd));
+    }
     if let Some(fd) = config.listening.unix_listener().take() {
         listeners[0].push((Port::Client, fd));
     }

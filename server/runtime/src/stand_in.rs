@@ -107,7 +107,8 @@ impl<M: Machine> CoreState<M> {
             self.confirmed_sleeps_left -= 1;
             return false;
         }
-        (self.wakes_at_ns, self.has_unconfirmed_sends) = (self.deadline_ns, has_unconfirmed_sends);
+        self.wakes_at_ns = self.deadline_ns;
+        self.has_unconfirmed_sends = has_unconfirmed_sends;
         true
     }
 

@@ -57,8 +57,8 @@ impl Endpoint {
             scrape: Scrape::new(&mailbox),
             mailbox: mailbox.clone(),
         };
-        let (builder, thread_shutdown) =
-            (std::thread::Builder::new().name("metrics".into()), shutdown.clone());
+        let builder = std::thread::Builder::new().name("metrics".into());
+        let thread_shutdown = shutdown.clone();
         let thread = Some(builder.spawn(move || server.run(&thread_shutdown)).map_err(failed)?);
         Ok(Some(Endpoint { mailbox, shutdown, thread, descriptors }))
     }

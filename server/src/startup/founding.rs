@@ -58,7 +58,9 @@ pub fn settle_cluster(
     };
     let why = &format!("{AWAITS_CLUSTER}: every node in --nodes must start once");
     let (archive, mut client_status) = (ArchiveCheck::start(config)?, format!("This node {why}"));
-    let (mut next_query_at, mut round, mut last_logged) = (Instant::now(), None, None);
+    let mut next_query_at = Instant::now();
+    let mut round = None;
+    let mut last_logged = None;
     let found = loop {
         super::wiped::serve_while_waiting(config, &token, (clients, &mut peers), &client_status)?;
         if round.as_ref().is_some_and(JoinHandle::is_finished)
@@ -98,7 +100,8 @@ pub fn settle_cluster(
         std::thread::sleep(LOOK_PERIOD);
     };
     if let Some(cluster) = &mut config.cluster {
-        (cluster.id, cluster.keys) = (found.cluster, found.key.map(Into::into));
+        cluster.id = found.cluster;
+        cluster.keys = found.key.map(Into::into);
     }
     Ok(())
 }

@@ -248,7 +248,9 @@ impl Joining<'_> {
 
     fn send_join_requests(&self) -> std::io::Result<Round> {
         let (names, token) = (self.join.named.clone(), self.join.token);
-        let (host, local_request, tls) = (self.host.clone(), self.local_request, self.tls.clone());
+        let host = self.host.clone();
+        let local_request = self.local_request;
+        let tls = self.tls.clone();
         let (capacity, bind) = (capacity(self.config), self.config.bind.clone());
         let send_all = move || {
             // Keep the previous address while the name does not resolve.

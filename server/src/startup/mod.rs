@@ -119,7 +119,8 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         InitialState::empty(shards, Hasher64::new(seeds))
     } else {
         let opened = open_directory(&mut config, seeds, &tls)?;
-        (lock, responder) = (Some(opened.lock), Some(opened.responder));
+        lock = Some(opened.lock);
+        responder = Some(opened.responder);
         opened.prepared
     };
     encryption::start_key_rotation(&config)?;
@@ -420,8 +421,8 @@ impl InitialState {
 
     fn from_directory(config: &mut Config) -> Result<InitialState, StartError> {
         let wanted = config.shards.unwrap_or(config.cores);
-        let (configured, begin_keys) =
-            (config.cluster.as_ref(), || keys::begin_node(&config.dir, &config.encryption));
+        let configured = config.cluster.as_ref();
+        let begin_keys = || keys::begin_node(&config.dir, &config.encryption);
         let mut identity =
             Identity::load_or_create_with(&config.dir, wanted, configured, begin_keys)?;
         identity.check_origin(&config.dir)?;
@@ -445,7 +446,9 @@ impl InitialState {
         if identity.origin.detached {
             tracing::info!("the data directory was detached from its cluster; running standalone");
         } else if identity.epoch > 0 {
-            let (node, epoch, lost) = (identity.node, identity.epoch, &identity.lost);
+            let node = identity.node;
+            let epoch = identity.epoch;
+            let lost = &identity.lost;
             tracing::warn!(
                 node,
                 epoch,
@@ -582,7 +585,8 @@ fn make_first_segments(
         }
         let log = identity.log(core as u16);
         let header_bytes = create_first_segment(&config.dir, log, segment_bytes)?;
-        (tail.segment, tail.newest) = (1, 1);
+        tail.segment = 1;
+        tail.newest = 1;
         tail.offset = header_bytes as u64;
         tail.segment_bytes = segment_bytes;
     }

@@ -67,7 +67,9 @@ impl Reception {
         why: &str,
         mut handle: impl FnMut(&[&[u8]]) -> Option<String>,
     ) -> Result<()> {
-        let (startup_auth, role, mode) = (&self.startup_auth, self.role, self.mode);
+        let startup_auth = &self.startup_auth;
+        let role = self.role;
+        let mode = self.mode;
         let reply = |args: &[&[u8]]| {
             handle(args).unwrap_or_else(|| loading_reply(args, why, role, mode, &self.version))
         };

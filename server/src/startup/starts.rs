@@ -189,7 +189,8 @@ fn is_shard_lost(cluster: &Cluster, group: &GroupStart) -> bool {
 /// Prevents elections: the group's only voter is a lost node, which is never dialed.
 fn keep_leaderless(cluster: &Cluster, group: &mut GroupStart) {
     let members = &mut group.base.members;
-    (members.voters, members.learners) = (cluster.lost[..1].to_vec(), Vec::new());
+    members.voters = cluster.lost[..1].to_vec();
+    members.learners = Vec::new();
     members.roster.nodes.retain(|member| !cluster.lost.contains(&member.node));
     group.lost.clear();
 }

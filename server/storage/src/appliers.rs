@@ -79,16 +79,20 @@ pub(crate) fn apply_sharing<P: Deref<Target = [u8]> + Send>(
             }));
             queues.push(ApplierQueue { sender, batch: Vec::new() });
         }
-        let (mut order, mut waiting_entries, mut waiting_bytes) = (0, 0, 0);
+        let mut order = 0;
+        let mut waiting_entries = 0;
+        let mut waiting_bytes = 0;
         let decided = decide(&mut |shard, index, payload| {
             let queue = &mut queues[usize::from(home_of(shard.0.into(), shard_count, count))];
-            (waiting_entries, waiting_bytes) = (waiting_entries + 1, waiting_bytes + payload.len());
+            waiting_entries = waiting_entries + 1;
+            waiting_bytes = waiting_bytes + payload.len();
             queue.batch.push(Decided { order, shard, index, payload });
             order += 1;
             if waiting_entries < count * BATCH_ENTRIES && waiting_bytes < count * BATCH_BYTES {
                 return Ok(());
             }
-            (waiting_entries, waiting_bytes) = (0, 0);
+            waiting_entries = 0;
+            waiting_bytes = 0;
             queues.iter_mut().try_for_each(ApplierQueue::send)
         });
         queues.iter_mut().try_for_each(ApplierQueue::send)?;

@@ -168,7 +168,8 @@ impl RotatingFile {
             }
             // Reopen the file if it was moved or removed.
             if !fs::metadata(&self.path).is_ok_and(|at_path| at_path.ino() == opened.ino()) {
-                (self.file, self.refusal_bytes) = (open(&self.path)?, 0);
+                self.file = open(&self.path)?;
+                self.refusal_bytes = 0;
             }
             let size = self.file.metadata()?.len();
             let capacity =
@@ -204,7 +205,8 @@ impl RotatingFile {
         for number in (0..free).rev() {
             fs::rename(numbered(number), numbered(number + 1))?;
         }
-        (self.file, self.refusal_bytes) = (open(&self.path)?, 0);
+        self.file = open(&self.path)?;
+        self.refusal_bytes = 0;
         Ok(())
     }
 }

@@ -107,10 +107,8 @@ pub fn load_checkpoints(
     let directory = data.join(DIRECTORY);
     let names = list_files(&directory)?;
     let supported = Versions::OWN;
-    let (loads_values, settings) = (
-        settings.tiering.store.is_none(),
-        &crate::values::attach(settings, data, &identity.keyring)?,
-    );
+    let loads_values = settings.tiering.store.is_none();
+    let settings = &crate::values::attach(settings, data, &identity.keyring)?;
     let plan = LoadPlan { identity, settings, hasher: &hasher, names: &names, applied: supported };
     let progress = Progress::begin("checkpoints", newest_bytes(&names));
     let inherited = Mutex::new(load_children(data, &plan, None)?);
@@ -229,10 +227,8 @@ pub fn inspect_checkpoints_but(
     let directory = data.join(DIRECTORY);
     let mut names = list_files(&directory)?;
     names.retain(|(name, _)| !absent.contains(name));
-    let (settings, hasher) = (
-        crate::values::attach(&Settings::default(), data, &identity.keyring)?,
-        Hasher64::new([1, 2, 3, 4]),
-    );
+    let settings = crate::values::attach(&Settings::default(), data, &identity.keyring)?;
+    let hasher = Hasher64::new([1, 2, 3, 4]);
     let supported = Versions::OWN;
     let plan = LoadPlan {
         identity,

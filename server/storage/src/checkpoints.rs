@@ -60,7 +60,9 @@ impl LoadPlan<'_> {
             .filter_map(|(name, bytes)| Some((parse_for_shard(name)?.1, name, *bytes)))
             .collect();
         candidates.sort_unstable_by_key(|(index, ..)| std::cmp::Reverse(*index));
-        let (mut loaded, mut checked, mut valid_files) = (None, Vec::new(), Vec::new());
+        let mut loaded = None;
+        let mut checked = Vec::new();
+        let mut valid_files = Vec::new();
         let indexes = self.identity.online_splits.indexes_of(self.identity.shards);
         for (index, name, bytes) in candidates {
             if !indexes.contains(&index.0) {

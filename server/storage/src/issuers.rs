@@ -99,7 +99,9 @@ fn start_refresher(
     spawn(move || {
         let (mut retry, mut is_first) = (RETRY_MIN, true);
         while Arc::strong_count(&shared) > 1 {
-            let (result, before, failure) = (source.fetch(), shared.keys(), shared.failure());
+            let result = source.fetch();
+            let before = shared.keys();
+            let failure = shared.failure();
             let pause = if result.is_ok() { period } else { retry.min(period) };
             retry = if result.is_ok() { RETRY_MIN } else { RETRY_MAX.min(retry * 2) };
             shared.end_fetch(result);

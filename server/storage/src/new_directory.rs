@@ -119,7 +119,9 @@ impl NewDirectory {
 
     /// Begins the checkpoint of one shard, which will have these keys.
     pub fn begin_shard(&self, shard: u16, contents: Contents) -> ShardFile<'_> {
-        let (shard, index, term) = (ShardId(shard), Index(1), Term(1));
+        let shard = ShardId(shard);
+        let index = Index(1);
+        let term = Term(1);
         let identity = CheckpointIdentity {
             cluster: self.cluster,
             node: 1,

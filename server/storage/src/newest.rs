@@ -123,8 +123,8 @@ impl Newest {
         let Some(shard) = self.shards_beyond(tails, covered).first().copied() else {
             return Ok(());
         };
-        let (index, last_logged) =
-            (covered[usize::from(shard.0)], last_logged_indexes(tails, covered.len()));
+        let index = covered[usize::from(shard.0)];
+        let last_logged = last_logged_indexes(tails, covered.len());
         Err(format!(
             "{DIRECTORY}/{} and the logs are of different times: it has shard {} up to entry {}, \
              and the logs never went further than entry {}. Was a backup copied over what was \

@@ -59,7 +59,8 @@ pub fn detach(directory: &Path) -> Result<Identity, StartError> {
     let mut identity = Identity { directory: new_directory_id()?, ..previous.clone() };
     mark_peers_lost(&mut identity);
     identity.met.clear();
-    (identity.keys, identity.encrypted_keys) = (None, None);
+    identity.keys = None;
+    identity.encrypted_keys = None;
     identity.addresses.retain(|node, _| *node == identity.node);
     // Older versions treat this as a forced quorum; the new epoch makes former peers reject them.
     identity.epoch = identity.epoch.saturating_add(1);
@@ -174,7 +175,9 @@ mod tests {
         let directory = replication::link::hello::DirectoryId([2; 16]);
         let of = |token: &str| Key::of_token(token.as_bytes());
         let cluster = id_of_token("the first one").unwrap();
-        let (node, shards, voters) = (1, 1, vec![1, 2, 3]);
+        let node = 1;
+        let shards = 1;
+        let voters = vec![1, 2, 3];
         let old = Identity { cluster, node, shards, voters, directory, ..Identity::default() };
         old.create(folder.path()).unwrap();
         let replace =

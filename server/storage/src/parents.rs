@@ -69,7 +69,9 @@ pub fn recover_children<D: CheckpointDirectory, L: EntryStream>(
     )?;
     let mut children = Shards::new(split.point.shards, plan.hasher.clone());
     for parent in (0..shards.count()).filter_map(|parent| shards.take(parent)) {
-        parent.split(split.counts(), split.point.index).into_iter().for_each(|it| children.put(it));
+        for it in parent.split(split.counts(), split.point.index) {
+            children.put(it);
+        }
     }
     Ok(children)
 }

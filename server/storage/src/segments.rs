@@ -180,8 +180,8 @@ impl SegmentSource for SegmentFiles {
         if read < out.len() {
             return Err("the file became shorter while it was read".into());
         }
-        let (from, end) =
-            (offset.saturating_sub(PIECE_BYTES_MAX as u64), offset + out.len() as u64);
+        let from = offset.saturating_sub(PIECE_BYTES_MAX as u64);
+        let end = offset + out.len() as u64;
         for (&(_, start), bytes) in self.pieces.range((segment, from)..(segment, end)) {
             let bytes = bytes.get(offset.saturating_sub(start) as usize..).unwrap_or_default();
             let target = &mut out[start.saturating_sub(offset) as usize..];

@@ -66,7 +66,8 @@ pub fn attach(
 /// Settings under which loading and replay move values to `store` at half of `maxmemory_bytes`.
 pub fn spilling_to(store: Arc<ValueStore>, maxmemory_bytes: u64) -> Settings {
     let mut settings = Settings { maxmemory_bytes, ..Settings::default() };
-    (settings.tiering.mode, settings.tiering.store) = (Mode::Yes, Some(store));
+    settings.tiering.mode = Mode::Yes;
+    settings.tiering.store = Some(store);
     settings
 }
 

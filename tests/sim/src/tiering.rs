@@ -40,9 +40,10 @@ pub(crate) fn configure(config: &Config, disk: &Disk, rng: &mut Rng) -> Result<C
             1 | 2 if Feature::Eviction.is_selected() => Mode::Yes,
             _ => Mode::Always,
         };
-        (tiering.has_incremental_checkpoints, tiering.scrub_period_s) =
-            (rng.below(2) == 0, rng.below(4));
-        (tiering.value_bytes_min, tiering.file_bytes_min) = (0, 16 << (10 + rng.below(5)));
+        tiering.has_incremental_checkpoints = rng.below(2) == 0;
+        tiering.scrub_period_s = rng.below(4);
+        tiering.value_bytes_min = 0;
+        tiering.file_bytes_min = 16 << (10 + rng.below(5));
     }
     // Without a limit, the node can do without its cluster's tiering.
     if IS_ENABLED.get() && tiering.mode == Mode::No && config.maxmemory_bytes == 0 {
@@ -59,7 +60,8 @@ pub(crate) fn configure(config: &Config, disk: &Disk, rng: &mut Rng) -> Result<C
 pub(crate) fn with_store(config: &Config, disk: &Disk) -> Result<Config, String> {
     let mut result = config.clone();
     if config.tiering.store.is_none() {
-        (result.tiering.store, result.tiering.mode) = (Some(open(config, disk, 0)?), Mode::No);
+        result.tiering.store = Some(open(config, disk, 0)?);
+        result.tiering.mode = Mode::No;
     }
     Ok(result)
 }
@@ -108,7 +110,8 @@ pub(crate) fn run(work: &mut ValueWork, disk: &mut Disk, hosts: &Hosts, has_fail
         }
     }
     let mut state = disk.values.state();
-    (state.failing_reads, state.is_full) = (0, was_full);
+    state.failing_reads = 0;
+    state.is_full = was_full;
 }
 
 #[cfg(test)]

@@ -277,7 +277,9 @@ fn run_nodes(options: &Options) -> Result<bool> {
 /// The flags that repeat a plan.
 fn cluster_flags(plan: &Plan) -> String {
     let only = plan.only.map(|only| format!(" --only {only:?}")).unwrap_or_default();
-    let (nodes, shards, cores) = (plan.nodes, plan.shards, plan.cores);
+    let nodes = plan.nodes;
+    let shards = plan.shards;
+    let cores = plan.cores;
     let timeouts = (plan.election_timeout_ms, plan.retimed);
     let timeout = match timeouts == Plan::timeouts_of(plan.seed) {
         true => String::new(),
@@ -304,7 +306,9 @@ fn run_plans<P: Copy + Debug, O: Default + Display>(
     add: impl Fn(&mut O, &O),
     flags: impl Fn(&P) -> String,
 ) -> Result<bool> {
-    let (mut first, mut count, mut sum) = (None, 0, O::default());
+    let mut first = None;
+    let mut count = 0;
+    let mut sum = O::default();
     for seed in seeds(options)? {
         let plan = plan_of(seed);
         let flags = format!(

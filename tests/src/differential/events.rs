@@ -26,8 +26,8 @@ impl Events {
         let classes = if servers.redis.has_overwritten() { "KEAnoc" } else { "KEAn" };
         let mut connections = Vec::new();
         for address in [servers.redis.address(), servers.quoring()?] {
-            let (mut subscriber, mut control) =
-                (Connection::open(address)?, Connection::open(address)?);
+            let mut subscriber = Connection::open(address)?;
+            let mut control = Connection::open(address)?;
             set_classes(&mut control, classes)?;
             subscriber.call(&words!["PSUBSCRIBE", "*"])?;
             connections.push((subscriber, control));

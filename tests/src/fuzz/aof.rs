@@ -18,7 +18,9 @@ const MANIFEST: &[u8] = b"# note\nfile old seq 1 type h\nfile \"a \\xc3\\\"\" se
 
 pub fn case(seed: u64) {
     let mut random = Random::new(seed);
-    let (mut bytes, mut commands, mut ends) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut commands = Vec::new();
+    let mut ends = Vec::new();
     for _ in 0..=random.below(6) {
         if random.below(4) == 0 {
             bytes.extend(b"#TS:1700000000\r\n");

@@ -207,7 +207,9 @@ fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
 /// Each log object has one cut. The first and the last have a base.
 fn sample() -> (Objects, Vec<Vec<Digest>>) {
     let (mut fixture, mut shards) = (Fixture::new(SHARDS.into()), new_shards());
-    let (mut objects, mut digests, mut index) = (Objects::new(), Vec::new(), 0);
+    let mut objects = Objects::new();
+    let mut digests = Vec::new();
+    let mut index = 0;
     let mut catalogue =
         Catalogue { shards: vec![Default::default(); SHARDS.into()], ..Catalogue::default() };
     let lines = Vec::from_iter(include_str!("../../formats/commands.txt").lines());
@@ -234,7 +236,8 @@ fn sample() -> (Objects, Vec<Vec<Digest>>) {
         };
         catalogue.marks.push((cut.mark.clone(), point));
         catalogue.ranges = vec![Range { first: Point::default(), last: point, end: End::Open }];
-        (catalogue.object, catalogue.last_cut) = (number, Some(cut.clone()));
+        catalogue.object = number;
+        catalogue.last_cut = Some(cut.clone());
         let head = Head { cuts: vec![cut], catalogue: catalogue.clone() };
         objects.insert(log_name(number), Object { head: json!(head), records });
     }

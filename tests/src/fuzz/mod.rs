@@ -112,7 +112,8 @@ pub fn run(fuzzer: Fuzzer, first_seed: u64, amount: Amount) -> u64 {
                 std::thread::sleep(Duration::from_millis(20));
                 let current = SEED.load(Ordering::SeqCst);
                 if current != seed {
-                    (seed, since) = (current, Instant::now());
+                    seed = current;
+                    since = Instant::now();
                 } else if since.elapsed() > CASE_TIMEOUT {
                     report("the case does not end");
                     std::process::exit(1);

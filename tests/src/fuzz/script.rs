@@ -186,8 +186,8 @@ fn call(
         damaged(b">!4bi3Hc2<dBc0xs", random),
     ];
     let args = OwnedArgs::from_words(args.iter().map(Vec::as_slice));
-    let (mut execution, mut out) =
-        (sandbox.start(&function, callee, args.as_args(), 1), Vec::new());
+    let mut execution = sandbox.start(&function, callee, args.as_args(), 1);
+    let mut out = Vec::new();
     sandbox.unload(function);
     let mut host = RandomHost { random, polls_left: 200 };
     loop {

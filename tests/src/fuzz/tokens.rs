@@ -42,7 +42,8 @@ fn jwt_case(rng: &mut Rng) {
     let (mut header, mut odd_claims) = (key.header(), claims("app", EXPIRES_MS));
     let name = *pick(rng, &["iss", "aud", "sub", "exp", "nbf", "iat", "alg", "kid", "crit"]);
     let value = odd_value(rng);
-    (header[name], odd_claims[name]) = (value.clone(), value.clone());
+    header[name] = value.clone();
+    odd_claims[name] = value.clone();
     if verify(key.sign(&header.to_string(), odd_claims.to_string().as_bytes()).as_bytes()).is_ok() {
         let is_harmless = match name {
             "sub" => value.is_string(),
@@ -66,7 +67,9 @@ fn key_case(rng: &mut Rng) {
             .map(|at| if at + 1 < count { *pick(rng, &['_', 'w', '9', 'c']) } else { 'w' })
             .collect()
     };
-    let (n, x, y) = (digits(&[0, 342, 343, 1400]), digits(&[0, 43, 64]), digits(&[1, 43, 64]));
+    let n = digits(&[0, 342, 343, 1400]);
+    let x = digits(&[0, 43, 64]);
+    let y = digits(&[1, 43, 64]);
     let signature = digits(&[0, 86, 128, 342]);
     let mut jwk = json!({"n": n, "e": "AQAB", "x": x, "y": y});
     jwk["kty"] = (*pick(rng, &["RSA", "EC", "OKP", "oct"])).into();

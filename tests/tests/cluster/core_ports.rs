@@ -71,7 +71,9 @@ fn scan(client: &mut Client) -> Vec<String> {
 fn a_core_serves_its_slots_and_names_the_core_of_any_other() -> Result<()> {
     let (directory, ports) = (tempfile::tempdir()?, Ports::of(2));
     let server = ports.start(&directory, "--shards 4")?;
-    let (mut node, mut first, mut second) = (server.client()?, ports.client(0), ports.client(1));
+    let mut node = server.client()?;
+    let mut first = ports.client(0);
+    let mut second = ports.client(1);
     let slots = format!("0 8191 {} 8192 16383 {}", ports.entry(0), ports.entry(1));
     for client in [&mut node, &mut first, &mut second] {
         assert_eq!(ask(client, "CLUSTER SLOTS"), slots);

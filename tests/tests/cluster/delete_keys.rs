@@ -23,8 +23,9 @@ fn start(at: SocketAddr, rate: u32) -> Child {
 #[test]
 #[ignore = "needs openssl"]
 fn delete_keys_over_tls_takes_only_the_matching_keys_of_one_database() {
-    let (site, ca, port) =
-        (Site::new().unwrap(), Authority::create().unwrap(), Port::reserve().unwrap());
+    let site = Site::new().unwrap();
+    let ca = Authority::create().unwrap();
+    let port = Port::reserve().unwrap();
     let _server = site.start("data", &ca.server_flags(port.number, "--cores 2").join(" ")).unwrap();
     let (at, connector) = (([127, 0, 0, 1], port.number).into(), ca.connector("client").unwrap());
     let client = &mut Client::connect_with(at, Some(&connector)).unwrap();

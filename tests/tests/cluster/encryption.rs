@@ -19,8 +19,8 @@ const FORGETFUL: [&str; 4] = ["--catch-up-memory-bytes", "1048576", "--catch-up-
 #[test]
 fn rolling_restart_encrypts_every_node_and_checkpoints_cross_between_keys() {
     let _own_keys = exempt("it begins with plain files");
-    let (mut cluster, keys) =
-        (Cluster::start_with(3, &FORGETFUL).unwrap(), tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::start_with(3, &FORGETFUL).unwrap();
+    let keys = tempfile::tempdir().unwrap();
     let write = |cluster: &Cluster, round: usize| {
         for key in 0..8 {
             let command = format!("SET key:{round}:{key} {}", CANARY.repeat(20_000));

@@ -44,8 +44,8 @@ fn writers_at_followers_get_exact_replies_when_the_leader_is_killed() {
             scope.spawn(move || write(client, name, rounds, should_stop))
         }));
         let await_rounds = || {
-            let (goals, began) =
-                (rounds.each_ref().map(|it| it.load(Relaxed) + 10), Instant::now());
+            let goals = rounds.each_ref().map(|it| it.load(Relaxed) + 10);
+            let began = Instant::now();
             let is_behind = || rounds.iter().zip(goals).any(|(it, goal)| it.load(Relaxed) < goal);
             let may_go_on =
                 || began.elapsed().as_secs() < 60 && threads.iter().all(|it| !it.is_finished());

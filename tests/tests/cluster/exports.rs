@@ -90,8 +90,8 @@ fn an_export_among_writes_and_checkpoints_is_one_instant() {
 #[test]
 fn a_follower_redirects_an_import_and_ends_an_export_with_its_client() {
     let flags = ["--election-timeout-ms", STEADY_MS, "--cluster-enabled", "yes"];
-    let (cluster, directory) =
-        (Cluster::start_with(3, &flags).unwrap(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start_with(3, &flags).unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let (place, file) = (cluster.leader().unwrap(), &directory.path().join("dump.rdb"));
     let [leader, follower] = [place, (place + 1) % 3].map(|at| cluster.addresses()[at]);
     let client = &mut Client::connect(leader).unwrap();

@@ -26,7 +26,9 @@ struct Written {
 
 /// One write: a pair of keys that must change atomically.
 fn command(c: u64, n: u64) -> Vec<u8> {
-    let (a, b, v) = (format!("a:{c}:{n}"), format!("b:{c}:{n}"), format!("v{n}"));
+    let a = format!("a:{c}:{n}");
+    let b = format!("b:{c}:{n}");
+    let v = format!("v{n}");
     match n % 2 {
         0 => encode(&["MSET", &a, &v, &b, &v]),
         _ => [
@@ -159,7 +161,9 @@ fn under_load(
     let addresses = Mutex::new(cluster.addresses());
     let (stop, done) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
-        let (addresses, stop, done) = (&addresses, &stop, &done);
+        let addresses = &addresses;
+        let stop = &stop;
+        let done = &done;
         let threads: Vec<_> =
             (0..CLIENTS).map(|c| scope.spawn(move || write(c, addresses, stop, done))).collect();
         let stopped = StopWhenDropped(stop);

@@ -233,7 +233,9 @@ fn a_cluster_is_formed_grows_and_shrinks_and_loses_nothing() {
         loading.join().unwrap()
     });
     assert!(acknowledged > 100, "{acknowledged}");
-    let (began, mut client, mut key) = (Instant::now(), leading(&machines), 0);
+    let began = Instant::now();
+    let mut client = leading(&machines);
+    let mut key = 0;
     while key < acknowledged {
         match client.run(&format!("GET key:{key}")) {
             Ok(Value::Error(why)) if why.starts_with("CLUSTERDOWN ") => {}
@@ -415,7 +417,9 @@ fn another_token_is_named_on_both_sides() {
         Server::launch(command, directories[place].path(), &arguments).unwrap()
     };
     let (mut first, mut other) = (named(2, "1"), named(1, "2"));
-    [&mut first, &mut other].into_iter().for_each(|node| node.await_ready().unwrap());
+    for node in [&mut first, &mut other] {
+        node.await_ready().unwrap();
+    }
     other.stop().unwrap();
     let port = ports[3].number.to_string();
     let other = ["--cores", "1", "--cluster-token", "the other token", "--node", "2", "--nodes"];

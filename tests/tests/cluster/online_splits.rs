@@ -111,7 +111,9 @@ fn archive_standby_and_change_feed_follow() {
         (name.to_owned(), ask(&primary, "DEBUG DIGEST"))
     };
     let mut marks = vec![mark("with2")];
-    [&standby, &late].into_iter().for_each(|it| wait(it, "DEBUG DIGEST", &marks[0].1));
+    for it in [&standby, &late] {
+        wait(it, "DEBUG DIGEST", &marks[0].1);
+    }
     late.stop().unwrap();
     site.ctl("changes @a --position @position", true);
     for count in [4, 12] {
@@ -121,7 +123,9 @@ fn archive_standby_and_change_feed_follow() {
     let changes = site.ctl("changes @a --position @position", true);
     assert_eq!(["with2", "with4", "with12"].map(|it| changes.matches(it).count()), [0, 4, 4]);
     let late = site.start("north", "--standby-of @a").unwrap();
-    [&standby, &late].into_iter().for_each(|it| wait(it, "DEBUG DIGEST", &marks[2].1));
+    for it in [&standby, &late] {
+        wait(it, "DEBUG DIGEST", &marks[2].1);
+    }
     assert!(ask(&late, "INFO standby").contains("standby_shard_loads:0"));
     for (name, digest) in marks {
         site.ctl(&format!("restore @a --to-mark {name} --dir @{name}"), true);

@@ -35,8 +35,8 @@ struct Application {
 
 impl Application {
     fn start(addresses: Vec<SocketAddr>, tls: Option<Connector>, login: String) -> Application {
-        let (should_stop, counts) =
-            (Arc::<AtomicBool>::default(), Arc::<[AtomicU64; 2]>::default());
+        let should_stop = Arc::<AtomicBool>::default();
+        let counts = Arc::<[AtomicU64; 2]>::default();
         let (stop_flag, shared) = (should_stop.clone(), counts.clone());
         let thread = std::thread::spawn(move || {
             let mut last = ORDERS;

@@ -62,8 +62,8 @@ fn await_transfers<'a>(clients: impl Iterator<Item = &'a AtomicU64>) -> bool {
 #[test]
 fn transfers_keep_their_sum_through_kills_of_leaders() {
     let rounds = std::env::var("QUORING_CLUSTER_ROUNDS").ok().map(|text| text.parse().unwrap());
-    let (mut cluster, tally) =
-        (Cluster::start_with(3, &["--cores", "2", "--shards", "2"]).unwrap(), &Tally::default());
+    let mut cluster = Cluster::start_with(3, &["--cores", "2", "--shards", "2"]).unwrap();
+    let tally = &Tally::default();
     cluster.ask("HSET k partner x transfers 0").unwrap();
     cluster.ask("HSET x partner k transfers 0").unwrap();
     for _ in 0..rounds.unwrap_or(2) {

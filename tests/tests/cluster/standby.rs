@@ -222,7 +222,9 @@ fn forced_promotion_leaves_out_a_delayed_mistake_and_seals_the_primary() {
     assert!(site.run(&other, "promote --force --latest", false).contains("another standby"));
 
     wait(&primary, "STANDBY STATUS", "\"mode\":\"sealed\"");
-    [primary, standby].into_iter().for_each(|server| server.kill().unwrap());
+    for server in [primary, standby] {
+        server.kill().unwrap();
+    }
     assert!(ask(&site.start("east", "").unwrap(), "SET k old").contains("READONLY"));
     let standby = site.start("west", "--archive @b --standby-of @a").unwrap();
     assert_eq!(ask(&standby, "GETSET k newer"), "new");

@@ -82,7 +82,9 @@ fn a_removed_node_that_missed_a_rotation_rejoins_with_the_new_token() {
 
 #[test]
 fn key_rotation_waits_until_every_node_has_the_new_key() {
-    let (site, old, new) = (Site::new().unwrap(), "1".repeat(64), "2".repeat(64));
+    let site = Site::new().unwrap();
+    let old = "1".repeat(64);
+    let new = "2".repeat(64);
     let mount = |place: usize, keys: &str| {
         std::fs::write(site.path("draft"), keys).unwrap();
         std::fs::rename(site.path("draft"), site.path(&format!("key{place}"))).unwrap();

@@ -21,7 +21,9 @@ fn ports() -> [Port; 3] {
 #[test]
 #[ignore = "needs openssl"]
 fn nodes_without_a_plain_port_answer_while_they_wait_and_pass_writes_on() -> Result<()> {
-    let (ca, tls, sentinel) = (Authority::create()?, ports(), ports());
+    let ca = Authority::create()?;
+    let tls = ports();
+    let sentinel = ports();
     let connect = |port| Client::connect_with(at(port), Some(&ca.connector("client")?));
     let mut cluster = Cluster::prepare(3, &[])?;
     for place in 0..3 {
@@ -61,7 +63,10 @@ fn nodes_without_a_plain_port_answer_while_they_wait_and_pass_writes_on() -> Res
 #[test]
 #[ignore = "needs openssl"]
 fn each_client_is_sent_to_ports_of_its_own_kind() -> Result<()> {
-    let (ca, plain, tls, sentinel) = (Authority::create()?, ports(), ports(), ports());
+    let ca = Authority::create()?;
+    let plain = ports();
+    let tls = ports();
+    let sentinel = ports();
     let mut cluster = Cluster::prepare(3, &[])?;
     for place in 0..3 {
         let more = format!(

@@ -163,7 +163,9 @@ fn it_goes_on_where_another_node_leads() {
     let leader = cluster.leader().unwrap();
     let (next, away) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.await_links(leader).unwrap();
-    [next, away].into_iter().for_each(|place| cluster.await_close(place).unwrap());
+    for place in [next, away] {
+        cluster.await_close(place).unwrap();
+    }
     // From here on no write reaches two replicas until both are back.
     cluster.pause(away).unwrap();
     let mut waiting = [leader, next].map(|place| {

@@ -86,7 +86,9 @@ fn two_nodes_that_lost_their_directories_begin_no_empty_cluster() {
     let launch = |cluster: &mut Cluster, place: usize| {
         cluster.launch_node(place, Command::new(binary().unwrap())).unwrap();
     };
-    [0, 1].into_iter().for_each(|place| launch(&mut cluster, place));
+    for place in [0, 1] {
+        launch(&mut cluster, place);
+    }
     let ask = |cluster: &Cluster, place: usize| {
         let server = cluster.servers[place].as_ref().unwrap();
         server.client().unwrap().run("GET a").unwrap()

@@ -83,7 +83,8 @@ fn undone_commands_leave_nothing() {
             // Every value is large, except with one seed in four.
             let small = if seed % 4 == 0 { 128 } else { 0 };
             let limits = &mut fixture.settings.encoding;
-            (limits.hash_max_listpack_entries, limits.set_max_listpack_entries) = (small, small);
+            limits.hash_max_listpack_entries = small;
+            limits.set_max_listpack_entries = small;
             for script in commands.chunks([20, 1, 5, 40][seed as usize % 4]) {
                 let words: Vec<Vec<&[u8]>> =
                     script.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();

@@ -160,12 +160,15 @@ impl Lease {
     fn stand(&self, state: &mut State, id: u8, forced: bool) {
         let node = &mut state.nodes[usize::from(id)];
         self.follow(node, node.term + 1, None);
-        (node.role, node.vote, node.forced) = (Role::Candidate, Some(id), forced);
+        node.role = Role::Candidate;
+        node.vote = Some(id);
+        node.forced = forced;
     }
 
     fn lead(&self, state: &mut State, id: u8) {
         let node = &mut state.nodes[usize::from(id)];
-        (node.role, node.leader) = (Role::Leader, Some(id));
+        node.role = Role::Leader;
+        node.leader = Some(id);
         let elected = &mut state.elected[usize::from(node.term)];
         state.two_leaders |= elected.is_some_and(|other| other != id);
         *elected = Some(id);
@@ -334,7 +337,8 @@ impl Model for Lease {
             Action::Arrives(message) => self.arrive(&mut state, message),
             Action::Tick(id) => {
                 let node = &mut state.nodes[usize::from(id)];
-                (node.promise, node.ticked) = (node.promise - 1, true);
+                node.promise = node.promise - 1;
+                node.ticked = true;
             }
             Action::RoundEnds => self.end_round(&mut state),
             Action::Asks { from, to } => {
@@ -345,7 +349,8 @@ impl Model for Lease {
             }
             Action::LosesPatience { id, asks } => {
                 let node = &mut state.nodes[usize::from(id)];
-                (node.role, node.leader) = (Role::Asking, None);
+                node.role = Role::Asking;
+                node.leader = None;
                 let (term, say) = (node.term + 1, Say::MayI);
                 self.say(&mut state, Message { from: id, to: asks, term, say });
             }
@@ -364,7 +369,8 @@ impl Model for Lease {
                 let node = &mut state.nodes[usize::from(from)];
                 let term = node.term;
                 if !self.breaks(Broken::KeepsLease) {
-                    (node.lease, node.given_up) = (0, true);
+                    node.lease = 0;
+                    node.given_up = true;
                 }
                 self.say(&mut state, Message { from, to, term, say: Say::Stand });
             }

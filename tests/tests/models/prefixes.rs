@@ -74,7 +74,9 @@ impl Model for Rule {
                 let last = state.writes[connection].last();
                 let linked = last.filter(|it| it.0 != shard && !is_forgotten(**it)).map(|it| it.0);
                 next.logs[shard].push(linked.map(|other| (other, state.logs[other].len())));
-                linked.into_iter().for_each(|other| next.logs[other].push(Some(entry)));
+                if let Some(other) = linked {
+                    next.logs[other].push(Some(entry));
+                }
                 next.writes[connection].push(entry);
             }
         }

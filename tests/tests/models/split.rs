@@ -118,7 +118,9 @@ impl Model for Split {
             }
             Step::Learn if old.is_decided => node.split_at = Some(node.promise?),
             Step::Learn if node.revision < old.revision => {
-                (node.revision, node.promise, node.is_paused) = (old.revision, None, false);
+                node.revision = old.revision;
+                node.promise = None;
+                node.is_paused = false;
             }
             _ => return None,
         }

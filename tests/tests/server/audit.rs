@@ -134,7 +134,9 @@ fn a_disk_that_hangs_or_fails_delays_nobody_and_lost_lines_are_counted() {
     let server = files.start(&[]);
     let mut client = server.client().unwrap();
     fail_logins(&mut client, LOGINS);
-    let (mut seen, mut dropped, mut lines) = (0, 0, BufReader::new(pipe).lines());
+    let mut seen = 0;
+    let mut dropped = 0;
+    let mut lines = BufReader::new(pipe).lines();
     while seen + dropped < LOGINS {
         let line: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
         seen += usize::from(line["event"] == "login-refused");

@@ -242,7 +242,9 @@ fn effects(op: &str, args: &Json) -> Vec<Vec<u8>> {
 
 #[test]
 fn feed_of_random_writes_resumes_and_replays_to_the_same_data() {
-    let (mut source, seed, mut lines) = (Source::start(), seed(), Vec::new());
+    let mut source = Source::start();
+    let seed = seed();
+    let mut lines = Vec::new();
     let mut copy = Fixture::new(3);
     let words: String = (0..1200).map(|number| format!(" w{number}")).collect();
     source.run(&format!("SADD set{words}; HSET hash{words}; COPY set set2; COPY hash hash2"));

@@ -59,7 +59,9 @@ fn random_pipelines_get_the_replies_and_counters_of_one_core() {
     let mut rng = Rng::new(42);
     for number in 0..400 {
         if number == 200 {
-            [&mut one, &mut many].into_iter().for_each(|it| drop(it.run("HELLO 3").unwrap()));
+            for it in [&mut one, &mut many] {
+                drop(it.run("HELLO 3").unwrap());
+            }
         }
         let operations = (0..=rng.below(8)).map(|_| OPERATIONS[rng.below(20) as usize]);
         let mut commands = operations.collect::<Vec<_>>().join("; ");

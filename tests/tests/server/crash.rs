@@ -23,7 +23,9 @@ const FIRST_WRITE_MAX: Duration = Duration::from_secs(30);
 /// The command with which client `c` writes number `n`: single keys, pairs over shards by MSET and
 /// by MULTI, a list and a counter.
 fn commands(c: u64, n: u64) -> Vec<u8> {
-    let (a, b, v) = (format!("a:{c}:{n}"), format!("b:{c}:{n}"), format!("v{n}"));
+    let a = format!("a:{c}:{n}");
+    let b = format!("b:{c}:{n}");
+    let v = format!("v{n}");
     match n % 4 {
         0 => encode(&["SET", &a, &v]),
         1 => encode(&["MSET", &a, &v, &b, &v]),
@@ -122,7 +124,9 @@ fn round(directory: &Path, cores: &str, from: &mut [u64], load: Duration) {
     let progress: Vec<Progress> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..CLIENTS)
             .map(|c| {
-                let (from, stop, begun) = (from[c as usize], &stop, &begun);
+                let from = from[c as usize];
+                let stop = &stop;
+                let begun = &begun;
                 let client = Client::connect(address).unwrap();
                 scope.spawn(move || write(client, c, from, stop, begun))
             })

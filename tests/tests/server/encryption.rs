@@ -249,8 +249,8 @@ fn changed_and_plain_files_are_refused_by_name() {
     let changed = RecordHeader { decided: replication::ids::Index(999), ..header };
     let plain = RecordHeader { is_encrypted: false, ..header };
     for (header, why) in [(changed, "fails authentication"), (plain, "is not encrypted")] {
-        let (mut forged, mut record) =
-            (segment.clone(), replication::log::BlockBuffer::with_capacity(1 << 19));
+        let mut forged = segment.clone();
+        let mut record = replication::log::BlockBuffer::with_capacity(1 << 19);
         header.write([&[], stored], start, &mut record);
         forged[at..][..record.len()].copy_from_slice(record.bytes());
         refused(path, &forged, why);

@@ -204,8 +204,8 @@ fn crash_after_the_removal_of_the_journal_needs_no_operator() {
 fn neither_a_start_nor_a_repair_copies_an_earlier_journal_over_later_records() {
     let site = Site::new().unwrap();
     let (name, _) = crash_with_unflushed_records(&site, FLAGS);
-    let (path, marker) =
-        (site.path(&journal_name(&name)), site.path(&format!("{name}/core-0/journal.id")));
+    let path = site.path(&journal_name(&name));
+    let marker = site.path(&format!("{name}/core-0/journal.id"));
     let earlier = fs::read(&path).unwrap();
     // The logs lack its pieces, so that a copy would show.
     let logs =

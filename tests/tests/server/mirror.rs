@@ -102,7 +102,9 @@ fn await_equal(source: &mut Source, redis: &Redis) {
 #[test]
 #[ignore = "needs redis-server"]
 fn target_ends_equal_after_random_writes_and_kills() {
-    let (mut source, (redis, mut target), seed) = (Source::start(), start_redis(), seed());
+    let mut source = Source::start();
+    let (redis, mut target) = start_redis();
+    let seed = seed();
     let start = |source: &Source| mirror(source, redis.address(), "--skip-unsupported");
     let mut tool = start(&source);
     for (round, part) in (seed * 100..).zip(["", "streams", "lists", "hash", "sets", ""]) {
@@ -295,8 +297,8 @@ fn waiver_leaves_out_only_the_refused_index() {
 #[ignore = "needs redis-server"]
 fn mirror_does_not_cut_over_while_a_client_writes() {
     let (mut source, (redis, _target)) = (Source::start(), start_redis());
-    let (mut writer, is_done) =
-        (source.server.client().unwrap(), std::sync::atomic::AtomicBool::new(false));
+    let mut writer = source.server.client().unwrap();
+    let is_done = std::sync::atomic::AtomicBool::new(false);
     let order = std::sync::atomic::Ordering::Relaxed;
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -3,8 +3,8 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use harness::server::ctl;
 use harness::ports::Port;
+use harness::server::ctl;
 use harness::site::Site;
 use harness::{Client, Server, Value};
 

@@ -153,7 +153,9 @@ fn every_command_needs_its_rights_on_every_way() {
     let flags = ["--aclfile", file.path().to_str().unwrap(), "--cluster-move-notices", "yes"];
     with_cores(&[&flags[..], &["--durability", "none"]].concat(), |server| {
         let mut client = server.client().unwrap();
-        KEYS.into_iter().for_each(|keys| check_commands(&mut client, keys));
+        for keys in KEYS {
+            check_commands(&mut client, keys);
+        }
         check_woken(server.address(), server.address());
     });
     let cluster = Cluster::start_with(

@@ -244,8 +244,8 @@ fn reported_version_reaches_loaded_scripts_and_functions_count_their_memory() {
 #[test]
 fn operation_that_would_exhaust_the_address_space_is_undone() {
     for durability in ["sync", "none"] {
-        let (directory, mut shell) =
-            (tempfile::tempdir().unwrap(), std::process::Command::new("sh"));
+        let directory = tempfile::tempdir().unwrap();
+        let mut shell = std::process::Command::new("sh");
         shell
             .args(["-c", "ulimit -v 1000000; exec \"$0\" \"$@\""])
             .arg(harness::server::binary().unwrap());

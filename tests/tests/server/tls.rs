@@ -32,7 +32,9 @@ impl Secured {
     }
 
     fn start_by(command: Command, more: &str) -> Result<Secured> {
-        let (ca, port, directory) = (Authority::create()?, Port::reserve()?, tempfile::tempdir()?);
+        let ca = Authority::create()?;
+        let port = Port::reserve()?;
+        let directory = tempfile::tempdir()?;
         let flags = ca.server_flags(port.number, &format!("--cores 2 {more}"));
         let server = Server::start_by(command, directory.path(), &strs(&flags))?;
         Ok(Secured { server, ca, port, _directory: directory })
@@ -226,7 +228,9 @@ fn a_certificate_logs_its_user_in() -> Result<()> {
 #[test]
 #[ignore = "needs openssl"]
 fn unusable_files_and_settings_refuse_the_start() -> Result<()> {
-    let (ca, port, directory) = (Authority::create()?, Port::reserve()?, tempfile::tempdir()?);
+    let ca = Authority::create()?;
+    let port = Port::reserve()?;
+    let directory = tempfile::tempdir()?;
     ca.openssl("x509 -in server.crt -outform DER -out der")?;
     ca.openssl("pkey -in server.key -aes256 -passout pass:word -out sealed")?;
     ca.openssl("ec -in server.key -aes256 -passout pass:word -out legacy")?;
@@ -342,7 +346,8 @@ fn excluded_versions_and_ciphers_are_refused() -> Result<()> {
     for (version, suite, works) in [("", allowed, true), ("", other, false), ("TLSv1.2", "", false)]
     {
         let mut settings = secured.ca.client_settings("client");
-        (settings.protocols, settings.ciphersuites) = (version.into(), suite.into());
+        settings.protocols = version.into();
+        settings.ciphersuites = suite.into();
         assert_eq!(secured.ping(&connector(settings)).is_ok(), works, "{version} {suite}");
     }
     secured.logs("no version or cipher in common");

@@ -66,8 +66,9 @@ fn a_user_has_one_way_to_log_in_also_after_a_restart() {
 #[test]
 #[ignore = "needs openssl"]
 fn a_certificate_logs_in_only_those_whose_way_it_is() {
-    let (files, ca, port) =
-        (Files::create(), Authority::create().unwrap(), Port::reserve().unwrap());
+    let files = Files::create();
+    let ca = Authority::create().unwrap();
+    let port = Port::reserve().unwrap();
     ca.issue("app", "").unwrap();
     let plain = Port::reserve().unwrap();
     let more = format!("--port {} --tls-auth-clients-user CN", plain.number);
@@ -87,7 +88,9 @@ fn a_certificate_logs_in_only_those_whose_way_it_is() {
 
 #[test]
 fn refusals_have_their_reason_in_the_logs_and_no_token_anywhere() {
-    let (files, key, now_s) = (Files::create(), SigningKey::new(1), now_ms() / 1000);
+    let files = Files::create();
+    let key = SigningKey::new(1);
+    let now_s = now_ms() / 1000;
     let server = files.start(&[APP[0], APP[1], "--slowlog-log-slower-than", "0"]);
     let (mut client, mut monitor) = (server.client().unwrap(), server.client().unwrap());
     converse(&mut monitor, "MONITOR => OK");

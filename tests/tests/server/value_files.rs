@@ -141,8 +141,8 @@ fn tiering_at_run_time_leaves_descriptors_for_checkpoints() {
 #[test]
 fn old_key_takes_no_new_values_and_is_retired_from_all_files() {
     let (site, server, file) = filled(ENCRYPTED);
-    let (old_key, old_bytes) =
-        (info_field(&server, "encryption_data_key"), fs::read(&file).unwrap());
+    let old_key = info_field(&server, "encryption_data_key");
+    let old_bytes = fs::read(&file).unwrap();
     assert_eq!(ask(&server, "ENCRYPTION ROTATE"), "OK");
     write_and_save(&server, 20..40);
     assert!(fs::read(&file).unwrap() == old_bytes);

@@ -188,7 +188,9 @@ struct WorkerPool<'a> {
 impl WorkerPool<'_> {
     fn run_all(&self) -> Result<(Vec<Stage>, Findings)> {
         let WorkerPool { shared: Shared { workload, .. }, options, .. } = self;
-        let (mut stages, mut findings, mut peak) = (Vec::new(), Findings::default(), 0.0);
+        let mut stages = Vec::new();
+        let mut findings = Findings::default();
+        let mut peak = 0.0;
         self.execute(Task::Connect, "connecting")?;
         if !options.no_load && !workload.operations[workload.loader()].commands.is_empty() {
             let tally = self.execute(Task::Sweep(workload.loader()), "loading")?;
@@ -253,7 +255,9 @@ impl WorkerPool<'_> {
         }
         show("");
         let mut sum = tallies.pop().context("there is no thread")?;
-        tallies.into_iter().for_each(|tally| sum.add(tally));
+        for tally in tallies {
+            sum.add(tally);
+        }
         Ok(sum)
     }
 

@@ -228,7 +228,8 @@ impl Watcher {
 
     fn on_answer(&mut self, index: usize, answer: Option<Answer>, now_ns: u64) {
         let node = &mut self.nodes[index];
-        (node.queried_ns, node.is_up) = (None, answer.is_some());
+        node.queried_ns = None;
+        node.is_up = answer.is_some();
         let Some(Answer { info, slots }) = answer else { return };
         let before = std::mem::replace(&mut node.info, Info(info));
         node.was_follower |= node.info.field("role") == "slave";

@@ -219,7 +219,8 @@ impl Settings {
             self.load.splice(..0, base.load);
             self.operation.splice(..0, base.operation);
             base.scripts.append(&mut self.scripts);
-            (self.scripts, self.extends) = (base.scripts, base.extends);
+            self.scripts = base.scripts;
+            self.extends = base.extends;
         }
         Ok(())
     }

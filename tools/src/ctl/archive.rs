@@ -91,8 +91,8 @@ pub fn describe(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {
     let first = catalogue.bases.first().map_or(0, |base| base.first_object);
     writeln!(out, "log         objects {first} to {}", catalogue.object)?;
     if let Some(cut) = &catalogue.last_cut {
-        let (keys, age_s) =
-            (cut.keys.iter().sum::<u64>(), (time::now_ms() - cut.point.time_ms) / 1000);
+        let keys = cut.keys.iter().sum::<u64>();
+        let age_s = (time::now_ms() - cut.point.time_ms) / 1000;
         writeln!(out, "newest cut  {}, {age_s} s ago, {keys} keys", time::both(cut.point.time_ms))?;
     }
     catalogue.flushes.listed.iter().try_for_each(|flush| print_flush(flush, out))?;
@@ -119,7 +119,9 @@ pub fn verify_within(
     let ((store, catalogue), space) = (location.open()?, memory.space(None)?);
     let is_restorable = list(&catalogue, out)?;
     let Some(oldest) = catalogue.bases.first() else { return Ok(false) };
-    let (_hold, mut parts, mut errors) = (hold(&store, oldest), BTreeSet::new(), Vec::new());
+    let _hold = hold(&store, oldest);
+    let mut parts = BTreeSet::new();
+    let mut errors = Vec::new();
     for base in &catalogue.bases {
         match base.fetch_images(&*store) {
             Ok(images) => parts.extend(images.into_iter().flat_map(|image| image.parts)),
@@ -183,10 +185,8 @@ pub fn expire(
         let count = catalogue.expire(window_ms);
         if count > 0 {
             catalogue.object += 1;
-            let (name, head) = (
-                log_name(catalogue.object),
-                Head { cuts: Vec::new(), catalogue: catalogue.clone() },
-            );
+            let name = log_name(catalogue.object);
+            let head = Head { cuts: Vec::new(), catalogue: catalogue.clone() };
             if !object::create(&*store, &name, &object::seal(&name, &head, &[]))
                 .map_err(Error::msg)?
             {

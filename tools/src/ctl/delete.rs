@@ -118,7 +118,8 @@ impl Deletion<'_> {
                     if let Some(rate) = self.options.rate {
                         due_at = began + Duration::from_secs(keys.len() as u64) / rate.get();
                     }
-                    (succeeded_at, slice_count) = (due_at.max(began), slice_count + 1);
+                    succeeded_at = due_at.max(began);
+                    slice_count = slice_count + 1;
                     format!("about {} examined", slice_count * u64::from(self.slice_keys()))
                 }
                 Err(error) if is_transient(&error) && succeeded_at.elapsed() < OUTAGE_MAX => {
@@ -156,7 +157,8 @@ impl Deletion<'_> {
             }
             outcome?;
         }
-        (self.cursor, self.link) = (next.bytes()?, Some(link));
+        self.cursor = next.bytes()?;
+        self.link = Some(link);
         Ok(keys)
     }
 

@@ -175,7 +175,8 @@ impl Node {
                 writeln!(out, "node {} has ended ({status}); restart in {delay_s} s", self.number)?;
             }
             (_, Some(exited)) if exited.elapsed().as_secs() >= delay_s => {
-                (self.process, self.exited) = (self.command.spawn()?, None);
+                self.process = self.command.spawn()?;
+                self.exited = None;
                 self.announce(out)?;
             }
             _ => {}

@@ -41,7 +41,9 @@ pub(super) struct Event {
 
 pub fn print(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let since_ms = options.since.map_or(i64::MIN, |ms| time::now_ms().saturating_sub_unsigned(ms));
-    let (mut reply, mut last, mut has_warned) = (fetch(server)?, 0, false);
+    let mut reply = fetch(server)?;
+    let mut last = 0;
+    let mut has_warned = false;
     let mut members = VecDeque::from([server.clone()]);
     loop {
         for event in parse(&reply) {

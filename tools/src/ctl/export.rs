@@ -280,7 +280,9 @@ impl Output<'_> {
         })?;
         let found = writer.counts.written + writer.counts.expired;
         ensure!(found == expected, "the exported keys differ from those that the server announced");
-        shards.into_iter().for_each(|shard| is_done[shard] = true);
+        for shard in shards {
+            is_done[shard] = true;
+        }
         Ok(())
     }
 }

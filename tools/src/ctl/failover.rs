@@ -52,7 +52,8 @@ impl Failover {
     /// Changes the credentials of later connections.
     pub fn log_in_as(&mut self, user: &str, password: &str) {
         for server in &mut self.servers {
-            (server.user, server.password) = (Some(user.into()), Some(password.into()));
+            server.user = Some(user.into());
+            server.password = Some(password.into());
         }
     }
 

@@ -128,10 +128,8 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
         let detail = format!("the certificate expires in {}", duration(left_s.max(0) as u64));
         add(true, Problem::CertificateExpires, &detail);
     }
-    let (tokens, remedy) = (
-        number("quoring_cluster_tokens"),
-        "repeat quoring-ctl rotate-token, or quoring-ctl token at each node",
-    );
+    let tokens = number("quoring_cluster_tokens");
+    let remedy = "repeat quoring-ctl rotate-token, or quoring-ctl token at each node";
     let detail = format!("CHANGE UNFINISHED: {tokens} tokens are valid; {remedy}");
     add(tokens > 1, Problem::TokenRotationUnfinished, &detail);
     let detail = "this node was started with an earlier --cluster-token. Its configuration needs \

@@ -369,7 +369,9 @@ fn check(
             Ok(())
         },
     )?;
-    support.add_indexes(source).into_iter().for_each(|it| summary.count_unsupported(it));
+    for it in support.add_indexes(source) {
+        summary.count_unsupported(it);
+    }
     Ok(())
 }
 
@@ -458,7 +460,9 @@ impl FileSummary {
             self.count_unsupported(refusal);
             return false;
         }
-        support.add_dictionaries(entry).into_iter().for_each(|it| self.count_unsupported(it));
+        for it in support.add_dictionaries(entry) {
+            self.count_unsupported(it);
+        }
         self.key_count += u64::from(matches!(entry.record, Record::Key { .. }));
         true
     }

@@ -137,7 +137,8 @@ impl Chain {
                 begins && (self.segment, stored.offset) != (self.first_segment, FIRST_OFFSET);
         }
         self.durable = self.durable.max(header.durable);
-        (self.last, self.last_crc) = (header.lsn, stored.crc);
+        self.last = header.lsn;
+        self.last_crc = stored.crc;
         self.incarnation = header.incarnation;
         self.sealed = header.kind == RecordKind::Seal;
         self.end = stored.offset + (HEADER_BYTES + stored.payload.len()) as u64;
@@ -292,7 +293,9 @@ impl Printer<'_> {
                     RecordKind::Marker => "marker",
                     _ => "base",
                 };
-                let (shard, term, index) = (header.shard.0, header.term.0, header.index.0);
+                let shard = header.shard.0;
+                let term = header.term.0;
+                let index = header.index.0;
                 write!(self.out, "{kind} shard {shard} term {term} index {index}")?;
             }
             RecordKind::Vote => {
@@ -344,7 +347,9 @@ impl Printer<'_> {
     /// Prints how the chain began and ended.
     fn finish_chain(&mut self) -> Result<()> {
         let Some(chain) = self.chain.take() else { return Ok(()) };
-        let (last, end, past_end) = (chain.last.0, chain.next_offset(), chain.records_past_end());
+        let last = chain.last.0;
+        let end = chain.next_offset();
+        let past_end = chain.records_past_end();
         match chain.first {
             None if past_end.records == 0 => return Ok(writeln!(self.out, "no records")?),
             None => write!(self.out, "no records of the chain; ")?,

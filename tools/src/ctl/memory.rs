@@ -106,7 +106,9 @@ impl Space {
             return Ok(());
         }
         let needed_bytes = needed_bytes(compression_ratio(store, plan).map_err(Error::msg)?);
-        let (needed, folder, free) = (bytes(needed_bytes), folder.display(), bytes(free_bytes));
+        let needed = bytes(needed_bytes);
+        let folder = folder.display();
+        let free = bytes(free_bytes);
         let harm = format!("the data needs at least {needed} in {folder}, which has {free} free");
         if needed_bytes <= free_bytes { Ok(()) } else { require_consent(false, &harm) }
     }

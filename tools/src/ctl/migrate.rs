@@ -103,7 +103,9 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool>
             Ok(replay) => replay,
             Err(error) => return loading.unwrap_or_default().conclude(&mut target, Err(error)),
         };
-    let (feeds, primaries, reported_at) = (Vec::new(), Vec::new(), Instant::now());
+    let feeds = Vec::new();
+    let primaries = Vec::new();
+    let reported_at = Instant::now();
     let mut migration = Migration {
         options,
         indexes: Default::default(),

@@ -284,7 +284,9 @@ impl<'a, W: Write> Promotion<'a, W> {
     }
 
     fn drive(&mut self, next: impl Fn(&Status, &Status) -> archive::Result<Step>) -> Result<()> {
-        let (mut since, mut stamps, mut shown) = (Instant::now(), Vec::new(), String::new());
+        let mut since = Instant::now();
+        let mut stamps = Vec::new();
+        let mut shown = String::new();
         let began = since;
         loop {
             ensure!(!self.interrupt.has_come(), "interrupted");

@@ -395,8 +395,8 @@ fn find_and_print_plan(
     let plan = bases.find(&*fetcher.store, &target, out)?;
     match &plan {
         Some(Plan { cut, base, .. }) => {
-            let (keys, objects) =
-                (cut.keys.iter().sum::<u64>(), (base.first_object..=cut.point.object).count());
+            let keys = cut.keys.iter().sum::<u64>();
+            let objects = (base.first_object..=cut.point.object).count();
             writeln!(out, "state of    {}, {keys} keys", time::both(cut.point.time_ms))?;
             writeln!(
                 out,

@@ -235,8 +235,8 @@ impl<'a, W: Write> Rotation<'a, W> {
             |link: &mut Link| anyhow::Ok(Info::parse(&link.ask(&["INFO", "replication"])?.text()?));
         // Behind a load balancer, each connection may reach another node. So this one is kept.
         let mut first = Link::open(self.seed)?;
-        let (seed_node, nodes) =
-            (node_of(&fetch_info(&mut first)?), first.ask(&["NODES"])?.text()?);
+        let seed_node = node_of(&fetch_info(&mut first)?);
+        let nodes = first.ask(&["NODES"])?.text()?;
         ensure!(!RefusalKind::NoLeader.is_in(&nodes), "the cluster has no leader");
         let (mut first, mut links) = (Some(first), BTreeMap::new());
         for (node, server) in self.options.addresses.resolve(self.seed, seed_node, &nodes) {

@@ -65,7 +65,9 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             .number("quoring_cluster_version")
             .is_ok_and(|it| it < Version::ONLINE_SPLITS.0.into());
     // Without Raft, a server shows the request at once, and forgets it at a restart.
-    let (began, mut was_requested, mut shown) = (Instant::now(), !has_raft, None);
+    let began = Instant::now();
+    let mut was_requested = !has_raft;
+    let mut shown = None;
     loop {
         // The node may be down or loading.
         let reply = poll();

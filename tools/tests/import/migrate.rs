@@ -118,8 +118,8 @@ fn each_way_brings_all_writes_through_a_lost_connection() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_late_extension_finds_its_key_and_a_gap_brings_a_new_snapshot() {
-    let (mut redis, mut target) =
-        (Redis::start("--enable-debug-command yes --repl-diskless-sync no"), Target::start());
+    let mut redis = Redis::start("--enable-debug-command yes --repl-diskless-sync no");
+    let mut target = Target::start();
     redis.run("ACL SETUSER app");
     let migration = Migration::following(redis.address, target.server.address(), "--hold 10s");
     assert!(migration.log().contains("the target lacks \"app\""));
@@ -282,7 +282,8 @@ fn unreliable_relay(to: SocketAddr) -> SocketAddr {
             if bytes == last {
                 late.take().map(|mut old| old.write_all(bytes)).transpose()?;
             } else if bytes.windows(4).any(|word| word == b"INCR") {
-                (*count, *last) = (*count + 1, bytes.to_vec());
+                *count = *count + 1;
+                *last = bytes.to_vec();
                 client.shutdown(Shutdown::Both)?;
                 *late = (*count % 3 == 2).then_some(server.try_clone()?);
                 return if *count % 3 == 0 { server.write_all(bytes) } else { Ok(()) };
@@ -332,7 +333,9 @@ fn shards_are_followed_side_by_side_until_a_slot_moves() {
         low.run("FLUSHALL; INCR {b}2");
         high.run("INCR a");
         migration.cut_over(&mut [&mut low, &mut high], &mut target.client);
-        [&mut low, &mut high].into_iter().for_each(|redis| redis.run("CLIENT UNPAUSE"));
+        for redis in [&mut low, &mut high] {
+            redis.run("CLIENT UNPAUSE");
+        }
     }
     let migration = Migration::following(low.address, target.server.address(), WIPE);
     let id = low.client.run("CLUSTER MYID").unwrap().flat();
@@ -392,7 +395,9 @@ fn a_failure_is_named_and_leaves_the_source_writable() {
 #[ignore = "needs redis-server"]
 fn an_interrupted_migration_is_named_and_a_finished_one_is_not_wiped() {
     let (mut redis, mut target) = (Redis::start(""), Target::start());
-    let (from, to, site) = (redis.address, target.server.address(), Site::new().unwrap());
+    let from = redis.address;
+    let to = target.server.address();
+    let site = Site::new().unwrap();
     redis.run("SET old 1");
     drop(Migration::following(from, to, ""));
     assert!(site.run(&target.server, "status", false).contains("a migration"));

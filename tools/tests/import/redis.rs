@@ -42,8 +42,8 @@ impl Drop for Process {
 
 impl Redis {
     pub fn start(flags: &str) -> Redis {
-        let (directory, ports) =
-            (TempDir::new().unwrap(), [0; 2].map(|_| Port::reserve().unwrap()));
+        let directory = TempDir::new().unwrap();
+        let ports = [0; 2].map(|_| Port::reserve().unwrap());
         Redis::start_in(directory, ports, flags)
     }
 

@@ -115,7 +115,9 @@ fn without_tests(text: &str) -> &str {
 
 /// A file's re-exports, and the rest of it.
 fn split_exports(text: &str) -> (String, String) {
-    let (mut exports, mut rest, mut is_export) = (String::new(), String::new(), false);
+    let mut exports = String::new();
+    let mut rest = String::new();
+    let mut is_export = false;
     for line in text.split_inclusive('\n') {
         is_export |= line.starts_with("pub") && line.split(' ').nth(1) == Some("use");
         if is_export { &mut exports } else { &mut rest }.push_str(line);

@@ -82,5 +82,6 @@ pub(super) fn push_down(request: &mut Request) {
         [key] if request.is_numeric(&request.columns[key.0]) => Some(key),
         _ => return,
     };
-    (request.pipeline.wanted, request.sort) = (Some(first.end()), sort);
+    request.pipeline.wanted = Some(first.end());
+    request.sort = sort;
 }

@@ -365,8 +365,10 @@ fn parse_sort_keys(request: &mut Request, mut list: Words<'_>) -> Result<Vec<(us
 }
 
 fn parse_group(request: &mut Request, mut words: Words<'_>) -> Result<Step> {
-    let (mut list, mut names, mut keys, mut reducers) =
-        (words.list("GROUPBY")?, Vec::new(), Vec::new(), Vec::new());
+    let mut list = words.list("GROUPBY")?;
+    let mut names = Vec::new();
+    let mut keys = Vec::new();
+    let mut reducers = Vec::new();
     while !list.0.is_empty() {
         let name = list
             .text("GROUPBY")?

@@ -71,8 +71,10 @@ impl Default for Summary {
 
 impl Summary {
     pub fn merge(&mut self, other: Summary) {
-        (self.count, self.sum) = (self.count + other.count, self.sum + other.sum);
-        (self.min, self.max) = (self.min.min(other.min), self.max.max(other.max));
+        self.count = self.count + other.count;
+        self.sum = self.sum + other.sum;
+        self.min = self.min.min(other.min);
+        self.max = self.max.max(other.max);
     }
 }
 

@@ -141,7 +141,9 @@ impl ReducedGroup {
         Cell::Number(self.key.len() as f64).put(&mut item);
         self.key.iter().for_each(|value| put_value(value, &mut item));
         for Summary { count, sum, min, max } in &self.summaries {
-            [count, sum, min, max].into_iter().for_each(|it| Cell::Number(*it).put(&mut item));
+            for it in [count, sum, min, max] {
+                Cell::Number(*it).put(&mut item);
+            }
         }
         item
     }

@@ -155,7 +155,9 @@ impl Index {
                 self.set_field_expiry(old, new.field_expires_at_ms)
             }
             old => {
-                old.into_iter().for_each(|old| self.remove(key, old));
+                if let Some(old) = old {
+                    self.remove(key, old);
+                }
                 if is_indexed {
                     self.add(source, key, &new, cause, budget);
                 }
@@ -176,7 +178,9 @@ impl Index {
 
     /// Gives a new indexing failure its Unix time, by which FT.INFO finds the latest of all shards.
     pub fn date_failure(&mut self, now_us: i64) {
-        self.last_failure.iter_mut().for_each(|it| _ = it.2.get_or_insert(now_us));
+        if let Some(it) = &mut self.last_failure {
+            _ = it.2.get_or_insert(now_us);
+        }
     }
 
     /// False within a document. The index can then be neither updated nor read.
@@ -216,7 +220,9 @@ impl Index {
     /// Prefetches keys that are about to be updated.
     pub fn prefetch(&self, source: &dyn Source, keys: &[&[u8]]) {
         let field = self.schema.fields.get(self.vectors.first().map_or(0, |it| it.0));
-        field.into_iter().for_each(|it| source.prefetch(keys, &it.identifier));
+        if let Some(it) = field {
+            source.prefetch(keys, &it.identifier);
+        }
     }
 
     /// Compacts segments, and improves the lists of vectors. Work is left if the budget is spent.

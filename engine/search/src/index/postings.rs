@@ -75,7 +75,9 @@ impl<'a> Matcher<'a> {
     }
 
     fn posting_lists(&mut self, term: &Term, page: usize) -> Lists<'a> {
-        let (terms, pattern, mut lists) = (&self.segment.terms, &term.pattern, Lists::new());
+        let terms = &self.segment.terms;
+        let pattern = &term.pattern;
+        let mut lists = Lists::new();
         for (word, relation) in [(&term.stem, Relation::Stem), (&term.sound, Relation::Derived)] {
             lists.extend(word.as_ref().and_then(|it| terms.get(it)).map(|list| (list, relation)));
         }

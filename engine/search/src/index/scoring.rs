@@ -108,7 +108,9 @@ impl Scoring {
 
     /// The formula of [`Scoring::weigh`] with its values, for EXPLAINSCORE.
     pub fn formula(&self, term: usize, frequency: f32, segment: &Segment, doc: u16) -> String {
-        let (idf, length, mean) = (self.idfs[term], segment.length(doc, 0), self.mean_length);
+        let idf = self.idfs[term];
+        let length = segment.length(doc, 0);
+        let mean = self.mean_length;
         let by_norm = |norm: f32| format!("TF {frequency} * IDF {idf:.2} / norm {}", norm.max(1.0));
         match self.scorer {
             Scorer::Bm25 | Scorer::Bm25ByBest | Scorer::Bm25Tanh => format!(

@@ -245,7 +245,9 @@ impl Segment {
 
     /// Indexes the next piece of the last document. Returns true after its last piece.
     pub(super) fn fill(&mut self, schema: &Schema, new: &Extract, cursor: &mut Place) -> bool {
-        let (doc, start, mut found) = (self.len() - 1, cursor.cell + cursor.offset, Vec::new());
+        let doc = self.len() - 1;
+        let start = cursor.cell + cursor.offset;
+        let mut found = Vec::new();
         let mut cells = Cells(&new.cells[cursor.cell..]);
         while cursor.cell + cursor.offset < start + PIECE_BYTES
             && let Some(cell) = cells.next()

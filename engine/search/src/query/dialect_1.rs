@@ -63,7 +63,8 @@ impl Parser<'_> {
         let mut all = self.word(fields)?;
         while starts_run && self.next_word().is_some_and(|it| it == Word::Plain || count < 2) {
             self.count_clause()?;
-            (all, count) = (join(all, self.word(fields)?, Node::and), count + 1);
+            all = join(all, self.word(fields)?, Node::and);
+            count = count + 1;
         }
         Ok(all)
     }

@@ -17,8 +17,8 @@ impl Query {
     }
 
     fn lines(&self, schema: &Schema, node: &Node) -> Vec<String> {
-        let (name, lines) =
-            (|field: &usize| &schema.fields[*field].name, |it| self.lines(schema, it));
+        let name = |field: &usize| &schema.fields[*field].name;
+        let lines = |it| self.lines(schema, it);
         let term = |term: &usize| describe_term(schema, &self.terms[*term]);
         match node {
             Node::All => vec!["<WILDCARD>".into()],

@@ -71,7 +71,8 @@ impl Parser<'_> {
             return Err(self.error("Expected a VECTOR field"));
         };
         let mut query = VectorQuery::new(field, kind, self.parameter()?)?;
-        (query.neighbors, query.radius) = (neighbors, radius);
+        query.neighbors = neighbors;
+        query.radius = radius;
         query.alias = neighbors.map(|_| format!("__{}_score", definition.name));
         let mut options = Vec::new();
         while !self.accept("]") {
@@ -135,7 +136,9 @@ impl Parser<'_> {
 
     /// Words and parameters. The blanks between them are part of the tag.
     fn unquoted_tag(&mut self) -> Result<Vec<u8>> {
-        let (mut tag, mut blanks, start_len) = (Vec::new(), &[][..], self.rest.len());
+        let mut tag = Vec::new();
+        let mut blanks = &[][..];
+        let start_len = self.rest.len();
         while self.rest.first().is_some_and(|byte| !b"|{}*".contains(byte)) {
             let name = self.rest.strip_prefix(b"$").unwrap_or_default();
             let name = name.split(|byte| !is_word_byte(*byte)).next().unwrap_or_default();

@@ -172,7 +172,9 @@ impl<'a> Parser<'a> {
     /// Query builders nest a pair of parentheses for each operand, as in `((a|b)|c)`. Such a chain
     /// is read in a loop, and only the depth of its result is limited.
     fn parenthesized(&mut self, fields: u128) -> Result<Option<Node>> {
-        let (mut open, mut first, first_term) = (0, None, self.query.terms.len());
+        let mut open = 0;
+        let mut first = None;
+        let first_term = self.query.terms.len();
         while self.peek() == Some(b'(') && self.accept("(") {
             self.count_clause()?;
             open += 1;
@@ -199,7 +201,9 @@ impl<'a> Parser<'a> {
 
     /// Applies `=>{…}`, if that comes next, to a clause with the terms from `first_term` on.
     fn with_attributes(&mut self, node: Option<Node>, first_term: usize) -> Result<Option<Node>> {
-        let (mut slop, mut in_order, mut weight) = (None, false, None);
+        let mut slop = None;
+        let mut in_order = false;
+        let mut weight = None;
         let mut phonetic = None;
         for (name, value) in self.attributes()? {
             let invalid = || format!("Invalid value ({}) for `{name}`", quote(value));

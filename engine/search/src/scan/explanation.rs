@@ -38,7 +38,9 @@ pub fn explain(
 
 impl Explainer<'_> {
     fn total(&mut self) -> Result<Line> {
-        let (View { request, index, .. }, id, score) = (self.view, self.hit.id, self.hit.score());
+        let View { request, index, .. } = self.view;
+        let id = self.hit.id;
+        let score = self.hit.score();
         let own_score = index.segments[id.slot()].norms[id.local()].score;
         let clause = match self.scoring.scorer {
             Scorer::Hamming => {

@@ -121,9 +121,9 @@ fn write_fields(
     for (at, column) in request.columns.iter().enumerate() {
         let start = row.len();
         let mut render = |identifier| {
-            document
-                .into_iter()
-                .for_each(|it| write_stored(request, column, (it, identifier), row));
+            if let Some(it) = document {
+                write_stored(request, column, (it, identifier), row);
+            }
         };
         match &column.origin {
             _ if start > ROW_BYTES_MAX => return,

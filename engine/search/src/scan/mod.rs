@@ -219,8 +219,9 @@ impl Scan {
         len: usize,
         budget: &mut Budget,
     ) -> Result<Option<()>> {
-        let (request, segment, snapshot) =
-            (view.request, &view.index.segments[slot], self.snapshot);
+        let request = view.request;
+        let segment = &view.index.segments[slot];
+        let snapshot = self.snapshot;
         let matcher = Matcher::new(view, slot, &self.scoring, &mut self.progress);
         if self.is_first_pass {
             return matcher
@@ -317,7 +318,8 @@ impl Scan {
         });
         if let Some(found) = probe.run(vectors, query, &mut eligible.set, budget) {
             let (min_distances, ids) = found.into_iter().unzip();
-            (self.min_distances, self.unranked) = (min_distances, eligible.take(ids));
+            self.min_distances = min_distances;
+            self.unranked = eligible.take(ids);
         }
     }
 
@@ -401,7 +403,9 @@ fn index_stats(index: &Index) -> Partial {
     let mut partial = Partial { counts: counts.map(|it| it as f64).into(), chunks: Vec::new() };
     if let Some((reason, key, time_us)) = &index.last_failure {
         let mut row = Vec::new();
-        [reason.as_bytes(), key].into_iter().for_each(|text| Cell::Text(text).put(&mut row));
+        for text in [reason.as_bytes(), key] {
+            Cell::Text(text).put(&mut row);
+        }
         Cell::Number(time_us.unwrap_or(0) as f64).put(&mut row);
         partial.push(&row);
     }

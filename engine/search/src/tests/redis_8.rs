@@ -36,7 +36,9 @@ fn an_index_filter_rejects_comparisons_with_a_missing_field() {
         let definition = format!("FILTER {filter} SCHEMA t TEXT");
         let schema = Schema::parse(b"i", &words(&definition)).unwrap();
         let mut shard = Shard { keys: BTreeMap::new(), index: Index::new(Arc::new(schema), 1) };
-        ["t=a;n=1", "t=a;n=2", "t=a"].into_iter().for_each(|it| shard.set(it, hash(it)));
+        for it in ["t=a;n=1", "t=a;n=2", "t=a"] {
+            shard.set(it, hash(it));
+        }
         assert_eq!(shard.search("*", "", &[]).unwrap().0, count, "{filter}");
     }
 }

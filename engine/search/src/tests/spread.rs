@@ -45,8 +45,8 @@ fn approximate_search_keeps_its_recall_when_lengths_differ_by_orders_of_magnitud
     for (metric, count) in [("L2", 1), ("L2", 4), ("IP", 2)] {
         for (name, exponent) in cases {
             let schema = format!("v VECTOR HNSW 6 TYPE FLOAT32 DIM 48 DISTANCE_METRIC {metric}");
-            let (mut shards, mut rng) =
-                (Vec::from_iter((0..count).map(|_| Shard::new(&schema))), Rng(7));
+            let mut shards = Vec::from_iter((0..count).map(|_| Shard::new(&schema)));
+            let mut rng = Rng(7);
             let mut draw = |n| -> Vec<u8> {
                 let scale = 10f32.powf(exponent(n, &mut rng));
                 let pairs = Rng(rng.below(50) as u64).vector(48).into_iter().zip(rng.vector(48));

@@ -94,16 +94,19 @@ impl Codes {
 
     /// Returns the squared length of the residual.
     pub fn push(&mut self, id: DocId, values: &[f32], centroid: &[u16]) -> f32 {
-        let (block, lane, width) = (self.len() / LANES, self.len() % LANES, values.len() / 4);
+        let block = self.len() / LANES;
+        let lane = self.len() % LANES;
+        let width = values.len() / 4;
         if lane == 0 {
             self.resize(block + 1, width);
         }
         kernels::set_signs(values, centroid, &mut self.groups[block * width..], lane);
-        let (square, (sum, product)) =
-            (squared_distance_bf16(values, centroid), kernels::residual_sums(values, centroid));
+        let square = squared_distance_bf16(values, centroid);
+        let (sum, product) = kernels::residual_sums(values, centroid);
         let slope = -2.0 * square / sum.max(f32::MIN_POSITIVE);
         let [offsets, slopes] = &mut self.factors[block];
-        (offsets[lane], slopes[lane]) = (square - slope * product, slope);
+        offsets[lane] = square - slope * product;
+        slopes[lane] = slope;
         self.ids.push(id);
         square
     }

@@ -70,7 +70,9 @@ impl VectorIndex {
         }
         found[..checked].iter().for_each(|it| prefetch(std::slice::from_ref(list(it.1))));
         for at in 0..checked {
-            found[..checked].get(at + 2).into_iter().for_each(|it| prefetch(&list(it.1).centroid));
+            if let Some(it) = found[..checked].get(at + 2) {
+                prefetch(&list(it.1).centroid);
+            }
             let id = found[at].1;
             found[at].0 = optimistic_distance(target.distance_to(&list(id).centroid), id);
         }

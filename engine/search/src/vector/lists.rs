@@ -278,7 +278,9 @@ impl VectorIndex {
         band.origin = to_centroid(&mean(&in_band));
         self.bands = vec![band];
         self.create_list(0, &in_band);
-        others.into_iter().for_each(|member| self.assign(vectors, member, None, budget));
+        for member in others {
+            self.assign(vectors, member, None, budget);
+        }
     }
 
     fn can_assign_queued(&self) -> bool {
@@ -353,7 +355,9 @@ impl VectorIndex {
         }
         if Some(to) != from {
             self.remove_guest(id);
-            from.into_iter().for_each(|from| self.remove_member(from, id));
+            if let Some(from) = from {
+                self.remove_member(from, id);
+            }
             self.add_member(to, id, &target.values);
         }
         self.assign_guest(id, &target.values, budget);
@@ -378,7 +382,9 @@ impl VectorIndex {
         });
         if new != Some(old) {
             self.remove_guest(id);
-            new.into_iter().for_each(|list| self.add_guest(list, id, values));
+            if let Some(list) = new {
+                self.add_guest(list, id, values);
+            }
         }
     }
 
@@ -412,8 +418,8 @@ impl VectorIndex {
         divide: fn(&mut [Member]) -> usize,
         budget: &mut Budget,
     ) {
-        let (band, (members, guests)) =
-            (self.lists[list as usize].band, self.members_and_guests(list));
+        let band = self.lists[list as usize].band;
+        let (members, guests) = self.members_and_guests(list);
         let [mut members, guests] = [members, guests].map(|ids| {
             let mut all = Vec::with_capacity(ids.len());
             for ids in ids.chunks(16) {
@@ -453,7 +459,9 @@ impl VectorIndex {
 
     /// Its guests have no second list until they are reassigned.
     fn free_list(&mut self, list: u32) {
-        self.members_and_guests(list).1.into_iter().for_each(|id| *self.host(id) = NO_HOST);
+        for id in self.members_and_guests(list).1 {
+            *self.host(id) = NO_HOST;
+        }
         self.bands[self.lists[list as usize].band].directory.remove(DocId(list));
         self.update_list(list, |it| *it = List::default());
         self.free_lists.push(list);
@@ -491,9 +499,8 @@ impl VectorIndex {
     }
 
     fn update_list<T>(&mut self, list: u32, change: impl FnOnce(&mut List) -> T) -> T {
-        let (list, bytes) = (&mut self.lists[list as usize], |it: &List| {
-            2 * it.centroid.len() + it.codes.memory_bytes()
-        });
+        let list = &mut self.lists[list as usize];
+        let bytes = |it: &List| 2 * it.centroid.len() + it.codes.memory_bytes();
         self.bytes -= bytes(list);
         let result = change(list);
         self.bytes += bytes(list);

@@ -165,8 +165,12 @@ impl VectorField {
         let algorithm =
             words.choice("The vector algorithm", &[("FLAT", "FLAT"), ("HNSW", "HNSW")])?;
         let mut list = words.list("vector similarity")?;
-        let (mut element, mut dimensions, mut metric) = (None, None, None);
-        let (mut effort, mut m, mut ef_construction) = (probe::EFFORT_DEFAULT, 16, 200);
+        let mut element = None;
+        let mut dimensions = None;
+        let mut metric = None;
+        let mut effort = probe::EFFORT_DEFAULT;
+        let mut m = 16;
+        let mut ef_construction = 200;
         while let Some((option, given)) = list.keyword() {
             match option.as_str() {
                 "TYPE" => element = Some(list.choice(&option, ELEMENTS)?),

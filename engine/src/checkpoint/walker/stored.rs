@@ -67,7 +67,8 @@ impl Walker {
         };
         self.stored.awaited_bytes -= read.reference.value_bytes();
         let Ok(mut entry) = read.result.as_ref().map(Entry::copy) else {
-            (self.broken, self.stored.has_read_error) = (true, true);
+            self.broken = true;
+            self.stored.has_read_error = true;
             return;
         };
         if let Some(walk) = self.write_or_announce(origin, expires_at_ms, &mut entry) {

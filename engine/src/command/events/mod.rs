@@ -62,8 +62,8 @@ struct Shape {
 
 impl<'a> Observation<'a> {
     pub fn begin(shards: &Shards, mut command: Observed<'a>) -> Observation<'a> {
-        let (mut keys, mut notice_offsets) =
-            (SmallVec::new(), SmallVec::<[(usize, usize); 2]>::new());
+        let mut keys = SmallVec::new();
+        let mut notice_offsets = SmallVec::<[(usize, usize); 2]>::new();
         for (at, db) in command.keys() {
             let shard_index = shards.shard_of(command.args.at(at));
             let Some(shard) = shards.get(shard_index) else { continue };

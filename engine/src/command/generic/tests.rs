@@ -133,7 +133,8 @@ fn uses_are_counted_as_redis_counts_them() {
     let mut fixture = Fixture::new(1);
     let eviction = &mut fixture.settings.eviction;
     eviction.policy = crate::settings::Policy::AllkeysLfu;
-    (eviction.lfu_log_factor, eviction.lfu_decay_minutes) = (0, 0);
+    eviction.lfu_log_factor = 0;
+    eviction.lfu_decay_minutes = 0;
     let steps = [
         ("SET k v", "k", 5),
         ("GET k", "k", 6),

@@ -124,11 +124,15 @@ impl Area {
 
 /// The 3D mean of the corners, projected onto the sphere.
 pub fn centroid(corners: &[Point]) -> Point {
-    let (mut x, mut y, mut z) = (0.0, 0.0, 0.0_f64);
+    let mut x = 0.0;
+    let mut y = 0.0;
+    let mut z = 0.0_f64;
     for corner in corners {
         let (height, radius) = corner.latitude.to_radians().sin_cos();
         let (sine, cosine) = corner.longitude.to_radians().sin_cos();
-        (x, y, z) = (x + radius * cosine, y + radius * sine, z + height);
+        x = x + radius * cosine;
+        y = y + radius * sine;
+        z = z + height;
     }
     let latitude = z.atan2(f64::hypot(x, y)).to_degrees().clamp(-LATITUDE_MAX, LATITUDE_MAX);
     Point { longitude: f64::atan2(y, x).to_degrees(), latitude }

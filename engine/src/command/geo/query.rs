@@ -102,7 +102,8 @@ impl<'a> Query<'a> {
             self.count = Some(count.ok_or(CommandError::new("ERR COUNT must be > 0"))?);
             return Ok(2);
         } else if (is("store") || is("storedist")) && may_store && words.len() > 1 {
-            (self.target, self.stores_distance) = (Some(words.at(1)), is("storedist"));
+            self.target = Some(words.at(1));
+            self.stores_distance = is("storedist");
             return Ok(2);
         } else if matches!(form, Form::Radius { .. }) {
             return Err(SYNTAX);
@@ -163,7 +164,9 @@ impl<'a> Query<'a> {
         }
         let corners = (0..count).map(|corner| parse_point(values.tail(1 + 2 * corner)));
         let corners = corners.collect::<Result<Vec<_>, _>>()?;
-        (self.origin, self.center, self.unit_m) = (Some(Origin::Polygon), centroid(&corners), 1.0);
+        self.origin = Some(Origin::Polygon);
+        self.center = centroid(&corners);
+        self.unit_m = 1.0;
         self.shape = Some(Shape::Polygon(corners));
         Ok(1 + 2 * count)
     }

@@ -27,7 +27,8 @@ vectorized! {
     fn count_ranks(registers: &Registers) -> [u32; 64] {
         let (mut lowest, mut highest) = (u8::MAX, 0);
         for rank in registers {
-            (lowest, highest) = (lowest.min(*rank), highest.max(*rank));
+            lowest = lowest.min(*rank);
+            highest = highest.max(*rank);
         }
         let mut counts = [0; 64];
         for rank in lowest..=highest {

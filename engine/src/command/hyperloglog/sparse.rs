@@ -86,7 +86,8 @@ pub fn visit(text: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> CommandRes
             return Err(CORRUPT);
         }
         visit(first..first + run.len, run.rank);
-        (first, end) = (first + run.len, run.end);
+        first = first + run.len;
+        end = run.end;
     }
     if first == REGISTER_COUNT && end == text.len() { Ok(()) } else { Err(CORRUPT) }
 }

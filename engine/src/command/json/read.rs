@@ -169,8 +169,8 @@ pub fn arrindex(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn debug_memory(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
-        let (root, path) =
-            (read_root(&mut call.space, call.args.at(2), budget)?, path_at(call.args, 3)?);
+        let root = read_root(&mut call.space, call.args.at(2), budget)?;
+        let path = path_at(call.args, 3)?;
         let values = root.map(|root| path.values(root, budget)).transpose()?.unwrap_or_default();
         let mut sizes = values.iter().map(|value| value.memory_bytes());
         if path.is_legacy() {

@@ -162,7 +162,9 @@ fn commit(editor: &mut Editor<'_, '_>, edits: &[u8]) {
 fn store(call: &mut Call<'_, '_>, mode: Mode) -> CommandResult {
     let (mode, precision) = store_options(call.args, mode)?;
     metered(call, |call, budget| {
-        let (key, text, path) = (call.args.at(1), call.args.at(3), path_at(call.args, 2));
+        let key = call.args.at(1);
+        let text = call.args.at(3);
+        let path = path_at(call.args, 2);
         let is_root = path.as_ref().is_ok_and(Path::is_root);
         let missing =
             if is_root && mode != Mode::IfPresent { Missing::Create } else { Missing::Skip };

@@ -33,7 +33,9 @@ pub fn add_all(space: &mut Space<'_>, args: Args<'_>) -> Vec<Result<i64, Command
     let mut results = vec![Ok(0); places.len()];
     places.sort_by_key(|place| word(*place, 0));
     for places in places.chunk_by(|a, b| word(*a, 0) == word(*b, 0)) {
-        let (key, mut deferred, mut earliest) = (word(places[0], 0), Deferred::new(), i64::MAX);
+        let key = word(places[0], 0);
+        let mut deferred = Deferred::new();
+        let mut earliest = i64::MAX;
         for &place in places {
             let sample = match parse_sample(space, word(place, 1), word(place, 2)) {
                 Ok(sample) => sample,

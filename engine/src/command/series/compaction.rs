@@ -59,7 +59,9 @@ pub fn create_rule(call: &mut Call<'_, '_>) -> CommandResult {
     let [aggregation] = functions[..] else {
         return Err(error!("CREATERULE requires exactly one aggregation type"));
     };
-    let (from, to, buckets) = (words.at(1), words.at(2), Buckets { duration, alignment });
+    let from = words.at(1);
+    let to = words.at(2);
+    let buckets = Buckets { duration, alignment };
     require(from != to, error!("the source key and destination key should be different"))?;
     let mut source = details_in_force(space, from)?;
     require(source.source.is_none(), error!("the source key already has a source rule"))?;
@@ -80,7 +82,9 @@ pub fn create_rule(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// With spread leaders, a rule between shards is deleted only at the first key, at either end.
 pub fn delete_rule(call: &mut Call<'_, '_>) -> CommandResult {
-    let (from, to, space) = (call.args.at(1), call.args.at(2), &mut call.space);
+    let from = call.args.at(1);
+    let to = call.args.at(2);
+    let space = &mut call.space;
     let mut source = details_in_force(space, from)?;
     if space.shards.are_spread() && space.shards.check_link(from, to).is_err() {
         let found = space.edit_extension(from, &TYPE, Missing::Skip, |it| Ok(unlink(it, to)))?;

@@ -232,7 +232,8 @@ impl Change {
                 .filter(|it| !it.is_nan())
                 .for_each(|it| stats.add_to_sums(it, -1.0));
             stats.add_to_sums(self.new.value, 1.0);
-            (stats.min, stats.max) = (stats.min.min(new.min), stats.max.max(new.max));
+            stats.min = stats.min.min(new.min);
+            stats.max = stats.max.max(new.max);
             stats.area += area_with(new) - area_with(old);
             stats.last = if next.is_none() { self.new } else { stats.last };
         }
@@ -249,7 +250,9 @@ pub fn update_rules(
     deleted_within: Option<i64>,
 ) -> Outputs {
     let series = Series::of(editor);
-    let (mut details, mut outputs, mut is_reopened) = (series.details().clone(), vec![], false);
+    let mut details = series.details().clone();
+    let mut outputs = vec![];
+    let mut is_reopened = false;
     for (at, rule) in details.rules.iter_mut().enumerate() {
         match folds.get(at).copied().flatten() {
             None => is_reopened |= recompute(series, rule, spans, deleted_within, &mut outputs),

@@ -132,7 +132,9 @@ fn parse_labels(pairs: Args<'_>) -> Result<Vec<u8>, CommandError> {
                 "ERR TSDB: the labels of a series are limited to {LABEL_BYTES_MAX} bytes"
             )));
         }
-        [name, value].into_iter().for_each(|text| text.put(&mut labels));
+        for text in [name, value] {
+            text.put(&mut labels);
+        }
     }
     Ok(labels)
 }

@@ -178,7 +178,8 @@ impl Query {
             query.parse_listing(&words)?;
         } else if args.is(0, "ts.mget") {
             args.get(words.positions.end).ok_or_else(|| words.wrong_arity())?;
-            (query.kind, query.range.wants_latest) = (Kind::Last, words.has("latest"));
+            query.kind = Kind::Last;
+            query.range.wants_latest = words.has("latest");
             query.selected = parse_selection(&words)?;
             query.filter = Filter::parse(args.iter_from(words.positions.end + 1))?;
         } else {
@@ -279,7 +280,9 @@ impl Query {
             }
         };
         reply.set(texts.len());
-        texts.into_iter().for_each(|text| reply.bulk(text));
+        for text in texts {
+            reply.bulk(text);
+        }
     }
 
     fn write_series(&self, reply: &mut Reply<'_>, item: &Item<'_>) {
@@ -291,8 +294,8 @@ impl Query {
             let names = self.range.aggregations.iter().map(|it| it.name().as_bytes());
             write_list(reply, "aggregators", &Vec::from_iter(names));
         }
-        let (rows, mut values) =
-            (item.rows.as_chunks().0.chunks_exact(1 + self.range.width()), vec![]);
+        let rows = item.rows.as_chunks().0.chunks_exact(1 + self.range.width());
+        let mut values = vec![];
         if is_range || item.rows.is_empty() {
             reply.array(rows.len());
         }
@@ -460,7 +463,8 @@ impl Progress {
             let terms = self.terms.get_or_insert_with(|| query.filter.terms(index));
             let estimates = query.range.has_empty_buckets && !self.is_estimated;
             if terms.is_empty() && estimates {
-                (self.terms, self.is_estimated) = (None, true);
+                self.terms = None;
+                self.is_estimated = true;
                 continue;
             }
             let Some(&term) = terms.last() else { return Ok(true) };

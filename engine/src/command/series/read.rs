@@ -37,7 +37,8 @@ pub struct Meter<'c> {
 impl Meter<'_> {
     pub fn charge(&mut self, ns: usize, values: usize) -> CommandResult {
         let before = self.value_count;
-        (self.spent_ns, self.value_count) = (self.spent_ns + ns, before + values);
+        self.spent_ns = self.spent_ns + ns;
+        self.value_count = before + values;
         self.bound.admit(self.spent_ns / ROW_NS)?;
         check_value_count(self.value_count)?;
         self.settings.check_growth(VALUE_BYTES * before, VALUE_BYTES * self.value_count)
@@ -145,7 +146,9 @@ pub fn joined_range(call: &mut Call<'_, '_>, is_reversed: bool) -> CommandResult
         reply.array(2);
         reply.integer(row[0].0);
         reply.array(width);
-        values.into_iter().for_each(|value| write_value(reply, value));
+        for value in values {
+            write_value(reply, value);
+        }
     }
     Ok(())
 }

@@ -63,7 +63,9 @@ pub fn madd(call: &mut Call<'_, '_>) -> CommandResult {
     if args.len() % 3 != 1 {
         return Err(wrong_arity("ts.madd"));
     }
-    let (positions, mut work, mut latest) = ((1..args.len()).step_by(3), 0, 0);
+    let positions = (1..args.len()).step_by(3);
+    let mut work = 0;
+    let mut latest = 0;
     let mut late_count = 0;
     for at in positions.clone() {
         let (key, time) = (args.at(at), parse_time(args.at(at + 1)).unwrap_or(space.now_ms()));
@@ -107,7 +109,8 @@ pub fn increment(call: &mut Call<'_, '_>, sign: f64) -> CommandResult {
     let (mut time, end) = (words.value("timestamp"), args.len() - 2);
     if time.is_none() && end > words.positions.end && args.at(end) == b"TIMESTAMP" {
         // Redis replicates the time after the labels.
-        (time, words.args) = (args.get(end + 1), args.head(end));
+        time = args.get(end + 1);
+        words.args = args.head(end);
     }
     let last = match space.peek_extension(key, &TYPE) {
         Ok(None) => Sample::default(),

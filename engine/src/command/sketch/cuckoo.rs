@@ -63,7 +63,9 @@ pub fn add<const NX: bool>(call: &mut Call<'_, '_>) -> CommandResult {
 /// As in Redis, the first letter of an option identifies it.
 pub fn insert<const NX: bool>(call: &mut Call<'_, '_>) -> CommandResult {
     let name = if NX { "cf.insertnx" } else { "cf.insert" };
-    let (mut capacity, mut creates, mut words) = (CAPACITY_DEFAULT, true, call.args.iter_from(2));
+    let mut capacity = CAPACITY_DEFAULT;
+    let mut creates = true;
+    let mut words = call.args.iter_from(2);
     let mut next = || words.next().ok_or_else(|| wrong_arity(name));
     loop {
         match next()?.first().map(u8::to_ascii_lowercase) {

@@ -90,7 +90,9 @@ impl Kind {
 
 impl<'d> Draft<'d> {
     pub fn new(base: &'d Sketch, bound: &'d mut WorkBound, settings: &'d Settings) -> Draft<'d> {
-        let (fields, blocks, writes) = (base.fields, BTreeMap::new(), Vec::new());
+        let fields = base.fields;
+        let blocks = BTreeMap::new();
+        let writes = Vec::new();
         Draft { fields, base, blocks, writes, steps: 0, checked_bytes: 0, bound, settings }
     }
 

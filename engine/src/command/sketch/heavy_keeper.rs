@@ -24,7 +24,8 @@ pub fn add(
             false => decay(draft, rng, &mut count, increment)?,
         };
         if let Some(rest) = rest {
-            (owner, count) = (fingerprint, count.saturating_add(rest));
+            owner = fingerprint;
+            count = count.saturating_add(rest);
             estimate = estimate.max(count);
         }
         if [owner, count] != old {
@@ -102,7 +103,8 @@ fn decay(
         if failures >= trials {
             break;
         }
-        (*count, trials) = (*count - 1, trials - failures - 1);
+        *count = *count - 1;
+        trials = trials - failures - 1;
         if *count == 0 {
             return Ok(Some(trials + 1));
         }

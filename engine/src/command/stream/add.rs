@@ -50,7 +50,9 @@ enum NewId {
 impl<'a> Addition<'a> {
     fn parse(args: Args<'a>, limits: &EncodingLimits) -> Result<Addition<'a>, CommandError> {
         let (mut options, mut trim) = (Options::new(args, 2), TrimOptions::default());
-        let (mut missing, mut mark, mut id) = (Missing::Create, None, NewId::Automatic);
+        let mut missing = Missing::Create;
+        let mut mark = None;
+        let mut id = NewId::Automatic;
         while options.left() > 0 && !options.accept("*", 0) {
             if options.accept("nomkstream", 0) {
                 missing = Missing::Skip;
@@ -151,7 +153,9 @@ fn name_of(pairs: Args<'_>) -> Vec<u8> {
 
 pub fn xsetid(call: &mut Call<'_, '_>) -> CommandResult {
     let last_id = parse::id(call.args.at(2))?;
-    let (mut options, mut added, mut deleted) = (Options::new(call.args, 3), None, Id::ZERO);
+    let mut options = Options::new(call.args, 3);
+    let mut added = None;
+    let mut deleted = Id::ZERO;
     while options.left() > 0 {
         if options.accept("entriesadded", 1) {
             added = Some(options.unsigned("ERR entries_added must be positive")?);

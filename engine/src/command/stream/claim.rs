@@ -46,7 +46,9 @@ impl Claim {
 
 pub fn xclaim(call: &mut Call<'_, '_>) -> CommandResult {
     let settings = call.space.settings;
-    let (args, now_ms, reply) = (call.args, call.space.now_ms(), &mut call.reply);
+    let args = call.args;
+    let now_ms = call.space.now_ms();
+    let reply = &mut call.reply;
     let found = update(&mut call.space, args.at(1), Missing::Skip, |stream| {
         let group = stream.group(args.at(2)).ok_or_else(|| no_key_or_group(args))?;
         let (claim, ids) = parse_claim(args, now_ms)?;
@@ -119,13 +121,17 @@ fn parse_claim(args: Args<'_>, now_ms: i64) -> Result<(Claim, Vec<Id>), CommandE
 
 pub fn xautoclaim(call: &mut Call<'_, '_>) -> CommandResult {
     let settings = call.space.settings;
-    let (args, now_ms, reply) = (call.args, call.space.now_ms(), &mut call.reply);
+    let args = call.args;
+    let now_ms = call.space.now_ms();
+    let reply = &mut call.reply;
     let (claim, start, mut count) = parse_autoclaim(args, now_ms)?;
     let found = update(&mut call.space, args.at(1), Missing::Skip, |stream| {
         let group = stream.group(args.at(2)).ok_or_else(|| no_key_or_group(args))?;
         let mut batch = Batch::new(args.at(2), args.at(3), now_ms);
         call.bound.admit(count.min(group.pending_count()))?;
-        let (scanned_max, mut cursor, mut len) = (count * SCANNED_PER_COUNT, Id::ZERO, 0);
+        let scanned_max = count * SCANNED_PER_COUNT;
+        let mut cursor = Id::ZERO;
+        let mut len = 0;
         reply.array(3);
         let head = reply.position();
         for (scanned, pending) in group.pending_from(start).enumerate() {

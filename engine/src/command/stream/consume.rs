@@ -133,7 +133,9 @@ fn deliver_new(
     settings: &Settings,
 ) -> Result<usize, CommandError> {
     let Some(group) = stream.group(batch.group) else { return Ok(0) };
-    let (mut last_id, mut entries_read, mut len) = (group.last_id, group.entries_read, 0);
+    let mut last_id = group.last_id;
+    let mut entries_read = group.entries_read;
+    let mut len = 0;
     let now_ms = batch.now_ms;
     if let Some(idle_ms) = read.claim_ms {
         for (entry, before) in stream.claimable(group, now_ms - idle_ms) {

@@ -102,7 +102,9 @@ fn parse_listed(
     args: Args<'_>,
     at: usize,
 ) -> Result<(std::ops::Range<usize>, References), CommandError> {
-    let (mut options, mut words, mut references) = (Options::new(args, at), None, None);
+    let mut options = Options::new(args, at);
+    let mut words = None;
+    let mut references = None;
     while options.left() > 0 {
         if options.accept("ids", 1) {
             let count = parse_i64(options.word()).filter(|count| *count > 0);

@@ -70,7 +70,9 @@ pub fn destroy(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn createconsumer(call: &mut Call<'_, '_>) -> CommandResult {
-    let (args, consumer, now_ms) = (call.args, call.args.at(4), call.space.now_ms());
+    let args = call.args;
+    let consumer = call.args.at(4);
+    let now_ms = call.space.now_ms();
     let created = change(call, |stream, group, _| {
         let is_new =
             stream.group(group).ok_or_else(|| no_group(args))?.consumer(consumer).is_none();
@@ -129,8 +131,9 @@ fn set_group(stream: &mut StreamUpdate<'_>, group: &[u8], id: Option<Id>, entrie
 }
 
 fn parse_options(args: Args<'_>, may_create: bool) -> Result<(Missing, i64), CommandError> {
-    let (mut options, mut missing, mut entries_read) =
-        (Options::new(args, 5), Missing::Skip, UNKNOWN);
+    let mut options = Options::new(args, 5);
+    let mut missing = Missing::Skip;
+    let mut entries_read = UNKNOWN;
     while options.left() > 0 {
         if may_create && options.accept("mkstream", 0) {
             missing = Missing::Create;

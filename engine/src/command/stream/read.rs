@@ -66,7 +66,9 @@ fn range(call: &mut Call<'_, '_>, descending: bool) -> CommandResult {
 pub fn xread(call: &mut Call<'_, '_>) -> CommandResult {
     let mut read = Read::parse(call.args, call.space.now_ms())?;
     read.begin(&call.reply);
-    let (head, mut served, mut unserved) = (call.reply.array_later(), 0, Vec::new());
+    let head = call.reply.array_later();
+    let mut served = 0;
+    let mut unserved = Vec::new();
     for (key, id) in read.streams() {
         let stream = call.space.stream(key)?;
         let after = resolve(id, stream)?;
@@ -174,8 +176,13 @@ impl<'a> Read<'a> {
             if has_group { Ok(()) } else { Err(error_with(text, &[option])) }
         };
         let mut options = Options::new(args, 1);
-        let (mut timeout_ms, mut timeout_at, mut totals) = (None, None, None);
-        let (mut count, mut reader, mut no_ack, mut claim_ms) = (0, None, false, None);
+        let mut timeout_ms = None;
+        let mut timeout_at = None;
+        let mut totals = None;
+        let mut count = 0;
+        let mut reader = None;
+        let mut no_ack = false;
+        let mut claim_ms = None;
         while !options.accept("streams", 1) {
             if options.accept("group", 2) {
                 check_group(b"GROUP")?;

@@ -62,7 +62,9 @@ fn parse_release(args: Args<'_>) -> Result<Release, CommandError> {
         b"fatal" => CountChange::Set(i64::MAX as u64),
         _ => return Err(CommandError::new("ERR mode must be SILENT, FAIL, or FATAL")),
     };
-    let (mut options, mut ids, mut force) = (Options::new(args, 4), None, false);
+    let mut options = Options::new(args, 4);
+    let mut ids = None;
+    let mut force = false;
     while options.left() > 0 {
         if options.accept("ids", 1) {
             let len = parse_i64(options.word()).filter(|len| *len > 0);

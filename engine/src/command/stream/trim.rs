@@ -163,7 +163,9 @@ impl Trim {
     fn plan(&self, stream: &StreamUpdate<'_>, examined_max: usize) -> Plan {
         let keeps_pending = self.references == References::Acknowledged;
         let end = if keeps_pending { stream.read_by_all() } else { Id::MAX };
-        let (mut plan, mut count, mut has_gap) = (Plan::default(), 0, false);
+        let mut plan = Plan::default();
+        let mut count = 0;
+        let mut has_gap = false;
         for (len, last_id, ids) in stream.nodes() {
             if count + len > self.limit || plan.examined > examined_max {
                 break;

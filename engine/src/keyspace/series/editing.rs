@@ -28,7 +28,9 @@ pub fn put_all(editor: &mut Editor<'_, '_>, samples: &[Sample], may_merge: bool)
 
 pub fn delete(editor: &mut Editor<'_, '_>, (from, to): (i64, i64)) {
     let mut edit = vec![DELETE];
-    [from, to].into_iter().for_each(|time| (time as u64).put(&mut edit));
+    for time in [from, to] {
+        (time as u64).put(&mut edit);
+    }
     editor.edit(&edit);
 }
 

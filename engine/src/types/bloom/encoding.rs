@@ -145,7 +145,9 @@ pub fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
 pub fn read_rdb(input: &mut ModuleReader<'_, '_>, version: u16) -> rdb::Result<Extension> {
     const INVALID: RdbError = RdbError::Malformed("Bloom filter");
     let narrow = |number: u64| u32::try_from(number).map_err(|_| INVALID);
-    let (items, count, options) = (input.unsigned()?, input.unsigned()?, input.unsigned()?);
+    let items = input.unsigned()?;
+    let count = input.unsigned()?;
+    let options = input.unsigned()?;
     let expansion = if version < 4 { 2 } else { narrow(input.unsigned()?)? };
     let mut filter = Filter::new(narrow(options)?, expansion).ok_or(INVALID)?;
     for _ in 0..count {

@@ -102,7 +102,9 @@ fn only_much_work_makes_a_command_large() {
         ("JSON.DEL k $.a", false),
     ] {
         let words = OwnedArgs::from_words(line.split(' ').map(str::as_bytes));
-        let (args, rng, mut out) = (words.as_args(), &mut Rng::new(1), Vec::new());
+        let args = words.as_args();
+        let rng = &mut Rng::new(1);
+        let mut out = Vec::new();
         let Ok(Run::Engine(handler)) = find_command(args).map(|it| it.run) else { panic!() };
         let space = Space::new(fixture.shards_mut(), &settings, 0, 0);
         let reply = Reply::new(&mut out, Protocol::Resp2);

@@ -179,7 +179,9 @@ impl Series {
     }
 
     pub(crate) fn set_expired_before(&mut self, time: i64) {
-        self.details.iter_mut().for_each(|it| it.expired_before = time);
+        if let Some(it) = &mut self.details {
+            it.expired_before = time;
+        }
     }
 
     /// The number of samples, including those that retention hides.
@@ -325,10 +327,15 @@ impl Series {
         if samples.is_empty()
             && let Some(key) = self.chunk_up_to(i64::MAX).map(|chunk| chunk.last_time)
         {
-            self.remove_chunk(key).into_iter().for_each(|chunk| chunk.decode(&mut samples));
+            if let Some(chunk) = self.remove_chunk(key) {
+                chunk.decode(&mut samples);
+            }
         }
-        (self.tail, self.last) = (Encoder::default(), NO_SAMPLE);
-        samples.into_iter().for_each(|sample| self.append(sample));
+        self.tail = Encoder::default();
+        self.last = NO_SAMPLE;
+        for sample in samples {
+            self.append(sample);
+        }
     }
 
     fn seal(&mut self, samples: &[Sample]) {

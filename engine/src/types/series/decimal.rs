@@ -70,16 +70,23 @@ pub fn summarize(
     let runs = runs_by_bucket(reader, count, buckets)?;
     let (first, usual) = (unzigzag(number(reader)?), unzigzag(number(reader)?));
     // The first integer counts as a block of its own, with the usual delta.
-    let (mut integer, mut block_width, mut block_left) = (first.wrapping_sub(usual), 0, 1);
+    let mut integer = first.wrapping_sub(usual);
+    let mut block_width = 0;
+    let mut block_left = 1;
     let mut parts = Vec::with_capacity(runs.len());
     for (time, len) in runs {
-        let (mut sum, mut min, mut max, mut left) = (0_i64, i64::MAX, i64::MIN, len);
+        let mut sum = 0_i64;
+        let mut min = i64::MAX;
+        let mut max = i64::MIN;
+        let mut left = len;
         while left > 0 {
             if block_left == 0 {
-                (block_width, block_left) = (width(reader)?, BLOCK_LEN);
+                block_width = width(reader)?;
+                block_left = BLOCK_LEN;
             }
             let taken = left.min(block_left);
-            (left, block_left) = (left - taken, block_left - taken);
+            left = left - taken;
+            block_left = block_left - taken;
             if only_sums
                 && taken == BLOCK_LEN
                 && let Some(block) = reader.take_narrow(block_width)
@@ -89,7 +96,9 @@ pub fn summarize(
             }
             reader.take_each(taken, block_width, |deviation| {
                 integer = integer.wrapping_add(usual.wrapping_add(unzigzag(deviation)));
-                (sum, min, max) = (sum.wrapping_add(integer), min.min(integer), max.max(integer));
+                sum = sum.wrapping_add(integer);
+                min = min.min(integer);
+                max = max.max(integer);
             });
         }
         if !only_sums {
@@ -133,12 +142,15 @@ fn runs_by_bucket(
     buckets: Buckets,
 ) -> Option<Vec<(i64, usize)>> {
     let (mut time, usual) = (unzigzag(number(reader)?), unzigzag(number(reader)?));
-    let (mut runs, mut run, mut end) = (Vec::new(), (time, 1), buckets.around(time).1);
+    let mut runs = Vec::new();
+    let mut run = (time, 1);
+    let mut end = buckets.around(time).1;
     for start in (1..count).step_by(BLOCK_LEN) {
         let (width, len) = (width(reader)?, BLOCK_LEN.min(count - start));
         let regular_end = time.wrapping_add(usual.wrapping_mul(len as i64));
         if width == 0 && regular_end <= end {
-            (time, run.1) = (regular_end, run.1 + len);
+            time = regular_end;
+            run.1 = run.1 + len;
             continue;
         }
         reader.take_each(len, width, |deviation| {

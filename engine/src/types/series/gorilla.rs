@@ -34,12 +34,14 @@ impl Encoder {
         if self.count == 0 {
             self.put(sample.time as u128, 64);
             self.put(sample.value.to_bits().into(), 64);
-            (self.leading, self.trailing) = (32, 32);
+            self.leading = 32;
+            self.trailing = 32;
         } else {
             self.put_interval(sample.time - self.previous.time);
             self.put_difference(sample.value.to_bits() ^ self.previous.value.to_bits());
         }
-        (self.previous, self.count) = (sample, self.count + 1);
+        self.previous = sample;
+        self.count = self.count + 1;
     }
 
     pub fn first_time(&self) -> Option<i64> {
@@ -70,7 +72,8 @@ impl Encoder {
         if leading >= self.leading && trailing >= self.trailing && window < width + 11 {
             return self.put(u128::from(bits >> self.trailing) << 2 | 1, 2 + u32::from(window));
         }
-        (self.leading, self.trailing) = (leading, trailing);
+        self.leading = leading;
+        self.trailing = trailing;
         let header = u128::from(width - 1) << 7 | u128::from(leading) << 2 | 3;
         self.put(u128::from(bits >> trailing) << 13 | header, 13 + u32::from(width));
     }
@@ -88,7 +91,9 @@ pub fn decode(bytes: &[u8], count: usize, out: &mut Vec<Sample>) -> Option<()> {
     }
     let mut reader = Reader::new(bytes);
     let (mut time, mut bits) = (reader.take(64) as i64, reader.take(64));
-    let (mut interval, mut width, mut trailing) = (0i64, 0, 0);
+    let mut interval = 0i64;
+    let mut width = 0;
+    let mut trailing = 0;
     out.reserve(count + 1);
     out.push(Sample { time, value: f64::from_bits(bits) });
     for _ in 1..count {

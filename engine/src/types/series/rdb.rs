@@ -42,7 +42,9 @@ pub fn write(value: &Extension, out: &mut ModuleWriter<'_>) {
     out.unsigned(details.rules.len() as u64);
     details.rules.iter().for_each(|rule| write_rule(out, rule, last));
     out.unsigned(chunks.len() as u64);
-    chunks.into_iter().for_each(|chunk| write_chunk(out, chunk, options.is_compressed));
+    for chunk in chunks {
+        write_chunk(out, chunk, options.is_compressed);
+    }
 }
 
 pub fn read(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Extension> {
@@ -247,7 +249,9 @@ fn read_rule(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Rule> {
         Twa => {
             stats.last = Sample { time: time(input)?, value: input.double()? };
             let [_, _, first_time, _, _, count, _] = read_numbers(input)?;
-            (stats.area, stats.first.time, stats.count) = (value, first_time as i64, count);
+            stats.area = value;
+            stats.first.time = first_time as i64;
+            stats.count = count;
         }
     }
     // These flags repeat whether the bucket is empty.
@@ -262,7 +266,9 @@ fn read_rule(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Rule> {
 }
 
 fn numbers<const N: usize>(out: &mut ModuleWriter<'_>, all: [u64; N]) {
-    all.into_iter().for_each(|number| out.unsigned(number));
+    for number in all {
+        out.unsigned(number);
+    }
 }
 
 fn read_numbers<const N: usize>(input: &mut ModuleReader<'_, '_>) -> Result<[u64; N]> {

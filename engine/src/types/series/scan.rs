@@ -266,8 +266,9 @@ impl Scan {
         if let Some(search) = &mut self.search_behind {
             let Some(behind) = search.run(series, range, budget) else { return false };
             let start = if range.is_reversed { range.to } else { range.from };
-            (self.behind, self.following, self.search_behind) =
-                (behind, behind.map(|_| start), None);
+            self.behind = behind;
+            self.following = behind.map(|_| start);
+            self.search_behind = None;
         }
         while self.rows_left > 0 {
             if budget.is_spent() {
@@ -327,7 +328,8 @@ impl Scan {
             (Some((bucket, stats)), Some((next, part)), _) if bucket == next => {
                 let (earlier, later) =
                     if range.is_reversed { (part, stats) } else { (stats, part) };
-                (self.current, self.next) = (Some((bucket, earlier.followed_by(later))), None);
+                self.current = Some((bucket, earlier.followed_by(later)));
+                self.next = None;
             }
             (Some((bucket, stats)), ..) => self.report(range, (bucket, stats), emit),
             (None, Some((next, _)), gap) if gap.is_none_or(|gap| gap == next) => {
@@ -435,7 +437,8 @@ impl Cursor {
         summarize: impl FnOnce(&Chunk) -> Option<Stats>,
     ) -> Option<Stats> {
         self.samples.clear();
-        (self.pending, self.decoded_count) = (0..0, 0);
+        self.pending = 0..0;
+        self.decoded_count = 0;
         let (from, to) = self.unread.take()?;
         let chunk = match self.is_reversed {
             true if to >= series.open_time() => None,

@@ -121,7 +121,8 @@ impl Stats {
             0 => self.first = sample,
             _ => self.area += self.last.area_to(sample),
         }
-        (self.count, self.last) = (self.count.wrapping_add(1), sample);
+        self.count = self.count.wrapping_add(1);
+        self.last = sample;
         self.add_to_sums(value, 1.0);
         self.min = if value < self.min { value } else { self.min };
         self.max = if value > self.max { value } else { self.max };
@@ -187,7 +188,9 @@ impl Stats {
         if let Some(before) = before {
             self = Stats::of(&[before.interpolate(self.first, edges.0)]).followed_by(self);
         }
-        after.into_iter().for_each(|after| self.add(self.last.interpolate(after, edges.1)));
+        if let Some(after) = after {
+            self.add(self.last.interpolate(after, edges.1));
+        }
         self
     }
 

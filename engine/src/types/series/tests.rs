@@ -39,7 +39,9 @@ fn chunks_keep_every_bit_and_are_never_larger_than_gorilla() {
     let rng = &mut Rng::new(1);
     for _ in 0..3000 {
         let (step_max, scale) = (1 << rng.below(56), 10f64.powi(rng.below(12) as i32));
-        let (mut time, spread, odd) = (0, 1 << rng.below(54), rng.below(9));
+        let mut time = 0;
+        let spread = 1 << rng.below(54);
+        let odd = rng.below(9);
         let samples = Vec::from_iter((0..=rng.below(100)).map(|_| {
             time += 1 + rng.below(step_max) as i64;
             let rare = [f64::NAN, -0.0, f64::MAX, f64::from_bits(rng.next_u64())];
@@ -60,7 +62,9 @@ fn chunks_keep_every_bit_and_are_never_larger_than_gorilla() {
             assert!(Chunk::parse(&bytes[..bytes.len() - 1]).is_none());
             let at = rng.below(bytes.len() as u64) as usize;
             bytes[at] ^= 1 << rng.below(8);
-            Chunk::parse(&bytes).into_iter().for_each(|chunk| chunk.decode(&mut decoded));
+            if let Some(chunk) = Chunk::parse(&bytes) {
+                chunk.decode(&mut decoded);
+            }
         }
     }
 }
@@ -300,10 +304,8 @@ fn compactions_equal_exact_arithmetic_under_short_retention() {
             {
                 model.retain(|time, _| !(from..=to).contains(time));
             }
-            let (found, expected) = (
-                rows_of(&mut fixture, "TS.RANGE b - + LATEST"),
-                exact_results(&model, function, buckets),
-            );
+            let found = rows_of(&mut fixture, "TS.RANGE b - + LATEST");
+            let expected = exact_results(&model, function, buckets);
             let is_equal = |(a, b): (&(i64, f64), &(i64, f64))| {
                 a.0 == b.0 && (a.1 - b.1).abs() <= 1e-9 * (1.0 + b.1.abs())
             };
@@ -320,8 +322,8 @@ fn compactions_equal_exact_arithmetic_under_short_retention() {
 fn a_batch_equals_its_samples_one_by_one() {
     for seed in 0..60 {
         let (mut rng, mut fixtures) = (Rng::new(seed), [Fixture::new(2), Fixture::new(2)]);
-        let (policy, name) =
-            (Policy::ALL[seed as usize % 6].0, Aggregation::ALL[rng.below(15) as usize].0);
+        let policy = Policy::ALL[seed as usize % 6].0;
+        let name = Aggregation::ALL[rng.below(15) as usize].0;
         let options = format!("DUPLICATE_POLICY {policy} RETENTION {}", rng.below(2) * 150);
         for fixture in &mut fixtures {
             run_all(fixture, &format!("TS.CREATE a {options};TS.CREATE c {options};TS.CREATE b"));

@@ -60,7 +60,9 @@ fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
 }
 
 fn read_rdb(input: &mut ModuleReader<'_, '_>, version: u16) -> rdb::Result<Extension> {
-    let (width, depth, total) = (input.unsigned()?, input.unsigned()?, input.unsigned()?);
+    let width = input.unsigned()?;
+    let depth = input.unsigned()?;
+    let total = input.unsigned()?;
     let mut sketch = KIND.sketch([width, depth, total, 0, 0, 0, 0, 0])?;
     let size = if version == 0 { COUNTER_BYTES } else { input.unsigned()? as usize };
     let mut bytes = input.string()?;

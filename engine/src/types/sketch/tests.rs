@@ -176,8 +176,8 @@ fn count_min_of_redis_8_12_loads_if_its_counters_fit() {
     for (size, count) in [(1, 200_u64), (2, 300), (4, 70_000), (8, 9), (8, 1 << 32)] {
         let head = b"\x07\x81\x08\xc4\xa4\xf9\x36\x0f\x10\x01\x02\x01\x02\x01\x02\x09\x02";
         let counter = &count.to_le_bytes()[..size as usize];
-        let (mut payload, mut fixture) =
-            ([head, &[size, 5, size][..], counter, &[0]].concat(), Fixture::new(1));
+        let mut payload = [head, &[size, 5, size][..], counter, &[0]].concat();
+        let mut fixture = Fixture::new(1);
         rdb::seal(&mut payload, 11);
         fixture.run_words(&[b"RESTORE", b"k", b"0", &payload]);
         let expected = Vec::from_iter((count < 1 << 32).then_some(count as f64 - 2.0));

@@ -131,7 +131,9 @@ fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
 }
 
 fn read_rdb(input: &mut ModuleReader<'_, '_>, _: u16) -> rdb::Result<Extension> {
-    let (k, width, depth) = (input.unsigned()?, input.unsigned()?, input.unsigned()?);
+    let k = input.unsigned()?;
+    let width = input.unsigned()?;
+    let depth = input.unsigned()?;
     let mut sketch = KIND.sketch([k, width, depth, input.double()?.to_bits(), 0, 0, 0, 0])?;
     sketch.load(0, entry_offset(&sketch.fields, 0), &input.string()?)?;
     let (Sketch { fields, cells }, heap) = (&mut sketch, input.string()?);

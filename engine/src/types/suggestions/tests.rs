@@ -21,7 +21,9 @@ fn distance(typed: &[char], text: &[char]) -> i32 {
 
 #[test]
 fn completions_equal_a_scan_through_random_edits() {
-    let (mut tree, mut model, mut rng) = (Tree::default(), BTreeMap::new(), Rng::new(1));
+    let mut tree = Tree::default();
+    let mut model = BTreeMap::new();
+    let mut rng = Rng::new(1);
     for round in 0..12_000 {
         let (text, score) = (random_text(&mut rng, 5), rng.below(1000) as f32 - 100.0);
         // The first rounds have only negative scores, and the next ones many ties.

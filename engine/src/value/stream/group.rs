@@ -128,7 +128,8 @@ impl Group {
         }
         let mut claimed = Vec::new();
         self.consumers.change(name, |consumer| {
-            (consumer.seen_ms, consumer.active_ms) = (seen_ms, active_ms);
+            consumer.seen_ms = seen_ms;
+            consumer.active_ms = active_ms;
             for delivery in deliveries.iter() {
                 let pending = Pending { delivery, consumer: Some(consumer.name.clone()) };
                 let before = self.pending.insert(pending);

@@ -200,12 +200,14 @@ impl Stream {
             Edit::Remove { ids } => ids.iter().try_for_each(|id| self.remove(id))?,
             Edit::SetCounters { last_id, .. } if last_id < self.top_id() => return None,
             Edit::SetCounters { last_id, max_deleted_id, entries_added } => {
-                (self.last_id, self.max_deleted_id) = (last_id, max_deleted_id);
+                self.last_id = last_id;
+                self.max_deleted_id = max_deleted_id;
                 self.entries_added = entries_added;
             }
             Edit::SetGroup { group, last_id, entries_read } => {
                 let moved = self.groups.change(group, |group| {
-                    (group.last_id, group.entries_read) = (last_id, entries_read);
+                    group.last_id = last_id;
+                    group.entries_read = entries_read;
                 });
                 if moved.is_none() {
                     self.groups.insert(Group::new(group, last_id, entries_read));
@@ -231,7 +233,8 @@ impl Stream {
             Edit::SetIdempotence { duration_s, len_max, added, duplicates } => {
                 let idempotence = self.idempotence.get_or_insert_default();
                 idempotence.set_bounds(duration_s, len_max);
-                (idempotence.added, idempotence.duplicates) = (added, duplicates);
+                idempotence.added = added;
+                idempotence.duplicates = duplicates;
             }
             Edit::Remember { producer, name, id } => {
                 self.idempotence.as_mut()?.remember(producer, name, id);

@@ -59,7 +59,9 @@ impl<'a, T: Element<'a>> Element<'a> for Sequence<'a, T> {
 /// The bytes for [`Sequence::new`].
 pub fn pack<'a, T: Element<'a>>(elements: impl IntoIterator<Item = T>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    elements.into_iter().for_each(|element| element.put(&mut bytes));
+    for element in elements {
+        element.put(&mut bytes);
+    }
     bytes
 }
 

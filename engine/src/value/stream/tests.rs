@@ -22,7 +22,9 @@ fn image(stream: &Stream) -> Vec<u8> {
 fn edits_have_the_documented_bytes() {
     let (fields, values) = (words(&["f", "g"]), words(&["ab", "-200"]));
     let (fields, values) = (Words::new(&fields), Words::new(&values));
-    let (group, consumer, at) = (&b"g"[..], &b"c"[..], id(5, 2));
+    let group = &b"g"[..];
+    let consumer = &b"c"[..];
+    let at = id(5, 2);
     let (ids, deliveries) = (pack([at]), pack([Delivery { id: at, at_ms: 8, count: 1 }]));
     let (ids, deliveries) = (Ids::new(&ids), Sequence::new(&deliveries));
     let edits = [
@@ -124,7 +126,9 @@ fn filled(len: u64) -> Stream {
     let mut apply = |edit: Edit<'_>| stream.apply(edit, &EncodingLimits::default()).unwrap();
     apply(Idempotence::default().with_duplicates(0));
     for ms in 1..=len {
-        let (id, group, consumer) = (id(ms, 0), &[ms as u8 % 2], &[ms as u8 % 3]);
+        let id = id(ms, 0);
+        let group = &[ms as u8 % 2];
+        let consumer = &[ms as u8 % 3];
         let deliveries = pack([Delivery { id, at_ms: 1, count: 1 }]);
         let deliveries = Sequence::new(&deliveries);
         apply(Edit::Add { id, fields: Words::new(&word), values: Words::new(&word) });
@@ -143,7 +147,9 @@ fn walk_gives_small_pieces_of_the_stream_as_it_was() {
     let emptying =
         [Edit::Trim { count: 2950 }, Edit::RemoveGroup { group: &[0] }, Edit::Forget { count: 9 }];
     let bytes = stream.memory_bytes();
-    emptying.into_iter().for_each(|edit| stream.apply(edit, &Default::default()).unwrap());
+    for edit in emptying {
+        stream.apply(edit, &Default::default()).unwrap();
+    }
     assert!(stream.memory_bytes() >= bytes, "the snapshot keeps what was removed");
     while let Some(piece) = stream.next_piece() {
         assert!(piece.bytes.len() < 4096);

@@ -95,7 +95,8 @@ fn what_cannot_be_is_refused() {
     for (to, mut message) in cases {
         let mut world = world();
         let group = world.nodes.get_mut(&to).unwrap().group.as_mut().unwrap();
-        (message.from, message.to) = (if to == leader { follower } else { leader }, to);
+        message.from = if to == leader { follower } else { leader };
+        message.to = to;
         message.term = group.term().0;
         let shown = format!("{message:?}");
         let refused = group.receive(&message.write_to_bytes().unwrap(), |_| true).is_err();
@@ -108,8 +109,11 @@ fn what_cannot_be_is_refused() {
     for indexes in [[index + 2, index + 3], [index + 1, index + 3], [1, 2]] {
         let mut message = Message { index, entries: entries(&indexes), ..Message::default() };
         message.set_msg_type(MessageType::MsgAppend);
-        (message.from, message.to, message.term) = (leader, follower, group.term().0);
-        (message.log_term, group.last_reported_conflict) = (term.0, (0, 0));
+        message.from = leader;
+        message.to = follower;
+        message.term = group.term().0;
+        message.log_term = term.0;
+        group.last_reported_conflict = (0, 0);
         assert!(group.receive(&message.write_to_bytes().unwrap(), |_| true).is_err());
     }
 }

@@ -298,7 +298,9 @@ impl World {
             let Some(work) = node.group.as_mut().and_then(Group::poll) else { return Ok(()) };
             if work.must_write() {
                 let Work { number, vote, install, entries, .. } = &work;
-                let (vote, install, entries) = (*vote, install.clone(), entries.clone());
+                let vote = *vote;
+                let install = install.clone();
+                let entries = entries.clone();
                 node.disk.under_way.push_back(Write { number: *number, vote, install, entries });
                 let start = node.starts;
                 let slow = if self.chance.below(50) == 0 { 8 * TICK_NS } else { TICK_NS / 10 };
@@ -338,7 +340,8 @@ impl World {
                 let applied = node.applied.index;
                 return Err(format!("node {id} applies {:?} after {applied}", entry.index));
             }
-            (node.applied.index, node.applied.term) = (entry.index.0, entry.term.0);
+            node.applied.index = entry.index.0;
+            node.applied.term = entry.term.0;
             let mine = (entry.term, entry.payload.clone());
             let known = self.committed.entry(entry.index.0).or_insert_with(|| mine.clone());
             if *known != mine {
@@ -555,7 +558,9 @@ impl World {
         self.cut.clear();
         let down: Vec<u64> =
             self.nodes.iter().filter(|(_, n)| n.group.is_none()).map(|(id, _)| *id).collect();
-        down.into_iter().for_each(|id| self.start(id));
+        for id in down {
+            self.start(id);
+        }
         let (before, until_ns) = (self.acknowledged, self.now_ns + 2_000 * TICK_NS);
         while self.now_ns < until_ns {
             self.step()?;

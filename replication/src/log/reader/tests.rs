@@ -42,7 +42,9 @@ impl Written {
     fn add(&mut self, shard: ShardId, index: u64, term: u64, bytes: usize) {
         let payload =
             encode_entry(None, (Index(index), Index(0)), &vec![term as u8; bytes], Version(1));
-        let (index, term, kind) = (Index(index), Term(term), EntryKind::Data);
+        let index = Index(index);
+        let term = Term(term);
+        let kind = EntryKind::Data;
         let entry = Entry { index, term, kind, payload };
         self.log.append_group_entry(to_record(&entry, shard, Index(0)).unwrap());
         if shard == SHARD {
@@ -147,7 +149,8 @@ fn written() -> Written {
         if round % 7 == 6 {
             // Two successive leaders each overwrite the tail with fewer entries.
             for back in [3, 2] {
-                (index, term) = (index - back, term + 1);
+                index = index - back;
+                term = term + 1;
                 written.add(SHARD, index, term, 10);
             }
         }

@@ -32,8 +32,12 @@ impl<S: SegmentSource> Scan<'_, S> {
         runs.release_before(self.segments[0].0);
         let tail = &mut self.tail;
         tail.uses = self.segments[..=index].iter().map(usage).collect();
-        (tail.runs, tail.released, tail.votes, tail.kept) = (runs, released, votes, kept);
-        (tail.last_lsn, tail.last_crc) = (Lsn(lsn.0 - 1), header.previous_crc);
+        tail.runs = runs;
+        tail.released = released;
+        tail.votes = votes;
+        tail.kept = kept;
+        tail.last_lsn = Lsn(lsn.0 - 1);
+        tail.last_crc = header.previous_crc;
         self.first_needed = uses.first().map_or(segment, |first| first.number);
         self.chain_ends = self.segments[..index].iter().map(|(_, size)| *size).collect();
         self.assembler = Assembler::late();
@@ -58,7 +62,8 @@ impl<S: SegmentSource> Scan<'_, S> {
                 [(index, offset), (index, offset.next_multiple_of(block)), (index + 1, block)];
             let next = places.into_iter().find_map(|at| Some((at, self.fragment_at(at, lsn)?)));
             let Some((at, (len, is_last))) = next else { break };
-            (index, offset) = (at.0, at.1 + HEADER_BYTES as u64 + len);
+            index = at.0;
+            offset = at.1 + HEADER_BYTES as u64 + len;
             total_bytes += len;
             if is_last {
                 break;

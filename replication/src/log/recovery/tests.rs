@@ -449,7 +449,8 @@ fn another_size_of_segments_is_for_new_ones() {
         run.settle();
         let (after, acknowledged, unsure) = run.crash([Damage::Lost; 2]);
         assert!(unsure.is_empty());
-        (disk, expected) = (after, [found, acknowledged].concat());
+        disk = after;
+        expected = [found, acknowledged].concat();
     }
     assert!(read_all(&mut disk).expect("it is sound").0 == expected);
 }
@@ -559,7 +560,8 @@ fn what_a_checkpoint_has_may_go_and_nothing_else() {
             removed += usize::from(run.disk.segments.keys().next().copied() != before);
             assert!(run.disk.segments.len() < 40, "the log is bounded");
         }
-        (disk, indexes) = (run.disk, run.indexes);
+        disk = run.disk;
+        indexes = run.indexes;
     }
     assert!(removed > 20, "{removed}");
     // A missing segment that is still needed is an error.

@@ -34,7 +34,9 @@ impl LogWriter {
             self.appended.0 += 1;
             self.write_record(meta, fragment, self.appended, [front_part, part]);
             self.waiting_bytes += overhead_bytes + front_part.len() + part.len();
-            (front, rest, first) = (front_left, rest_left, false);
+            front = front_left;
+            rest = rest_left;
+            first = false;
             if fragment.last {
                 return self.appended;
             }

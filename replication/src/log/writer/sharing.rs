@@ -52,8 +52,8 @@ impl LogWriter {
         let range = RecordRange { core, first: batch.first_unsent, last: batch.last_lsn };
         let is_taken = take(Piece { core, segment: self.segment, offset, bytes }, range);
         if is_taken {
-            (batch.journaled_bytes, batch.first_unsent) =
-                (batch.buffer.len(), Lsn(range.last.0 + 1));
+            batch.journaled_bytes = batch.buffer.len();
+            batch.first_unsent = Lsn(range.last.0 + 1);
             if !Fault::JournaledBatchMoves.is_injected() {
                 batch.bytes_max = batch.bytes_max.min(room);
             }

@@ -151,7 +151,9 @@ impl Scan {
             }
             let log = (log, &mut self.tails[..]);
             let shard = self.starts.read_record(files, &self.input, log, &mut self.entries)?;
-            shard.into_iter().for_each(|shard| self.collect(shard));
+            if let Some(shard) = shard {
+                self.collect(shard);
+            }
         }
         for (shard, index) in Vec::from_iter(self.final_points()) {
             self.entries[usize::from(shard)].decide(index);

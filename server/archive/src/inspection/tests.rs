@@ -74,10 +74,8 @@ fn aged_archive() -> (AgedStore, Catalogue) {
     let store = AgedStore::default();
     let base = |day: u64| {
         let first_object = day * OBJECTS_PER_DAY;
-        let (name, from) = (
-            format!("base/{first_object:016x}-0"),
-            Point { object: first_object, ..Point::default() },
-        );
+        let name = format!("base/{first_object:016x}-0");
+        let from = Point { object: first_object, ..Point::default() };
         let parts = Vec::from_iter((0..PARTS).map(|part| format!("{name}/{part}")));
         parts.iter().for_each(|part| {
             _ = store.create(part, &crate::object::seal(part, &(), b"data")).unwrap()

@@ -220,7 +220,8 @@ impl Follower {
             };
             load.load_part(lane, part, input)?;
             output.loaded = load.parts.is_empty().then_some(load.shard);
-            (self.load, output.has_more) = (Some(load).filter(|it| !it.parts.is_empty()), true);
+            self.load = Some(load).filter(|it| !it.parts.is_empty());
+            output.has_more = true;
         }
         let Some(mut reader) = self.reader.take() else { return Ok(()) };
         match self.read(store, &mut reader, lanes, input, output)? {

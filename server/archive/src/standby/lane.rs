@@ -124,7 +124,9 @@ impl Lane {
     /// Continues at the token, in the archive that it names.
     pub fn seek(&mut self, token: Token, epoch: u64, joined: u64) {
         let cursor = Cursor { cut: 0, cut_object: token.object, entry_object: token.object };
-        let (stage, history, token) = (Stage::Seek, token.history, Some(token));
+        let stage = Stage::Seek;
+        let history = token.history;
+        let token = Some(token);
         let position = Progress { cursor, index: 0, joined, reach: joined, ..self.progress };
         self.progress = Progress { stage, epoch, history, token, ..position };
         self.close_batch(None);
@@ -139,7 +141,9 @@ impl Lane {
         if payload.len() > BATCH_BYTES {
             self.open_batch.reserve_exact(payload.len() + PROGRESS_BYTES);
         }
-        let (mut effects, mut start, progress) = (Decoder::new(payload), 1, &mut self.progress);
+        let mut effects = Decoder::new(payload);
+        let mut start = 1;
+        let progress = &mut self.progress;
         let mut had_token = false;
         while let Some(effect) = effects.next() {
             had_token |= progress.token.is_some();
@@ -161,8 +165,9 @@ impl Lane {
                         // The source is itself a standby, whose cuts may split its primary's
                         // transactions. So stay loading until it is promoted.
                         (Stage::Replay | Stage::Follow, None) if self.shard == SYSTEM_SHARD => {
-                            (progress.stage, progress.joined, progress.token) =
-                                (Stage::Replay, NOT_JOINED, None);
+                            progress.stage = Stage::Replay;
+                            progress.joined = NOT_JOINED;
+                            progress.token = None;
                         }
                         (_, token) => progress.token = token,
                     }
@@ -194,13 +199,15 @@ impl Lane {
                 }
             }
         }
-        (progress.index, progress.reach) = (index, progress.reach.max(cut));
+        progress.index = index;
+        progress.reach = progress.reach.max(cut);
         Ok(())
     }
 
     pub fn end_cut(&mut self, cut: &Cut, cursor: Cursor) {
         let progress = &mut self.progress;
-        (progress.cursor, progress.time_ms) = (cursor, cut.point.time_ms);
+        progress.cursor = cursor;
+        progress.time_ms = cut.point.time_ms;
         progress.reach = progress.reach.max(cursor.cut);
         if progress.stage == Stage::Replay && cursor.cut >= progress.joined {
             progress.stage = Stage::Follow;
@@ -216,9 +223,10 @@ impl Lane {
         }
         self.progress.stamp = self.nonce.wrapping_add(self.batches.len() as u64);
         self.open_batch.set_upstream(&self.progress.encode());
-        let (payload, previous_stamp) =
-            (self.open_batch.take().buffer, self.batched_progress.stamp);
-        (self.batched_progress, self.bytes) = (self.progress, self.bytes + payload.len());
+        let payload = self.open_batch.take().buffer;
+        let previous_stamp = self.batched_progress.stamp;
+        self.batched_progress = self.progress;
+        self.bytes = self.bytes + payload.len();
         self.batches.push(Batch {
             shard: self.shard,
             previous_stamp,

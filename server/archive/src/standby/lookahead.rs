@@ -47,7 +47,8 @@ impl Lookahead {
             let plan = plan.ok_or("the newest cut is not restorable")?;
             let mut logins = Logins::new(Records::default(), 0);
             Logins::objects(&plan).try_for_each(|name| logins.read(&fetch(store, &name)?))?;
-            (self.logins, self.next_object) = (logins, plan.cut.point.object + 1);
+            self.logins = logins;
+            self.next_object = plan.cut.point.object + 1;
         }
         self.cut = self.cut.max(last.number);
         Ok(())

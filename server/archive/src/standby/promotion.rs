@@ -230,8 +230,8 @@ pub fn forced(candidate: &Status, force: Force) -> Result<Step> {
     let Some(positions) = candidate.positions() else {
         return Ok(candidate.wait("the standby's leaders"));
     };
-    let (until_ms, first) =
-        (force.until_ms.unwrap_or(i64::MAX), candidate.shards.first().map(|it| it.1));
+    let until_ms = force.until_ms.unwrap_or(i64::MAX);
+    let first = candidate.shards.first().map(|it| it.1);
     let is_valid =
         |it: &Progress| it.epoch >= standby.since && Some(it.history) == first.map(|it| it.history);
     let reach = positions.clone().map(|it| it.reach).max().unwrap_or(0);

@@ -66,8 +66,8 @@ impl Collector {
         keyring: &Keyring,
     ) -> Result<&BTreeSet<u64>> {
         let mut reader = CheckpointReader::open(file, keyring).map_err(|it| it.to_string())?;
-        let (key, mut files) =
-            ((name.to_owned(), reader.summary().identity.stamp), BTreeSet::new());
+        let key = (name.to_owned(), reader.summary().identity.stamp);
+        let mut files = BTreeSet::new();
         if !self.known.contains_key(&key) && reader.summary().has_references() {
             while let Some(block) = reader.next_payload().map_err(|it| it.to_string())? {
                 referenced_files(block, |id| _ = files.insert(id))?;

@@ -32,10 +32,11 @@ pub fn find_values(
     let Some(slot) = keys.first().map(|key| slot_of(key)) else { return Ok(Vec::new()) };
     let catalogue = Catalogue::fetch(store)?.ok_or("it is empty")?;
     let plan = Plan::find(store, &catalogue, &Target::Latest)?.ok_or("it has no base backup")?;
-    let (keys, settings) =
-        (BTreeSet::from_iter(keys.iter().map(|key| &**key)), Settings::default());
-    let (mut shards, mut values, mut applied) =
-        (Shards::new(1, hasher.clone()), Values::new(hasher.clone()), 0);
+    let keys = BTreeSet::from_iter(keys.iter().map(|key| &**key));
+    let settings = Settings::default();
+    let mut shards = Shards::new(1, hasher.clone());
+    let mut values = Values::new(hasher.clone());
+    let mut applied = 0;
     shards.put(Box::new(Shard::new(0, hasher)));
     for name in plan.images[shard_of_slot(slot, plan.images.len())]
         .parts

@@ -218,7 +218,9 @@ impl<'a> Request<'a> {
 
     /// CLIENT TRACKING with BCAST reports the name of every changed key that has a prefix.
     fn denied_prefix(self, selector: &Selector) -> Option<usize> {
-        let (args, mut prefixes, mut is_broadcast) = (self.args, Vec::new(), false);
+        let args = self.args;
+        let mut prefixes = Vec::new();
+        let mut is_broadcast = false;
         let mut positions = 3..args.len();
         while let Some(at) = positions.next() {
             is_broadcast |= args.is(at, "bcast");

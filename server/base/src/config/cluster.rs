@@ -79,7 +79,10 @@ impl Cluster {
     pub fn of(id: u128, node: NodeId, nodes: Vec<(NodeId, SocketAddr)>) -> Cluster {
         let founders = nodes.iter().map(|(id, _)| *id).collect();
         let (founded, lost) = (Version::NEWEST, Vec::new());
-        let (told, epoch, detached, keys) = (Vec::new(), 0, false, None);
+        let told = Vec::new();
+        let epoch = 0;
+        let detached = false;
+        let keys = None;
         let names = Vec::new();
         Cluster {
             id,

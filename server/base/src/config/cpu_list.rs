@@ -9,7 +9,9 @@ pub fn parse_cpu_list(text: &str) -> Result<Vec<usize>, String> {
         let (range, step) = item.split_once(':').unwrap_or((item, "1"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let [first, last, step] = [first, last, step].map(|it| it.parse::<usize>().ok());
-        let (first, last, step) = (first?, last?, step?);
+        let first = first?;
+        let last = last?;
+        let step = step?;
         (first <= last && last < CPUS_MAX && step > 0).then(|| (first..=last).step_by(step))
     };
     let mut cpus = std::collections::BTreeSet::new();

@@ -416,7 +416,8 @@ impl Report {
     pub fn note_memory(&mut self, config: &Config, used_bytes: u64) {
         let total_bytes = used_bytes + config.tiering.usage().cold_bytes;
         if config.tiering.mode != Mode::No && (1..total_bytes).contains(&config.maxmemory_bytes) {
-            (self.has_tiering, self.exceeded_limit) = (true, Some(config.maxmemory_bytes));
+            self.has_tiering = true;
+            self.exceeded_limit = Some(config.maxmemory_bytes);
         }
     }
 }

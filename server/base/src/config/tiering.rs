@@ -10,7 +10,8 @@ impl Config {
     pub fn adopt_tiering(&mut self) -> bool {
         let was_off = self.tiering.mode == Mode::No;
         if was_off {
-            (self.tiering.mode, self.adopts_tiering) = (Mode::Yes, true);
+            self.tiering.mode = Mode::Yes;
+            self.adopts_tiering = true;
         }
         was_off
     }

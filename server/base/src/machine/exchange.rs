@@ -53,8 +53,8 @@ impl RestoreBatch {
         let mut batch = RestoreBatch::default();
         for key in options.keys.map(|at| args.at(at)) {
             let Some(entry) = space.peek(key) else { continue };
-            let (payload, expires_at_ms) =
-                (rdb::dump_portable(entry.try_value()?), entry.expires_at_ms());
+            let payload = rdb::dump_portable(entry.try_value()?);
+            let expires_at_ms = entry.expires_at_ms();
             if batch.commands.bytes.len() + payload.len() > REPLY_BYTES_MAX {
                 let text = format!("ERR MIGRATE sends {REPLY_BYTES_MAX} bytes at most");
                 return Err(CommandError::from_text(text));

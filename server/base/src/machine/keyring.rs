@@ -68,7 +68,8 @@ impl KeyCache {
     pub fn want_fetch(&self, now_ns: u64) -> bool {
         let mut state = lock(&self.state);
         if !state.is_fetching && now_ns >= state.quiet_until_ns {
-            (state.is_fetching, state.quiet_until_ns) = (true, now_ns + KEYS_REFETCH_NS);
+            state.is_fetching = true;
+            state.quiet_until_ns = now_ns + KEYS_REFETCH_NS;
             self.fetch_requested.notify_one();
         }
         state.is_fetching
@@ -84,7 +85,8 @@ impl KeyCache {
     /// After a failure the keys stay as they are.
     pub fn end_fetch(&self, result: Result<KeySet, String>) {
         let mut state = lock(&self.state);
-        (state.is_fetching, state.failure) = (false, result.as_ref().err().cloned());
+        state.is_fetching = false;
+        state.failure = result.as_ref().err().cloned();
         if let Ok(keys) = result {
             state.keys = Arc::new(keys);
         }

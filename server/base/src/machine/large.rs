@@ -65,8 +65,8 @@ pub struct LargeMerge {
 impl LargeMerge {
     /// False if it needs more than `ns` of estimated time.
     pub fn run_within(&mut self, ns: usize) -> bool {
-        let (mut reply, mut budget) =
-            (Reply::new(&mut self.reply, self.protocol), search::Budget(ns));
+        let mut reply = Reply::new(&mut self.reply, self.protocol);
+        let mut budget = search::Budget(ns);
         self.result = engine::search::write_result(
             &mut reply,
             &self.request,
@@ -198,8 +198,8 @@ impl LargeCommand {
         let mut space = Space::new(&mut self.shards, &self.settings, db, now_ms);
         space.scope = self.scope.clone();
 
-        (space.notes_access, space.keeps_expired) =
-            (is_first_attempt && !self.no_touch, self.keeps_expired);
+        space.notes_access = is_first_attempt && !self.no_touch;
+        space.keeps_expired = self.keeps_expired;
         let (reply, rng) = (Reply::new(&mut self.reply, self.protocol), &mut self.rng);
         let elements_max = if is_first_attempt { usize::MAX } else { self.elements_max };
         let bound = WorkBound { elements_max, ..WorkBound::NONE };

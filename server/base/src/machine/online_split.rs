@@ -91,7 +91,8 @@ impl SplitHistory {
         let (mut logged, point) = (LoggedSplit::default(), self.last.as_ref()?.point.clone());
         let count = point.parents.len();
         logged.owners = (0..count).map(|parent| home_of(parent, count, cores)).collect();
-        (logged.point, logged.previous_index) = (point, self.previous_index);
+        logged.point = point;
+        logged.previous_index = self.previous_index;
         Some(logged)
     }
 }

@@ -76,7 +76,8 @@ impl RdbTransfer {
             [] => {}
             reply if reply.starts_with(b"-TRYAGAIN") && self.file.is_none() => {
                 // Redis's keep-alive while a snapshot is pending.
-                (self.output, self.next) = (b"\n".into(), Next::Retry);
+                self.output = b"\n".into();
+                self.next = Next::Retry;
             }
             [b'-', error @ ..] => self.fail(String::from_utf8_lossy(error).trim_end()),
             reply => match self.convert(reply) {

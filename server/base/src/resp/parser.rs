@@ -98,13 +98,15 @@ impl Parser {
             && let Some(after) = arg.get(len + 2..)
         {
             ranges.push(ArgRange { start: (buffer.len() - arg.len()) as u32, len: len as u32 });
-            (remaining, rest) = (remaining - 1, after);
+            remaining = remaining - 1;
+            rest = after;
             if remaining == 0 {
                 return Some(buffer.len() - rest.len());
             }
         }
         self.ranges.extend(ranges.drain(first..));
-        (self.args_left, self.position) = (Some(remaining as i64), buffer.len() - rest.len());
+        self.args_left = Some(remaining as i64);
+        self.position = buffer.len() - rest.len();
         None
     }
 

@@ -26,7 +26,8 @@ impl Skipper {
         let mut rest = input;
         loop {
             let skipped = self.bytes_left.min(rest.len());
-            (self.bytes_left, rest) = (self.bytes_left - skipped, &rest[skipped..]);
+            self.bytes_left = self.bytes_left - skipped;
+            rest = &rest[skipped..];
             let end = memchr(b'\n', &rest[..rest.len().min(HEADER_BYTES_MAX)]);
             if self.is_done() || end.is_none() && rest.len() < HEADER_BYTES_MAX {
                 return Ok(input.len() - rest.len());
@@ -35,7 +36,9 @@ impl Skipper {
             let digits = header.strip_prefix(b"$").and_then(|it| it.strip_suffix(b"\r\n"));
             let len = digits.and_then(engine::number::parse_i64).filter(|len| *len >= 0);
             let len = len.ok_or_else(|| ProtocolError("invalid bulk length".into()))?;
-            (self.bytes_left, self.args_left, rest) = (len as usize + 2, self.args_left - 1, after);
+            self.bytes_left = len as usize + 2;
+            self.args_left = self.args_left - 1;
+            rest = after;
         }
     }
 }

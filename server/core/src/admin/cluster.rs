@@ -323,8 +323,8 @@ fn per_shard_masters(
     let mut masters: Vec<Master> = endpoints.map(master).collect();
     let find = |node| topology.endpoints.iter().find(|it| it.node == node);
     for (shard, leader) in leaders.iter().enumerate() {
-        let (first, last) =
-            (first_slot_of(shard, shard_count), first_slot_of(shard + 1, shard_count) - 1);
+        let first = first_slot_of(shard, shard_count);
+        let last = first_slot_of(shard + 1, shard_count) - 1;
         let node = leader.and_then(find).or_else(|| find(fallback.node)).unwrap_or(fallback);
         let endpoint = node.for_slot(first, shard_count);
         let index = masters.iter().position(|it| is_same_endpoint(&it.endpoint, &endpoint));

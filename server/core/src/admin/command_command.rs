@@ -86,7 +86,9 @@ fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec) {
     reply.set(flags.len());
     flags.iter().for_each(|name| reply.simple(name));
     let (first, last, step) = legacy_key_range(spec);
-    [first, last, step].into_iter().for_each(|n| reply.integer(n));
+    for n in [first, last, step] {
+        reply.integer(n);
+    }
     let categories = categories(spec);
     reply.set(categories.len());
     categories.iter().for_each(|name| reply.simple(&format!("@{name}")));

@@ -17,7 +17,9 @@ pub fn write_docs(reply: &mut Reply<'_>, args: Args<'_>) {
     }
     let found: Vec<_> = args.iter_from(2).filter_map(find_by_full_name).collect();
     reply.map(found.len());
-    found.into_iter().for_each(|spec| write_command_docs(reply, spec));
+    for spec in found {
+        write_command_docs(reply, spec);
+    }
 }
 
 fn write_command_docs(reply: &mut Reply<'_>, spec: &CommandSpec) {

@@ -132,7 +132,9 @@ fn merge_events(responses: &[CoreResponse]) -> BTreeMap<&'static str, Event> {
     let join = |(name, (mut samples, ms_max)): (&'static str, (Vec<Sample>, u64))| {
         samples.sort();
         let mut event = Event::default();
-        samples.into_iter().for_each(|sample| event.add(sample));
+        for sample in samples {
+            event.add(sample);
+        }
         event.ms_max = ms_max;
         (name, event)
     };

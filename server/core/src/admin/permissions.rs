@@ -270,7 +270,9 @@ pub(crate) fn report_denial(
     };
     context.counters.add(reason.into(), 1);
     record_denial(context, &refusal);
-    let (from, ticket, refusal) = (context.id, context.next_ticket(), Arc::new(refusal));
+    let from = context.id;
+    let ticket = context.next_ticket();
+    let refusal = Arc::new(refusal);
     for core in context.other_cores().filter(|it| *it == COORDINATOR || reason == Reason::Password)
     {
         let request = CoreRequest::Refused(Arc::clone(&refusal));

@@ -129,8 +129,8 @@ pub(super) fn info_replication(
             .to_owned()
             + &info_replid(context, None);
     }
-    let (peers, leader) =
-        (peer_statuses(context, replication, groups), replication.leadership.leader(context));
+    let peers = peer_statuses(context, replication, groups);
+    let leader = replication.leadership.leader(context);
     let mut text = match replication.leadership.leads() {
         true if replication.leadership.routes_by_slot() => info_leader(&[]),
         true => info_leader(&peers),

@@ -129,7 +129,9 @@ pub(crate) fn publish_switch_master(
         }
         notified.push(connection.id);
     }
-    notified.into_iter().for_each(|conn| clients.mark_dirty(conn));
+    for conn in notified {
+        clients.mark_dirty(conn);
+    }
 }
 
 fn sentinel_command(

@@ -72,8 +72,8 @@ fn describe_shards(context: &Context, replication: &Replication) -> String {
         );
     }
     for shard in 0..shard_count {
-        let (first, last) =
-            (first_slot_of(shard, shard_count), first_slot_of(shard + 1, shard_count) - 1);
+        let first = first_slot_of(shard, shard_count);
+        let last = first_slot_of(shard + 1, shard_count) - 1;
         text += &format!("shard={shard} slots={first}-{last} ");
         text += &match replication.spread.report_of(shard as u16) {
             _ if !roster.layout.is_spread() => {
@@ -103,7 +103,9 @@ fn describe_report(context: &Context, replication: &Replication, report: &ShardR
 
 fn describe_move(replication: &Replication, goal: &Goal) -> String {
     let Some(report) = replication.spread.report_of(goal.shard) else { return String::new() };
-    let (shard, leader, bytes) = (goal.shard, report.claim.node.0, report.bytes);
+    let shard = goal.shard;
+    let leader = report.claim.node.0;
+    let bytes = report.bytes;
     let (voters, goal) = (list(&report.voters), describe_goal(goal));
     format!("shard={shard} leader={leader} voters={voters} bytes={bytes}{goal}\r\n")
 }

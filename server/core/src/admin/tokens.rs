@@ -131,8 +131,9 @@ pub(super) fn log_token_failure(
 ) {
     let rate_limit = &mut context.auth.tokens.refusal_lines;
     if rate_limit.admits((user.to_vec(), reason), context.now.mono_ns) {
-        let (client, user, suppressed) =
-            (connection.peer, user.escape_ascii(), rate_limit.take_left_out());
+        let client = connection.peer;
+        let user = user.escape_ascii();
+        let suppressed = rate_limit.take_left_out();
         match detail {
             "" => {
                 tracing::warn!(

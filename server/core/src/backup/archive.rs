@@ -137,7 +137,9 @@ pub(crate) fn on_message(core: &mut Core, message: ArchiveMessage) {
                 poll.answers.push(answer);
                 poll.answers.len() == context.config.cores
             });
-            completed.into_iter().for_each(|poll| finish_poll(core, poll));
+            if let Some(poll) = completed {
+                finish_poll(core, poll);
+            }
         }
         ArchiveMessage::Archived(indexes) => checkpoints.on_archived(indexes),
         ArchiveMessage::CheckpointWanted(_) | ArchiveMessage::AllCheckpointsWanted
@@ -239,7 +241,9 @@ pub(crate) fn on_cut_shards(core: &mut Core, loan: Loan, gather: &Gather) {
             store.transactions.linked = held.into();
         }
     });
-    requester.into_iter().for_each(|requester| core.send_response(requester, CoreResponse::Done));
+    if let Some(requester) = requester {
+        core.send_response(requester, CoreResponse::Done);
+    }
 }
 
 fn log_view(
@@ -305,7 +309,8 @@ pub(super) fn skip_cut(core: &mut Core, reason: &'static str) {
     if blocker.is_some() && blocker != archiving.figures.obstacle {
         tracing::warn!("the archive falls behind: {reason}");
     }
-    (archiving.figures.obstacle, archiving.figures.obstacle_node) = (blocker, None);
+    archiving.figures.obstacle = blocker;
+    archiving.figures.obstacle_node = None;
     fail_pending_marks(core, reason);
 }
 

@@ -82,7 +82,9 @@ pub(crate) fn drive(core: &mut Core) {
 
 #[cold]
 pub(crate) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
-    let (step, id, notes) = (message.step.clone(), message.id, &message.notes);
+    let step = message.step.clone();
+    let id = message.id;
+    let notes = &message.notes;
     if matches!(step, Step::Hold(_) | Step::Release) && core.context.is_coordinator() {
         for other in core.context.other_cores() {
             core.context.send_spread_update(other, SpreadMessage::Cut(from, message.clone()));
@@ -245,7 +247,8 @@ fn finish(core: &mut Core) {
     let took_ms = (context.now.mono_ns + CUT_NS_MAX).saturating_sub(until_ns) / 1_000_000;
     let doublings = archiving.cutting.late_count.min(CUT_DOUBLINGS_MAX);
     let enough = (0..doublings).find(|it| u64::from(hold_ms(*it)) > took_ms);
-    (archiving.cutting.late_count, archiving.due_ns) = (enough.unwrap_or(doublings), 0);
+    archiving.cutting.late_count = enough.unwrap_or(doublings);
+    archiving.due_ns = 0;
     let is_logged = core.replication.replicas.get(SYSTEM_SHARD).is_some_and(|it| {
         it.group.version() >= Version::LOGGED_CUTS && !Fault::CutsUnlogged.is_injected()
     });
@@ -269,7 +272,9 @@ fn finish(core: &mut Core) {
         core,
         &CutMessage { step: Step::Made { time_ms, since_ms, mark }, id, notes },
     );
-    requester.into_iter().for_each(|requester| core.send_response(requester, CoreResponse::Done));
+    if let Some(requester) = requester {
+        core.send_response(requester, CoreResponse::Done);
+    }
 }
 
 fn made_cut(
@@ -311,13 +316,16 @@ pub(crate) fn log_cuts(core: &mut Core) {
     {
         answers.push((requester, CoreResponse::Done));
     }
-    answers.into_iter().for_each(|(requester, response)| core.send_response(requester, response));
+    for (requester, response) in answers {
+        core.send_response(requester, response);
+    }
 }
 
 /// Keeps a cut on every node, so that it survives its creator during an archive outage.
 fn store_cut(Core { context, checkpoints, .. }: &mut Core, cut: MadeCut) {
     let archiving = &mut checkpoints.archiving;
-    (archiving.cutting.made_ns, archiving.figures.obstacle) = (context.now.mono_ns, None);
+    archiving.cutting.made_ns = context.now.mono_ns;
+    archiving.figures.obstacle = None;
     let is_complete = cut.effect.indexes.len() == context.shard_count();
     if is_complete && context.config.archive.is_on() && context.is_coordinator() {
         archiving.cutting.kept_ms = Some(cut.effect.time_ms);

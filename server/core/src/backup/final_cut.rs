@@ -31,8 +31,8 @@ pub(crate) fn on_shutdown_request(core: &mut Core, is_immediate: bool) {
     }
     context.host.note_stop_asked();
     archiving.shutdowns.wait_deadline_ns = Some(context.now.mono_ns + FINAL_CUT_NS_MAX);
-    (archiving.shutdowns.next_tick_ns, archiving.due_ns) =
-        (context.is_coordinator().then_some(0), 0);
+    archiving.shutdowns.next_tick_ns = context.is_coordinator().then_some(0);
+    archiving.due_ns = 0;
 }
 
 /// On core 0: lets this node's shutdown proceed.

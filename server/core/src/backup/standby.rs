@@ -49,7 +49,8 @@ pub(crate) fn drive(core: &mut Core) {
     queues.retain_mut(|(shard, batches)| !advance_shard(core, *shard, batches, &mut budget));
     if !queues.is_empty() {
         let due_ns = if budget == 0 { 0 } else { core.context.now.mono_ns + RETRY_NS };
-        (core.standby.queues, core.standby.due_ns) = (queues, due_ns);
+        core.standby.queues = queues;
+        core.standby.due_ns = due_ns;
     } else if let Some(report) = core.standby.report.take() {
         send_to_core(core, COORDINATOR, StandbyMessage::Report(report));
     }
@@ -126,11 +127,13 @@ pub(crate) fn on_message(core: &mut Core, message: StandbyMessage) {
                 let position = standby.queues.partition_point(|(shard, _)| *shard < batch.shard);
                 standby.queues[position].1.push_back(batch);
             }
-            (standby.report, standby.due_ns) = (Some(Report::default()), 0);
+            standby.report = Some(Report::default());
+            standby.due_ns = 0;
         }
         StandbyMessage::Report(report) => standby.on_report(context, report),
         StandbyMessage::Sealed(is_sealed) => {
-            (standby.is_sealed, standby.due_ns) = (is_sealed, 0);
+            standby.is_sealed = is_sealed;
+            standby.due_ns = 0;
             role::refresh(core);
         }
     }
@@ -237,8 +240,8 @@ pub(crate) fn on_large_batch_applied(
     core: &mut Core,
     LargeBatch { batch, mut shards, result, .. }: LargeBatch,
 ) {
-    (core.standby.batches_on_workers, core.standby.due_ns) =
-        (core.standby.batches_on_workers - 1, 0);
+    core.standby.batches_on_workers = core.standby.batches_on_workers - 1;
+    core.standby.due_ns = 0;
     record_result(core, batch.shard, result);
     core.return_loan(Loan::from_worker(&mut shards));
 }

@@ -148,7 +148,8 @@ impl ActiveCheckpoint {
         let elapsed_ns = now_ns.saturating_sub(self.refilled_ns);
         self.refilled_ns = now_ns;
         if rate == 0 {
-            (self.budget_bytes, self.owed_bytes) = (slice, 0);
+            self.budget_bytes = slice;
+            self.owed_bytes = 0;
             return;
         }
         // Cap the burst at a few slices, however long the scan was idle.

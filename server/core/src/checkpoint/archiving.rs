@@ -216,7 +216,8 @@ impl Archiving {
         if self.logs.len() == context.config.cores {
             // The pause lets the records that the views count reach the disk.
             let due_ns = context.now.mono_ns + short_pause_ns(context);
-            (self.next_step_ns, self.due_ns) = (self.next_step_ns.min(due_ns), 0);
+            self.next_step_ns = self.next_step_ns.min(due_ns);
+            self.due_ns = 0;
         }
     }
 
@@ -249,20 +250,25 @@ impl Archiving {
 
     pub fn on_node_stopping(&mut self, context: &Context, node: NodeId, stage: ShutdownStage) {
         if self.shutdowns.stopping_nodes.insert(node, (stage, context.now.mono_ns)).is_none() {
-            (self.shutdowns.next_tick_ns, self.due_ns) = (Some(0), 0);
+            self.shutdowns.next_tick_ns = Some(0);
+            self.due_ns = 0;
         }
     }
 
     /// Drops the poll of the old shards, and archives their last entries at once.
     pub(super) fn on_split(&mut self) {
-        (self.poll, self.due_ns, self.next_step_ns, self.next_object_ns) = (None, 0, 0, 0);
+        self.poll = None;
+        self.due_ns = 0;
+        self.next_step_ns = 0;
+        self.next_object_ns = 0;
         self.logs.clear();
         self.force_cut();
     }
 
     /// The next cut is made even if nothing has changed.
     pub fn force_cut(&mut self) {
-        (self.changes_at_last_cut, self.is_up_to_date) = (None, false);
+        self.changes_at_last_cut = None;
+        self.is_up_to_date = false;
     }
 
     /// Uploads the next cuts at once, whatever `archive-every` is.
@@ -275,7 +281,9 @@ impl Archiving {
     /// caught up would fall behind by its entries.
     pub(crate) fn upload_soon(&mut self) {
         if !Fault::VotesUnarchived.is_injected() {
-            (self.next_step_ns, self.due_ns, self.uploads_next_cut) = (0, 0, true);
+            self.next_step_ns = 0;
+            self.due_ns = 0;
+            self.uploads_next_cut = true;
         }
     }
 
@@ -287,7 +295,9 @@ impl Archiving {
     /// Makes a cut and a step due now. Returns whether the archive has every write.
     pub fn expedite(&mut self) -> bool {
         if self.leader_epoch.is_some() && !self.is_up_to_date {
-            (self.next_cut_ns, self.next_step_ns, self.next_object_ns) = (0, 0, 0);
+            self.next_cut_ns = 0;
+            self.next_step_ns = 0;
+            self.next_object_ns = 0;
             self.skipped_cuts = 0;
         }
         self.is_up_to_date
@@ -337,8 +347,9 @@ impl Archiving {
 
     pub fn on_cut(&mut self, context: &Context, changes: u64, time_ms: i64) {
         self.cut_time_ms = Some(time_ms);
-        (self.changes_at_last_cut, self.skipped_cuts, self.figures.obstacle) =
-            (Some(changes), 0, None);
+        self.changes_at_last_cut = Some(changes);
+        self.skipped_cuts = 0;
+        self.figures.obstacle = None;
         if std::mem::take(&mut self.uploads_next_cut) || self.awaits_cut() {
             self.next_step_ns =
                 self.next_step_ns.min(context.now.mono_ns + short_pause_ns(context));
@@ -497,7 +508,8 @@ impl Archiving {
                 "restore rehearsal failed: {error}. Run `quoring-ctl archive verify`"
             ),
         }
-        (self.figures.rehearses, self.last_rehearsal_ns) = (false, context.now.mono_ns);
+        self.figures.rehearses = false;
+        self.last_rehearsal_ns = context.now.mono_ns;
         self.figures.rehearsed = Some((context.now.unix_ms / 1000, result));
     }
 
@@ -555,7 +567,9 @@ impl Archiving {
         }
         log_expiry(&stats.catalogue, &new);
         stats.errors += u64::from(error.is_some());
-        (stats.catalogue, stats.written, stats.error) = (new, step.archiver.written, error);
+        stats.catalogue = new;
+        stats.written = step.archiver.written;
+        stats.error = error;
         stats.is_sealed |= step.archiver.is_sealed;
         stats.makes_base = self.backup_need != Need::Nothing;
     }
@@ -592,7 +606,8 @@ fn short_pause_ns(context: &Context) -> u64 {
 impl Archiving {
     /// Handles a finished step. Returns what the base backup in progress needs next.
     pub fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
-        (self.is_step_running, self.due_ns) = (false, 0);
+        self.is_step_running = false;
+        self.due_ns = 0;
         if std::mem::take(&mut self.is_step_obsolete) {
             return Need::Nothing;
         }

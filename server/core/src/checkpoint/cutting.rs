@@ -67,9 +67,9 @@ impl CutAttempt {
     pub fn take_notes(&mut self, from: NodeId, notes: &[ShardCutPoint]) {
         for note in notes {
             let recorded = self.notes.get_mut(usize::from(note.shard));
-            recorded
-                .into_iter()
-                .for_each(|recorded| _ = recorded.get_or_insert((*note, from, false)));
+            if let Some(recorded) = recorded {
+                _ = recorded.get_or_insert((*note, from, false));
+            }
         }
     }
 

@@ -189,7 +189,8 @@ impl Checkpoints {
         self.log_growth.note_begun(shard, written_bytes);
         let stats = &mut self.stats;
         stats.in_progress = 1;
-        (stats.keys_taken, stats.keys_total) = (0, contents.keys.iter().sum());
+        stats.keys_taken = 0;
+        stats.keys_total = contents.keys.iter().sum();
         true
     }
 
@@ -259,7 +260,9 @@ impl Checkpoints {
     ) {
         let slot = usize::from(shard);
         let stats = &mut self.stats;
-        (stats.in_progress, stats.keys_taken, stats.keys_total) = (0, 0, 0);
+        stats.in_progress = 0;
+        stats.keys_taken = 0;
+        stats.keys_total = 0;
         let covered_bytes = std::mem::take(&mut self.covered_log_bytes);
         match outcome {
             Outcome::Catalogued { file_bytes, .. } => {
@@ -274,7 +277,8 @@ impl Checkpoints {
                 if let Some(data) = store.shards.get_mut(slot) {
                     data.stats.changes_saved = self.covered_changes;
                 }
-                (self.may_release, self.summary.is_due) = (true, true);
+                self.may_release = true;
+                self.summary.is_due = true;
                 self.check_space(context, store);
             }
             Outcome::Abandoned(reason) if reason.what == CANCELLED => {
@@ -413,7 +417,8 @@ impl Checkpoints {
 
     /// Requests a checkpoint of one shard, for another node.
     pub(crate) fn request_checkpoint(&mut self, shard: u16) {
-        (self.is_cancellable, self.was_due) = (false, true);
+        self.is_cancellable = false;
+        self.was_due = true;
         let active_shard = self.active.as_ref().map(ActiveCheckpoint::shard);
         if active_shard != Some(shard) && !self.requested.contains(&shard) {
             self.requested.push_back(shard);

@@ -375,7 +375,8 @@ impl Checkpoints {
         {
             return;
         }
-        (space.is_refusal_logged, space.last_logged_ns) = (shortage.is_some(), now_ns);
+        space.is_refusal_logged = shortage.is_some();
+        space.last_logged_ns = now_ns;
         match shortage {
             Some(shortage) => {
                 tracing::warn!(core, "refusing writes: {}", store.shortage_error(shortage))

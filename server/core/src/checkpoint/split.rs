@@ -22,8 +22,9 @@ impl Checkpoints {
     pub(crate) fn split(&mut self, context: &Context, store: &Store, mut files: Vec<Files>) {
         let count = context.shard_count();
         files.resize(count, Files::default());
-        (self.files, self.logged_bytes, self.needs_cleanup) =
-            (files, vec![0; count], ShardBits::new(count));
+        self.files = files;
+        self.logged_bytes = vec![0; count];
+        self.needs_cleanup = ShardBits::new(count);
         (self.requested, self.due, self.defers_due, self.not_before_ns) = Default::default();
         let log_bytes =
             self.log_growth.startup_bytes + store.log.as_ref().map_or(0, |log| log.written_bytes());
@@ -54,6 +55,7 @@ impl Checkpoints {
     }
 
     pub(crate) fn release_parents(&mut self) {
-        (self.needs_cleanup, self.may_release) = (ShardBits::full(self.files.len()), true);
+        self.needs_cleanup = ShardBits::full(self.files.len());
+        self.may_release = true;
     }
 }

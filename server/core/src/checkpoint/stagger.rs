@@ -31,8 +31,8 @@ impl Checkpoints {
 
     /// The rate limit and slice size of a shard's checkpoint. It yields unless it is urgent.
     pub(super) fn pace(&self, context: &Context, shard: u16) -> (u64, usize) {
-        let (now_ns, configured) =
-            (context.now.mono_ns, context.config.checkpoint_bytes_per_second);
+        let now_ns = context.now.mono_ns;
+        let configured = context.config.checkpoint_bytes_per_second;
         let rate = self.rate_limit(shard, configured);
         let may_yield = rate == configured && rate > 0;
         match context.host.log_device().filter(|it| may_yield && it.is_in_use(now_ns)) {

@@ -27,7 +27,8 @@ pub(super) struct SummaryFile {
 impl SummaryFile {
     pub fn begin_write(&mut self, context: &mut Context, summary: &LogSummary) {
         self.written_lsn = summary.position().lsn;
-        (self.unwritten, self.is_being_written) = (Some(summary.encode()), true);
+        self.unwritten = Some(summary.encode());
+        self.is_being_written = true;
         let create = FileOperation::Create { name: file_name(context.id) };
         context.outputs.push(Output::Log(StorageOperation::Checkpoint(create)));
     }

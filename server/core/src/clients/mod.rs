@@ -96,7 +96,8 @@ impl Clients {
         if bytes.starts_with(&HELLO_BEGIN) && !connection.is_tunnelled() {
             self.log_disconnection(context, connection.peer, TLS_AT_PLAIN_PORT);
             connection.reply(|reply| reply.error(format!("ERR {TLS_AT_PLAIN_PORT}")));
-            (connection.closing, connection.dirty) = (true, true);
+            connection.closing = true;
+            connection.dirty = true;
             self.dirty.push(connection.id);
         }
     }

@@ -202,7 +202,8 @@ pub(crate) fn with_inline_args<T>(
     let ranges = std::mem::take(&mut connection.parser.ranges);
     let words = std::mem::take(&mut connection.parser.inline_words);
     let result = run(connection, Args::new(&words, &ranges));
-    (connection.parser.inline_words, connection.parser.ranges) = (words, ranges);
+    connection.parser.inline_words = words;
+    connection.parser.ranges = ranges;
     connection.parser.reset();
     result
 }

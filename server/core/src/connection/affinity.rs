@@ -25,7 +25,8 @@ impl Affinity {
         } else if self.votes >= count {
             self.votes -= count;
         } else {
-            (self.candidate, self.votes) = (core, count);
+            self.candidate = core;
+            self.votes = count;
             self.commands_before = total.saturating_sub(count);
         }
     }
@@ -33,7 +34,9 @@ impl Affinity {
     /// For an operation that is not forwarded. `core` is `None` if it needs several.
     pub(crate) fn record_routed(&mut self, core: Option<u16>, count: u64, total: u64) {
         self.routed = core.map(|core| (core, total));
-        core.into_iter().for_each(|core| self.record(core, count, total));
+        if let Some(core) = core {
+            self.record(core, count, total);
+        }
     }
 
     /// That operation has run. It is a sample of the commands that ran with it.

@@ -284,10 +284,8 @@ impl ClientFilter {
             _ => Err("ERR Invalid client ID".into()),
         };
         while let Some(option) = remaining_args.next() {
-            let (option, value) = (
-                String::from_utf8_lossy(option).to_ascii_uppercase(),
-                remaining_args.next().ok_or(SYNTAX)?,
-            );
+            let option = String::from_utf8_lossy(option).to_ascii_uppercase();
+            let value = remaining_args.next().ok_or(SYNTAX)?;
             let condition = match option.as_str() {
                 "SKIPME" => {
                     filter.skipped_id = match &value.to_ascii_lowercase()[..] {

@@ -45,7 +45,8 @@ impl Login {
     }
 
     pub fn set_user(&mut self, user: &Arc<User>) {
-        (self.user, self.is_limited) = (Arc::clone(user), user.is_limited() || self.is_barred);
+        self.user = Arc::clone(user);
+        self.is_limited = user.is_limited() || self.is_barred;
     }
 
     #[inline]
@@ -54,6 +55,7 @@ impl Login {
     }
 
     pub(crate) fn set_barred(&mut self, is_barred: bool) {
-        (self.is_barred, self.is_limited) = (is_barred, is_barred || self.user.is_limited());
+        self.is_barred = is_barred;
+        self.is_limited = is_barred || self.user.is_limited();
     }
 }

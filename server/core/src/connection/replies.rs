@@ -204,7 +204,9 @@ impl Replies {
             }
             let end = self.start_of(index);
             self.held.insert(index, Segment::new(hold.clone(), end));
-            self.shared_strings.iter_mut().for_each(|strings| strings.on_inserted(part.0));
+            if let Some(strings) = &mut self.shared_strings {
+                strings.on_inserted(part.0);
+            }
         }
     }
 
@@ -250,7 +252,8 @@ impl Replies {
     pub fn expect_forwarded(&mut self, ticket: u64, silent: bool, brief: bool, bytes: usize) {
         self.expect_answer(ticket, true, silent);
         if let Some(slot) = self.held.back_mut() {
-            (slot.is_forwarded, slot.is_brief) = (true, brief);
+            slot.is_forwarded = true;
+            slot.is_brief = brief;
         }
         self.brief_slots += usize::from(brief);
         self.forwarded_slots += 1;
@@ -276,7 +279,9 @@ impl Replies {
         if self.forwarded_slots == 0 {
             self.forwarded_bytes = 0;
         }
-        bytes.into_iter().for_each(|bytes| self.record_pipeline_answer(bytes));
+        if let Some(bytes) = bytes {
+            self.record_pipeline_answer(bytes);
+        }
     }
 
     /// How many answers of unknown size may be awaited at once, judging by earlier ones.

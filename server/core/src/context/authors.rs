@@ -44,7 +44,8 @@ impl Authors {
         let (end_ns, last_batch) = self.older_end;
         let is_released = oldest_batch > last_batch || oldest_batch == open_batch;
         if is_released || self.newer.len() >= AUTHOR_RECORDS_MAX {
-            (self.forgotten_ns, self.older_end) = (end_ns, (now_ns, open_batch));
+            self.forgotten_ns = end_ns;
+            self.older_end = (now_ns, open_batch);
             std::mem::swap(&mut self.older, &mut self.newer);
             self.newer.clear();
             self.newer.shrink_to(4 * AUTHOR_RECORDS_MIN);

@@ -41,7 +41,8 @@ impl Budget {
     pub fn renew(&mut self) {
         self.commands_left = buggify::limit(Point::TurnShort, COMMANDS_PER_TURN_MAX, 1);
         self.forwarded_left = buggify::limit(Point::TurnShort, COMMANDS_PER_TURN_MAX, 1);
-        (self.reply_bytes_left, self.served) = (ANSWERED_BYTES_PER_TURN_MAX, 0);
+        self.reply_bytes_left = ANSWERED_BYTES_PER_TURN_MAX;
+        self.served = 0;
     }
 
     /// Charges commands of this core's clients. `elapsed_ns` reads the clock, and is seldom called.

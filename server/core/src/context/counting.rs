@@ -252,7 +252,8 @@ impl Context {
         let meter = &mut self.turn_meter;
         let cpu_ns = self.host.thread_cpu_ns();
         let used_ns = cpu_ns.saturating_sub(meter.cpu_ns).min(ns);
-        (meter.cpu_ns, meter.cpu_read_ns) = (cpu_ns, ended_ns);
+        meter.cpu_ns = cpu_ns;
+        meter.cpu_read_ns = ended_ns;
         meter.times.add_cpu(ns, used_ns);
         if ns > TURN_WARNED_NS && ended_ns >= meter.no_warning_before_ns {
             meter.no_warning_before_ns = ended_ns + TURN_WARNING_PERIOD_NS;

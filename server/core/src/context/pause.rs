@@ -57,7 +57,8 @@ impl Pause {
 
     /// Ends CLIENT PAUSE, and not the barrier.
     pub(crate) fn end(&mut self) {
-        (self.until_ns, self.pauses_all) = (0, false);
+        self.until_ns = 0;
+        self.pauses_all = false;
         self.update_flags();
     }
 

@@ -199,7 +199,8 @@ impl Core {
 
     /// Orders neither a connection's writes nor its reads at a follower. For simulations.
     pub fn disable_ordering(&mut self) {
-        (self.context.is_ordering_disabled, self.context.has_blocking_clients) = (true, true);
+        self.context.is_ordering_disabled = true;
+        self.context.has_blocking_clients = true;
     }
 
     /// Adds a flush event to the cluster's event history, for simulations.
@@ -232,7 +233,9 @@ impl Core {
 
 fn build_shards(shard_count: usize, hasher: Hasher64, local_shards: Vec<Box<Shard>>) -> Shards {
     let mut shards = Shards::new(shard_count, hasher);
-    local_shards.into_iter().for_each(|shard| shards.put(shard));
+    for shard in local_shards {
+        shards.put(shard);
+    }
     shards
 }
 
@@ -261,8 +264,8 @@ fn build_links(start: &CoreStart) -> Links {
 
 /// The initial checkpoint state, with the log volume that counts towards the next checkpoints.
 fn build_checkpoints(start: &mut CoreStart) -> Checkpoints {
-    let (files, logged) =
-        (std::mem::take(&mut start.checkpoints), std::mem::take(&mut start.logged_bytes));
+    let files = std::mem::take(&mut start.checkpoints);
+    let logged = std::mem::take(&mut start.logged_bytes);
     let existing_log_bytes = start.log.as_ref().map_or(0, LogWriter::segments_bytes);
     Checkpoints::new(start.config.cores, start.incarnation, files, logged, existing_log_bytes)
 }

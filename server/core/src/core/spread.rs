@@ -109,7 +109,9 @@ fn unsubscribe_shard_channels(core: &mut Core, shard: u16) {
 /// Processes the messages that this core sent to itself.
 pub(crate) fn process_local_updates(core: &mut Core) {
     while core.context.has_local_updates() {
-        core.context.take_local_updates().into_iter().for_each(|it| on_message(core, it));
+        for it in core.context.take_local_updates() {
+            on_message(core, it);
+        }
     }
 }
 
@@ -226,9 +228,9 @@ pub(super) fn on_message(core: &mut Core, update: SpreadMessage) {
             replication.spread.on_leader_claims(&claims, context.now.mono_ns);
         }
         SpreadMessage::Outside(reports) => {
-            reports
-                .into_iter()
-                .for_each(|it| replication.on_removed_from_group(context, store, checkpoints, it));
+            for it in reports {
+                replication.on_removed_from_group(context, store, checkpoints, it);
+            }
         }
         SpreadMessage::Voters(changes) => replication.spread.on_voters(changes),
         SpreadMessage::Goal(goal) => replication.on_goal(context, goal),
@@ -341,8 +343,9 @@ fn switch_leader_mode(core: &mut Core, mode: Mode) {
     cuts::decline(core, DeclineReason::LeadEnds);
     cuts::abort(core, DeclineReason::LeadEnds);
     let archiving = &mut core.checkpoints.archiving;
-    (archiving.due_ns, archiving.cutting.made_ns, archiving.cutting.kept_ms) =
-        (0, core.context.now.mono_ns, None);
+    archiving.due_ns = 0;
+    archiving.cutting.made_ns = core.context.now.mono_ns;
+    archiving.cutting.kept_ms = None;
     let layout = if is_spread { "spread over the nodes" } else { "on one node" };
     tracing::info!(core = core.context.id, is_spread, "shard leaders are now {layout}");
     core.replication.set_mode(mode);

@@ -307,7 +307,9 @@ impl Core {
             && context.now.mono_ns >= store.next_segment_retry_ns
         {
             store.next_segment_retry_ns = context.now.mono_ns + SEGMENT_RETRY_NS;
-            stuck_log.into_iter().for_each(|log| log.retry());
+            if let Some(log) = stuck_log {
+                log.retry();
+            }
             checkpoints.check_space(context, store);
             if is_stuck {
                 replication.release_segments(context, store, checkpoints);
@@ -334,8 +336,8 @@ impl Core {
         if self.context.now.mono_ns >= self.memory.next_pressure_check_ns {
             self.check_memory_pressure();
         }
-        let (may_write, replicas) =
-            (self.replication.may_expire_and_evict(&self.context), &self.replication.replicas);
+        let may_write = self.replication.may_expire_and_evict(&self.context);
+        let replicas = &self.replication.replicas;
 
         self.checkpoints.limit_log_growth(&mut self.context, &mut self.store, |shard| {
             let is_served =

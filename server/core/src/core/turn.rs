@@ -288,7 +288,9 @@ impl Core {
         };
         if now_ns >= context.auth.tokens.next_expiry_ns {
             let expired = expired_logins(context, &self.clients, now_ns);
-            expired.into_iter().for_each(|conn| self.close_connection(conn));
+            for conn in expired {
+                self.close_connection(conn);
+            }
         }
     }
 
@@ -337,7 +339,9 @@ impl Core {
         }
         if self.store.custody.has_aligning() {
             let aligning = self.store.custody.take_aligning();
-            aligning.into_iter().for_each(|gather| self.on_shards_collected(gather));
+            for gather in aligning {
+                self.on_shards_collected(gather);
+            }
         }
         system::drive(self);
         if self.searches.is_active || self.replication.spread.has_searches() {

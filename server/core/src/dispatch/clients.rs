@@ -473,7 +473,8 @@ impl Core {
                 if matches!(connection.waiting, Waiting::Publishing(_) | Waiting::Delegation)
                     && !connection.replies.is_sending() =>
             {
-                (connection.closing, connection.unheard) = (true, true);
+                connection.closing = true;
+                connection.unheard = true;
                 self.reschedule_connection(connection);
             }
             Some(connection) => {

@@ -21,7 +21,9 @@ pub(crate) fn kill_clients(
     filter: &ClientFilter,
     caller: Option<&mut Connection>,
 ) -> u64 {
-    let (now, mut count, mut victims) = (core.context.now, 0, Vec::new());
+    let now = core.context.now;
+    let mut count = 0;
+    let mut victims = Vec::new();
     let clients = core.clients.connections.iter();
     for client in clients.filter(|it| filter.can_decide(it) && filter.fits(it, now)) {
         let is_counted = filter.was_applied_to(client);

@@ -158,7 +158,9 @@ impl Core {
     ) {
         let earlier = self.earlier_writes(connection);
         if !earlier.is_empty() && may_write(connection, spec) {
-            earlier.iter().for_each(|shard| add_shard(shards, *shard));
+            for shard in earlier {
+                add_shard(shards, *shard);
+            }
         }
     }
 

@@ -20,7 +20,10 @@ impl Core {
         self.record_totals();
         let Core { context, store, memory, replication, waiting, .. } = self;
         memory.update_all_usage(context, store, self.clients.connections.bytes());
-        let (mut effect_bytes, mut unfreed, mut index_bytes, mut is_backfilling) = (0, 0, 0, false);
+        let mut effect_bytes = 0;
+        let mut unfreed = 0;
+        let mut index_bytes = 0;
+        let mut is_backfilling = false;
         let mut shards = ShardStats::default();
         let (mut databases, mut table_bytes) = ([(0, 0); DATABASE_COUNT], [0; DATABASE_COUNT]);
         for shard in store.shard_summaries(context) {
@@ -35,7 +38,9 @@ impl Core {
                 table_bytes[db] += bytes;
             }
         }
-        let (mut pubsub_clients, mut input, mut output) = (0, 0, 0);
+        let mut pubsub_clients = 0;
+        let mut input = 0;
+        let mut output = 0;
         for client in self.clients.connections.iter() {
             pubsub_clients += usize::from(client.is_subscribed());
             input = input.max(client.query.capacity());

@@ -80,7 +80,8 @@ fn begin_transfer(core: &mut Core, connection: &mut Connection) {
         connection.change_session(SessionChange::Flag(flag, false));
     }
     connection.change_session(SessionChange::Scope(None));
-    (connection.sync.is_running, connection.reply_mode) = (true, ReplyMode::On);
+    connection.sync.is_running = true;
+    connection.reply_mode = ReplyMode::On;
     let (has_keys, hasher) = (!connection.sync.omits_keys, core.store.shards.hasher());
     let transfer = RdbTransfer::new(connection.id, has_keys, hasher);
     // The input buffer is in use now. It is cleared when this first, empty step returns.
@@ -140,7 +141,8 @@ pub(crate) fn on_converted(core: &mut Core, mut transfer: Box<RdbTransfer>) {
                     tracing::warn!(client = %connection.peer, "RDB download failed: {error}")
                 }
             }
-            (connection.sync.is_running, connection.closing) = (false, true);
+            connection.sync.is_running = false;
+            connection.closing = true;
             return core.reschedule_connection(connection);
         }
     };

@@ -84,7 +84,9 @@ impl Core {
             connection.reply(|reply| reply.null_array());
         }
         self.complete_operation(HeldReply::Group { connection, part }, &needed);
-        edit_ticket.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
+        if let Some(ticket) = edit_ticket {
+            system::end_edits(self, connection, ticket);
+        }
         self.pubsub.publish_after_commit(
             &mut self.context,
             &self.store,

@@ -81,13 +81,15 @@ impl MemoryAccount {
         if self.limit_bytes != limit_bytes {
             self.limit_bytes = limit_bytes;
             self.offload.on_new_limit();
-            (self.inherited_excess_bytes, self.tolerated_bytes) = (u64::MAX, 0);
+            self.inherited_excess_bytes = u64::MAX;
+            self.tolerated_bytes = 0;
             if limit_bytes == 0 {
                 // No reports come without a limit.
                 (0..self.other_reports.len())
                     .for_each(|core| self.note_other(core as u16, MemoryReport::default()));
             }
-            (self.quota_bytes, self.last_report) = (self.led_share_of(limit_bytes), None);
+            self.quota_bytes = self.led_share_of(limit_bytes);
+            self.last_report = None;
         }
     }
 
@@ -125,7 +127,9 @@ impl MemoryAccount {
     /// Resets the loans. They are unlimited until the shards have reported their sizes.
     pub fn set_spread(&mut self, is_spread: bool) {
         self.loans = vec![(u64::MAX, 0); if is_spread { self.shard_usage.len() } else { 0 }];
-        (self.others_bytes, self.others_garbage_bytes, self.led_shards.1) = (0, 0, 0);
+        self.others_bytes = 0;
+        self.others_garbage_bytes = 0;
+        self.led_shards.1 = 0;
         self.on_shard_moved();
         for report in self.other_reports.clone() {
             self.replace_in_sums(MemoryReport::default(), report);
@@ -134,9 +138,11 @@ impl MemoryAccount {
 
     /// Follows a split. Until all cores have reported again, the total is too low, not too high.
     pub(crate) fn set_shard_count(&mut self, shard_count: usize) {
-        (self.shard_usage, self.shard_totals, self.last_report) =
-            (vec![(0, 0); shard_count], (0, 0), None);
-        (self.shard_movable_bytes, self.movable_bytes) = (vec![0; shard_count], 0);
+        self.shard_usage = vec![(0, 0); shard_count];
+        self.shard_totals = (0, 0);
+        self.last_report = None;
+        self.shard_movable_bytes = vec![0; shard_count];
+        self.movable_bytes = 0;
         (0..self.other_reports.len()).for_each(|core| {
             self.note_other(
                 core as u16,

@@ -73,7 +73,8 @@ impl PassHistory {
     }
 
     fn on_pass_began(&mut self, wasted: u64, changes: u64) {
-        (self.floor_bytes, self.changes) = (wasted, changes);
+        self.floor_bytes = wasted;
+        self.changes = changes;
     }
 
     fn on_pass_ended(&mut self, moved_much: bool, now_ns: u64, spent_ns: u64) {
@@ -129,7 +130,8 @@ impl Defragmenter {
         self.history.on_pass_ended(moved_much, context.now.mono_ns, pass.spent_ns);
         self.totals =
             DefragStats { cpu_percent: 0, current_ms: 0, ..self.stats(context.now.mono_ns) };
-        (self.pass, self.due_ns) = (None, context.now.mono_ns + CHECK_PERIOD_NS / 2);
+        self.pass = None;
+        self.due_ns = context.now.mono_ns + CHECK_PERIOD_NS / 2;
     }
 
     fn check_waste(&mut self, context: &mut Context, store: &Store, heap: &dyn Heap) {
@@ -142,7 +144,8 @@ impl Defragmenter {
         let percent = settings.effort(wasted, used).filter(|_| settings.is_on);
         // Return free pages even with defragmentation off. Bounded, as a busy core always has more.
         if self.trims * TRIMMED_BYTES_MIN < wasted && heap.trim() {
-            (self.due_ns, self.trims) = (now_ns + TRIM_PERIOD_NS, self.trims + 1);
+            self.due_ns = now_ns + TRIM_PERIOD_NS;
+            self.trims = self.trims + 1;
             return;
         }
         // Other threads may still be freeing blocks in this core's pages.

@@ -79,11 +79,13 @@ impl Memory {
     }
 
     fn set_awaits_eviction(&mut self, awaits: bool) {
-        (self.awaits_eviction, self.pressed) = (awaits, awaits || self.awaits_offload);
+        self.awaits_eviction = awaits;
+        self.pressed = awaits || self.awaits_offload;
     }
 
     pub(crate) fn set_awaits_offload(&mut self, awaits: bool) {
-        (self.awaits_offload, self.pressed) = (awaits, awaits || self.awaits_eviction);
+        self.awaits_offload = awaits;
+        self.pressed = awaits || self.awaits_eviction;
     }
 
     /// Updates the sizes of the shards that a command used.

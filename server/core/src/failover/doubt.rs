@@ -128,8 +128,8 @@ impl Tunnels {
             }
         };
         self.client_by_tag.insert(tag, client);
-        let (id, term) =
-            (first_id(node, context.outcomes.incarnation, tag), context.first_shard_term);
+        let id = first_id(node, context.outcomes.incarnation, tag);
+        let term = context.first_shard_term;
         tunnel.ledger = Some(Ledger::new(id, tunnel.queue.answered_count(), term));
         let numbers = [id, term.0].map(|number| number.to_string());
         let words = [ORIGIN, numbers[0].as_bytes(), numbers[1].as_bytes()];

@@ -71,7 +71,9 @@ impl Core {
         for (core, batch) in context.outcomes.take(bytes_min) {
             send(context, core, OutcomeMessage::Applied(batch));
         }
-        reached.into_iter().for_each(|(term, _)| send(context, 0, OutcomeMessage::Reached(term)));
+        if let Some((term, _)) = reached {
+            send(context, 0, OutcomeMessage::Reached(term));
+        }
     }
 
     #[inline(never)]
@@ -107,7 +109,8 @@ impl Core {
 
     fn begin_fence(&mut self, point: Option<ReadPoint>) {
         let fence = &mut self.tunnels.fence;
-        (fence.query, fence.pending_cores) = (None, self.context.config.cores);
+        fence.query = None;
+        fence.pending_cores = self.context.config.cores;
         // This core gets the message too, so that it has a further turn.
         for core in 0..self.context.config.cores as u16 {
             let message = OutcomeMessage::Fence(self.context.first_shard_term, point.clone());
@@ -128,7 +131,8 @@ impl Core {
             }
             OutcomeMessage::Term(term) => {
                 self.context.first_shard_term = term;
-                (fence.settled_term, fence.awaited) = (None, None);
+                fence.settled_term = None;
+                fence.awaited = None;
             }
             OutcomeMessage::Fence(of, point) if of == term => fence.awaited = Some((term, point)),
             OutcomeMessage::Reached(of) if of == term && fence.pending_cores > 0 => {

@@ -245,7 +245,9 @@ impl Core {
             }
             self.clients.mark_dirty(conn);
         }
-        watching.into_iter().for_each(|conn| self.close_connection(conn));
+        for conn in watching {
+            self.close_connection(conn);
+        }
     }
 
     /// Unblocks clients waiting on keys after the database became read-only, so that they can move
@@ -296,8 +298,8 @@ impl Core {
         if !self.context.lifecycle.is_draining() {
             return;
         }
-        let (now_ns, since_ns) =
-            (self.context.now.mono_ns, self.replication.handover.shutdown_since_ns());
+        let now_ns = self.context.now.mono_ns;
+        let since_ns = self.replication.handover.shutdown_since_ns();
         let is_stuck = |connection: &&Connection| {
             let last_read_ns = connection.taken_ns.max(since_ns);
             connection.replies.is_sending() && now_ns >= last_read_ns + UNREAD_DRAIN_NS_MAX

@@ -151,7 +151,8 @@ impl Links {
             self.connections
                 .last_received_ns(conn)
                 .filter(|last_received_ns| *last_received_ns > after_ns)?;
-            (peer.doubted_ns, peer.is_rechecked) = (None, true);
+            peer.doubted_ns = None;
+            peer.is_rechecked = true;
             Some((*node, conn))
         })
     }
@@ -166,10 +167,8 @@ impl Links {
 
     /// How many addresses a node may have.
     pub(super) fn address_count(&self, node: NodeId) -> usize {
-        let (resolved, seeds) = (
-            self.unclaimed_addresses(&self.resolved_addresses),
-            self.unclaimed_addresses(&self.seed_addresses),
-        );
+        let resolved = self.unclaimed_addresses(&self.resolved_addresses);
+        let seeds = self.unclaimed_addresses(&self.seed_addresses);
         self.peers.get(&node).map_or(1, |peer| peer.addresses.in_order(&resolved, &seeds).len())
     }
 
@@ -180,10 +179,8 @@ impl Links {
             self.stats.silent += 1;
             self.close_connection(conn);
         }
-        let (resolved, seeds) = (
-            self.unclaimed_addresses(&self.resolved_addresses),
-            self.unclaimed_addresses(&self.seed_addresses),
-        );
+        let resolved = self.unclaimed_addresses(&self.resolved_addresses);
+        let seeds = self.unclaimed_addresses(&self.seed_addresses);
         for (node, peer) in &mut self.peers {
             // A connected peer's address is known from its link.
             let is_linked = peer.is_linked();
@@ -280,10 +277,8 @@ impl Links {
             return;
         }
         let from = self.connections.get_mut(conn).map(|connection| connection.address.ip());
-        let (resolved, seeds) = (
-            self.unclaimed_addresses(&self.resolved_addresses),
-            self.unclaimed_addresses(&self.seed_addresses),
-        );
+        let resolved = self.unclaimed_addresses(&self.resolved_addresses);
+        let seeds = self.unclaimed_addresses(&self.seed_addresses);
         let Some((peer, ip)) = self.peers.get_mut(&node).zip(from) else { return };
         let previous = peer.addresses.last_source();
         if !peer.addresses.see(ip.to_canonical()) {

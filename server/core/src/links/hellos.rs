@@ -19,8 +19,9 @@ impl Links {
         let LocalIdentity { epoch, election_timeout_ms, founded, applied: supported, .. } =
             self.identity;
         let directories = (self.known_peers.own(), self.known_peers.known(to.0));
-        let (from, number, shards) =
-            ((node.0, core, cores), self.last_connection_number, shard_count as u16);
+        let from = (node.0, core, cores);
+        let number = self.last_connection_number;
+        let shards = shard_count as u16;
         let local_hello = Hello::new(cluster, from, to, link, number, shards, directories);
         let (version, start) = (self.required_version, self.known_peers.start());
         let known_start = self.known_peers.known_start(to.0).into();

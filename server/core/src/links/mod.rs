@@ -193,8 +193,8 @@ impl Links {
     /// Bootstraps the cluster identity when a standalone server becomes a node.
     pub fn found_cluster(&mut self, bootstrap: &Founding, encrypts: bool) {
         self.identity.encrypts = encrypts;
-        (self.identity.keys, self.identity.founded) =
-            (Some(bootstrap.key.into()), bootstrap.version);
+        self.identity.keys = Some(bootstrap.key.into());
+        self.identity.founded = bootstrap.version;
     }
 
     /// Follows an online split. Established links go on.
@@ -549,8 +549,8 @@ impl Links {
         if let Some(connection) = self.connections.remove(conn) {
             let rest = connection.received[HELLO_BYTES..].to_vec();
             let proof = connection.proof.iter().flatten().copied();
-            let (address, response) =
-                (connection.address, proof.chain(local_hello.encode()).collect());
+            let address = connection.address;
+            let response = proof.chain(local_hello.encode()).collect();
             self.proxied_client =
                 Some(ProxiedClient { conn, node: NodeId(node), address, answer: response, rest });
         }

@@ -64,7 +64,8 @@ impl DuplicateCheck {
             *self = DuplicateCheck { start, last_alive_ns: now_ns, alive_count: 0 };
         } else if (self.last_alive_ns + GOSSIP_NS / 2..=now_ns).contains(&last_received_ns) {
             // The range excludes future times, which predate a backward step of the clock.
-            (self.last_alive_ns, self.alive_count) = (now_ns, self.alive_count.saturating_add(1));
+            self.last_alive_ns = now_ns;
+            self.alive_count = self.alive_count.saturating_add(1);
         }
         self.alive_count >= DuplicateCheck::LIVENESS_READS_MIN
     }
@@ -152,7 +153,8 @@ impl Peer {
         for route in self.routes.iter_mut().filter(|route| route.conn().is_none()) {
             route.state = RouteState::Due { at_ns: now_ns };
             route.backoff = Backoff::default();
-            (route.tried, route.is_plain) = (0, false);
+            route.tried = 0;
+            route.is_plain = false;
         }
     }
 
@@ -183,7 +185,8 @@ impl Peer {
     pub fn skip_to_address(&mut self, position: usize, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|it| it.conn().is_none() && it.tried > 0) {
             route.state = RouteState::Due { at_ns: now_ns };
-            (route.tried, route.is_plain) = (position, false);
+            route.tried = position;
+            route.is_plain = false;
         }
     }
 
@@ -193,7 +196,8 @@ impl Peer {
         for route in self.routes.iter_mut().filter(|route| !route.stands()) {
             if route.conn().is_none() && route.tried != position {
                 route.state = RouteState::Due { at_ns: now_ns };
-                (route.tried, route.is_plain) = (position, false);
+                route.tried = position;
+                route.is_plain = false;
             } else {
                 route.restart = RotationRestart::Wanted;
             }
@@ -249,7 +253,8 @@ impl Peer {
     pub fn retry_plain(&mut self, conn: ConnId, now_ns: u64) {
         let mut routes = self.routes.iter_mut().chain(&mut self.probe);
         if let Some(route) = routes.find(|route| route.conn() == Some(conn) && !route.is_plain) {
-            (route.state, route.is_plain) = (RouteState::Due { at_ns: now_ns }, true);
+            route.state = RouteState::Due { at_ns: now_ns };
+            route.is_plain = true;
         }
     }
 
@@ -262,13 +267,16 @@ impl Peer {
         let state = RouteState::Established { conn };
         self.told = false;
         if link == 0 {
-            (self.doubted_ns, self.is_rechecked) = (None, false);
+            self.doubted_ns = None;
+            self.is_rechecked = false;
         }
         match self.routes.binary_search_by_key(&link, |route| route.link) {
             Ok(index) => {
                 let route = &mut self.routes[index];
                 route.backoff.on_made(now_ns);
-                (route.tried, route.is_plain, route.restart) = (0, false, RotationRestart::Unused);
+                route.tried = 0;
+                route.is_plain = false;
+                route.restart = RotationRestart::Unused;
                 let was_established = route.stands();
                 let replaced = std::mem::replace(&mut route.state, state).conn()?;
                 (replaced != conn).then_some((replaced, was_established))
@@ -349,7 +357,9 @@ impl Route {
 
     fn restart_rotation(&mut self, now_ns: u64) {
         self.state = RouteState::Due { at_ns: now_ns };
-        (self.tried, self.is_plain, self.restart) = (0, false, RotationRestart::Used);
+        self.tried = 0;
+        self.is_plain = false;
+        self.restart = RotationRestart::Used;
     }
 
     pub fn conn(&self) -> Option<ConnId> {
@@ -391,12 +401,14 @@ impl Route {
             self.restart_rotation(now_ns);
             return true;
         }
-        (self.tried, self.is_plain) = (self.tried + 1, false);
+        self.tried = self.tried + 1;
+        self.is_plain = false;
         if self.tried < address_count {
             self.state = RouteState::Due { at_ns: now_ns };
             return true;
         }
-        (self.tried, self.restart) = (0, RotationRestart::Unused);
+        self.tried = 0;
+        self.restart = RotationRestart::Unused;
         if self.is_dialler {
             self.state = RouteState::Due { at_ns: self.backoff.on_failed(now_ns, jitter) };
         }

@@ -215,7 +215,9 @@ impl Links {
         let request = connection.received.first_chunk().and_then(JoinRequest::decode);
         // Trust only the claimed listening port; take the IP from the connection.
         let mut address = connection.address;
-        request.into_iter().for_each(|request| address.set_port(request.address.port()));
+        if let Some(request) = request {
+            address.set_port(request.address.port());
+        }
         let is_incoming = matches!(connection.stage, Stage::Accepted);
         let response = match &error {
             _ if !is_incoming => None,
@@ -263,7 +265,8 @@ impl Links {
         };
         let key = keys.of_seal(seal, prefix, &proof).ok_or(LinkError::NoHello)?;
         connection.received.drain(..SEALED_BYTES);
-        (connection.proof, connection.trust) = (Some(proof), AuthState::Proven(key));
+        connection.proof = Some(proof);
+        connection.trust = AuthState::Proven(key);
         Ok(true)
     }
 }

@@ -153,8 +153,8 @@ impl Links {
         if self.channel_of(conn).is_some() || !self.requires_tls(supported) {
             return None;
         }
-        let (address, error) =
-            (self.connections.get_mut(conn)?.address, LinkError::Plain { node: None });
+        let address = self.connections.get_mut(conn)?.address;
+        let error = LinkError::Plain { node: None };
         let version_error =
             request.and_then(|request| request.lacks_version(self.required_version));
         let reason = version_error.unwrap_or_else(|| error.to_string());

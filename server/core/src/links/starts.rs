@@ -138,7 +138,9 @@ impl Links {
     pub fn break_all(&mut self) {
         let routes = self.peers.values().flat_map(|peer| &peer.routes);
         let conns: Vec<_> = routes.filter(|route| route.stands()).filter_map(Route::conn).collect();
-        conns.into_iter().for_each(|conn| self.close_connection(conn));
+        for conn in conns {
+            self.close_connection(conn);
+        }
     }
 
     /// Checks that a tunnel's other end is the peer's current or most recent process.

@@ -444,7 +444,9 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
         now_ns += GOSSIP_NS;
         links.begin_turn(now_ns);
         let incoming = links.on_received(conn(0), b"");
-        incoming.into_iter().for_each(|incoming| links.on_read(incoming));
+        if let Some(incoming) = incoming {
+            links.on_read(incoming);
+        }
         told.push(notice_of(&greeted(&mut links, index, &of_start(6, 2))));
     }
     let refused = Some(Notice::OtherProcess);
@@ -461,7 +463,9 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
     // The start ID is recorded at the first message, after the peer has seen this node's hello.
     assert_eq!(links.known_peers.known_start(1), StartId { count: 5, chance: 1 });
     let incoming = links.on_received(conn(7), b"a");
-    incoming.into_iter().for_each(|incoming| links.on_read(incoming));
+    if let Some(incoming) = incoming {
+        links.on_read(incoming);
+    }
     assert_eq!(links.known_peers.known_start(1), StartId { count: 6, chance: 2 });
     // An old copy of the directory stays outdated, however often it is started.
     for (index, (count, chance)) in (8..).zip([(5, 1), (6, 3), (2, 9)]) {

@@ -192,8 +192,8 @@ impl LongJob {
 
     /// Counts the job's command, which has ended.
     pub(crate) fn count(&self, context: &mut Context, client: LoggedClient<'_>) {
-        let (started, args) =
-            (context.started_at(self.spec, self.began_ns), self.command.as_args());
+        let started = context.started_at(self.spec, self.began_ns);
+        let args = self.command.as_args();
         context.complete_command(started, (self.spec, args), self.job.replies.len(), client);
     }
 

@@ -119,7 +119,8 @@ impl LongJobs {
         if is_usable {
             *hold = ShardHold::Holds { trip, held, since_ns: now_ns, is_announced: false };
         } else {
-            (*hold, self.not_before_ns) = (ShardHold::Wants(held), now_ns + SCRIPT_YIELD_NS);
+            *hold = ShardHold::Wants(held);
+            self.not_before_ns = now_ns + SCRIPT_YIELD_NS;
         }
         is_usable.then_some(position)
     }

@@ -104,7 +104,9 @@ impl CutMessage {
 
     pub fn decode(mut body: &[u8]) -> Option<CutMessage> {
         let rest = &mut body;
-        let ([step], id, [number]) = (take(rest)?, u64::from_le_bytes(take(rest)?), take(rest)?);
+        let [step] = take(rest)?;
+        let id = u64::from_le_bytes(take(rest)?);
+        let [number] = take(rest)?;
         let reasons = [
             DeclineReason::Late,
             DeclineReason::LeadEnds,

@@ -71,7 +71,8 @@ impl Outbox {
         self.mark_receiver(to);
         let open_batch = &mut self.by_core[usize::from(to)].commands;
         let batch = open_batch.get_or_insert_with(|| self.spare_commands.pop().unwrap_or_default());
-        (batch.from, batch.sent_ns) = (self.local_core, now_ns);
+        batch.from = self.local_core;
+        batch.sent_ns = now_ns;
         head.words = (batch.words.push(args), args.len() as u32);
         batch.heads.push(head);
         if batch.words.bytes() > FORWARDED_BYTES_MAX {

@@ -184,7 +184,9 @@ impl Goal {
 
     pub fn decode(shard: u16, mut body: &[u8]) -> Option<Goal> {
         let rest = &mut body;
-        let (revision, leader, voters) = (read_u64(rest)?, read_u64(rest)?, read_nodes(rest)?);
+        let revision = read_u64(rest)?;
+        let leader = read_u64(rest)?;
+        let voters = read_nodes(rest)?;
         let leader = (leader != 0).then_some(NodeId(leader));
         (!voters.is_empty() && rest.is_empty()).then_some(Goal { shard, revision, voters, leader })
     }

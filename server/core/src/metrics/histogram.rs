@@ -107,7 +107,9 @@ mod tests {
         assert_eq!(ends[..8], [1, 2, 4, 8, 16, 33, 66, 132]);
         assert_eq!(ends[16], 67_633);
         let mut histogram = Histogram::default();
-        [900, 1_031, 1_032, 50_000_000].into_iter().for_each(|ns| histogram.add(ns));
+        for ns in [900, 1_031, 1_032, 50_000_000] {
+            histogram.add(ns);
+        }
         assert_eq!((histogram.buckets[0], histogram.buckets[1], histogram.calls), (2, 1, 4));
         assert_eq!(histogram.buckets[16], 1);
     }

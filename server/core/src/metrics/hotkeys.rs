@@ -58,7 +58,8 @@ impl Tracker {
     }
 
     pub fn stop(&mut self, now_ns: u64) {
-        (self.is_active, self.deadline_ns) = (false, self.deadline_ns.min(now_ns));
+        self.is_active = false;
+        self.deadline_ns = self.deadline_ns.min(now_ns);
     }
 
     /// Divides a command's cost evenly among its keys.
@@ -93,7 +94,8 @@ impl HeavyKeys {
     fn add(&mut self, key: &[u8], weight: u64) {
         let key = &key[..key.len().min(KEY_BYTES_MAX)];
         if let Some((credit, sum)) = self.0.get_mut(key) {
-            (*credit, *sum) = (*credit + weight, *sum + weight);
+            *credit = *credit + weight;
+            *sum = *sum + weight;
             return;
         }
         self.0.insert(key.into(), (weight, weight));

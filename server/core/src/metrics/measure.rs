@@ -162,7 +162,9 @@ impl CommandMetrics {
             }
             let total_us = timing.stages_ns.iter().sum::<u64>() / 1_000;
             if u64::try_from(slower_than_us).is_ok_and(|min_us| total_us >= min_us) {
-                let (sample, unix_s, ended_ns) = (*sample, unix_us / 1_000_000, turn.ended_ns);
+                let sample = *sample;
+                let unix_s = unix_us / 1_000_000;
+                let ended_ns = turn.ended_ns;
                 slow_batches.push_front(SlowBatch {
                     sample,
                     passage: timing,

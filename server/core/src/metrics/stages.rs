@@ -61,7 +61,11 @@ impl Sample {
 
     /// Leaves `key` as it is, since nothing reads past `key_len`.
     fn clear(&mut self) {
-        (self.writes, self.name, self.key_len, self.queue_ns, self.slow_ns) = (0, "", 0, 0, None);
+        self.writes = 0;
+        self.name = "";
+        self.key_len = 0;
+        self.queue_ns = 0;
+        self.slow_ns = None;
     }
 
     fn set_command(&mut self, spec: &'static CommandSpec, args: Args<'_>, queue_ns: u64) {
@@ -73,7 +77,9 @@ impl Sample {
         };
         let kept = key.len().min(KEY_BYTES_MAX);
         self.key[..kept].copy_from_slice(&key[..kept]);
-        (self.name, self.key_len, self.queue_ns) = (spec.full_name, key.len(), queue_ns);
+        self.name = spec.full_name;
+        self.key_len = key.len();
+        self.queue_ns = queue_ns;
     }
 }
 
@@ -189,7 +195,9 @@ impl Stages {
         for events in events {
             match *events {
                 BatchEvent::Closed(number) => {
-                    let (lsn, sample, closed_ns) = (turn.appended, self.open_sample, turn.ended_ns);
+                    let lsn = turn.appended;
+                    let sample = self.open_sample;
+                    let closed_ns = turn.ended_ns;
                     let durable_ns = (lsn <= turn.durable).then_some(closed_ns);
                     let batch = PendingBatch { number, lsn, sample, run_ns, closed_ns, durable_ns };
                     self.pending.push_back(batch);

@@ -42,7 +42,10 @@ impl Default for TurnTimes {
     fn default() -> Self {
         let buckets = [0; POWERS * SUB_BUCKETS];
         let (powers, powers_cpu) = ([0; POWERS], [0; POWERS]);
-        let (longest_ns, long, longest_cpu_ns, long_cpu) = (0, 0, 0, 0);
+        let longest_ns = 0;
+        let long = 0;
+        let longest_cpu_ns = 0;
+        let long_cpu = 0;
         TurnTimes {
             buckets,
             powers,
@@ -163,8 +166,8 @@ pub(super) fn bucket_bound_ns(bucket: usize) -> u64 {
     if bucket + 1 == POWERS * SUB_BUCKETS {
         return u64::MAX;
     }
-    let (power, sub_bucket) =
-        ((bucket / SUB_BUCKETS) as u32 + FIRST_BITS, (bucket % SUB_BUCKETS) as u64);
+    let power = (bucket / SUB_BUCKETS) as u32 + FIRST_BITS;
+    let sub_bucket = (bucket % SUB_BUCKETS) as u64;
     ((SUB_BUCKETS as u64 + sub_bucket + 1) << (power - SUB_BUCKET_BITS)) - 1
 }
 

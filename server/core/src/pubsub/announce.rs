@@ -134,7 +134,8 @@ impl Pubsub {
 
     /// Schedules `process_notices`, for the next turn if it has already run in this one.
     pub(super) fn schedule_notices(&mut self) {
-        (self.has_notice_work, self.needs_notice_turn) = (true, true);
+        self.has_notice_work = true;
+        self.needs_notice_turn = true;
     }
 
     fn set_observer(

@@ -58,7 +58,9 @@ impl Pubsub {
         let (kind, channel) = (publication.kind, publication.channel());
         let topics = self.directory.own_topics(kind, channel).collect();
         let sequence = self.last_sequence;
-        let (topics_done, last_served, next_index) = (0, None, None);
+        let topics_done = 0;
+        let last_served = None;
+        let next_index = None;
         let delivery = Delivery {
             publication,
             from_core: from,
@@ -148,7 +150,8 @@ impl Pubsub {
     fn advance_window(&mut self, window_clients: u32) {
         let DeliveryPass { window, remaining, unfinished } = &mut self.pass;
         let Some(first) = unfinished.iter().filter_map(|it| it.next_index).min() else { return };
-        (*window, *remaining) = (first..first.saturating_add(window_clients), unfinished.len());
+        *window = first..first.saturating_add(window_clients);
+        *remaining = unfinished.len();
         unfinished.drain(..).rev().for_each(|delivery| self.deliveries.push_front(delivery));
     }
 

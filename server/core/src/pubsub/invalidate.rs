@@ -111,7 +111,9 @@ impl Pubsub {
         }
         let has_more = removed.len() == budget || !discarded.is_empty();
         if !Fault::UntrackedSilently.is_injected() {
-            removed.into_iter().for_each(|readers| self.invalidate(readers, None));
+            for readers in removed {
+                self.invalidate(readers, None);
+            }
         }
         has_more
     }

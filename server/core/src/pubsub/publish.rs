@@ -101,7 +101,9 @@ impl Pubsub {
     ) {
         if !publications.is_empty() {
             connection.keep_trace(|| Trace::Published);
-            publications.into_iter().for_each(|it| _ = self.publish_to_cluster(context, it));
+            for it in publications {
+                _ = self.publish_to_cluster(context, it);
+            }
             self.await_own_messages(waiting, connection);
         }
     }
@@ -148,7 +150,8 @@ impl Pubsub {
             self.report_delivered_bytes(context);
         }
         if self.awaited_sequence.is_some_and(|sequence| self.has_delivered(sequence)) {
-            (self.awaited_sequence, self.backlog_cleared) = (None, true);
+            self.awaited_sequence = None;
+            self.backlog_cleared = true;
         }
     }
 

@@ -114,7 +114,8 @@ pub(crate) fn find_redirect_target(
     let found = clients.connections.iter_mut().find(|it| it.client_id == id && !it.closing);
     let Some(target) = found else { return CoreResponse::Done };
     let conn = target.id;
-    (target.listening.is_target, target.listening.is_streamed) = (true, true);
+    target.listening.is_target = true;
+    target.listening.is_streamed = true;
     if target.is_tunnelled() && !target.is_subscribed() {
         target.replies.begin().0.extend_from_slice(TARGETED);
         clients.mark_dirty(conn);

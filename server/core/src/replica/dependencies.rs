@@ -84,6 +84,7 @@ impl Default for FloorQueries {
 
 impl FloorQueries {
     pub fn on_load(&mut self, loaded_ns: u64) {
-        (self.loaded_ns, self.next_query_ns) = (self.loaded_ns.max(loaded_ns), 0);
+        self.loaded_ns = self.loaded_ns.max(loaded_ns);
+        self.next_query_ns = 0;
     }
 }

@@ -135,7 +135,9 @@ impl Replication {
         checkpoints: &Checkpoints,
     ) {
         let durable = store.log.as_ref().map(LogWriter::durable);
-        durable.into_iter().for_each(|durable| self.report_durable_writes(context, store, durable));
+        if let Some(durable) = durable {
+            self.report_durable_writes(context, store, durable);
+        }
         if context.now.mono_ns >= self.replicas.clock.wake_ns() {
             self.tick_groups(context, store, checkpoints);
         } else if !store.away.deferred_changes.is_empty() {
@@ -261,10 +263,8 @@ impl Replication {
         store: &mut Store,
         checkpoints: &Checkpoints,
     ) {
-        let (is_stopped, is_removed) = (
-            is_raft_stopped(&self.membership, &self.handover, context),
-            self.membership.is_removed,
-        );
+        let is_stopped = is_raft_stopped(&self.membership, &self.handover, context);
+        let is_removed = self.membership.is_removed;
         let (is_steady, busy_nodes) = (self.is_steady(context), context.recently_busy_nodes());
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
@@ -302,7 +302,8 @@ impl Replication {
             });
         }
         let clock = &mut self.replicas.clock;
-        (clock.last_tick_ns, clock.ticks_until_wake) = (context.now.mono_ns, 1);
+        clock.last_tick_ns = context.now.mono_ns;
+        clock.ticks_until_wake = 1;
         clock.ticks += u64::from(!is_stopped);
         let is_check_due = clock.take_periodic_check();
         self.drop_idle_readers(context, store, checkpoints);

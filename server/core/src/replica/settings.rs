@@ -116,8 +116,9 @@ impl Replication {
         let mut changes = Order::new();
         report.order = stored.map_or(0, |stored| stored.order);
         if let Some(request) = self.settings.requests.front_mut() {
-            (report.order, changes, request.unverified_users) =
-                (request.id, request.change.cluster.clone(), None);
+            report.order = request.id;
+            changes = request.change.cluster.clone();
+            request.unverified_users = None;
         } else if stored == Some(&report) {
             return;
         }

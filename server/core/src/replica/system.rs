@@ -232,8 +232,8 @@ impl Replication {
             *led_at_ns = now_ns;
         }
         if leases.inherited_leases.is_none_or(|(granted_in, _)| granted_in != epoch) {
-            (leases.inherited_leases, leases.target_revision) =
-                (Some((epoch, until_ns)), records.revision());
+            leases.inherited_leases = Some((epoch, until_ns));
+            leases.target_revision = records.revision();
             leases.granted.clear();
         }
         for (node, report) in
@@ -247,8 +247,8 @@ impl Replication {
                 continue;
             }
             let is_resumed = report.partial_revision == records.revision();
-            let (first, mut chunk) =
-                (if is_resumed { report.partial_count } else { 0 }, Vec::new());
+            let first = if is_resumed { report.partial_count } else { 0 };
+            let mut chunk = Vec::new();
             records.write_from(first as usize, SYSTEM_PIECE_BYTES, &mut chunk);
             send_system(&mut self.links, node, SYSTEM_CHUNK, &[records.revision(), first], &chunk);
         }
@@ -292,7 +292,8 @@ impl SystemLeases {
     #[cold]
     pub fn offer(&mut self, records: &Records) {
         if self.offered.as_ref().is_none_or(|other| other.revision() < records.revision()) {
-            (self.offered, self.due_ns) = (Some(records.clone()), 0);
+            self.offered = Some(records.clone());
+            self.due_ns = 0;
         }
     }
 

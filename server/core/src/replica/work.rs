@@ -333,7 +333,9 @@ fn queue_for_apply(store: &mut Store, shard: ShardId, replica: &mut Replica, ent
             if !Fault::AbortedEntriesSurvive.is_injected() {
                 replica.lose_entries_from(from);
             }
-            replica.aside.iter_mut().for_each(|aside| aside.void(from));
+            if let Some(aside) = &mut replica.aside {
+                aside.void(from);
+            }
             while replica.pending.back().is_some_and(|last| last.index >= from)
                 && let Some(last) = replica.pending.pop_back()
             {

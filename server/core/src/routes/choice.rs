@@ -86,7 +86,8 @@ impl Core {
             }
             self.clients.connections.put_back(connection);
         }
-        (self.waiting.unrouted, self.clients.ahead) = (unrouted, ahead);
+        self.waiting.unrouted = unrouted;
+        self.clients.ahead = ahead;
         scatter::send_pending(
             &mut self.context,
             &mut self.scatters,
@@ -222,8 +223,8 @@ fn add_batch(
         scatter::send(&mut core.context, &mut core.scatters, epoch, totals.writes);
     }
     let (is_ordered, earlier) = (plan.is_ordered(), core.earlier_writes(connection));
-    let (builder, ticket) =
-        (&mut core.scatters.builders[builder_index], core.context.next_ticket());
+    let builder = &mut core.scatters.builders[builder_index];
+    let ticket = core.context.next_ticket();
     let first = builder.layout.steps.len();
     if first == 0 {
         builder.scatter.acl_revision = core.context.system.released.revision();
@@ -240,7 +241,9 @@ fn add_batch(
         parts.iter().any(|it| it.key_location.shard != parts[0].key_location.shard);
     builder.scatter.follows_commands |= connection.replies.awaited_of_cores() > 0;
     if is_ordered && !Fault::RoundUnordered.is_injected() {
-        earlier.iter().for_each(|shard| add_shard(&mut builder.scatter.shards, *shard));
+        for shard in earlier {
+            add_shard(&mut builder.scatter.shards, *shard);
+        }
     }
     // Without room for further replies of unknown size, the next command waits for these.
     let has_room = is_ordered && totals.unsized_replies < plan.unsized_max;

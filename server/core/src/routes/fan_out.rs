@@ -113,7 +113,9 @@ impl Core {
         let local = pending.filter(|_| requester.core == self.context.id);
         let mut caller = local.and_then(|pending| self.clients.connections.take(pending.conn));
         let response = self.handle_core_request(request, requester, caller.as_deref_mut());
-        caller.into_iter().for_each(|caller| self.clients.connections.put_back(caller));
+        if let Some(caller) = caller {
+            self.clients.connections.put_back(caller);
+        }
         if !matches!(response, CoreResponse::Later) {
             self.send_response(requester, response);
         }

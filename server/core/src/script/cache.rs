@@ -121,8 +121,8 @@ impl Cache {
             return spared;
         }
         if let Some((old, position)) = existing {
-            (load.is_pinned, load.stamp) =
-                (load.is_pinned || old.is_pinned, load.stamp.max(old.stamp));
+            load.is_pinned = load.is_pinned || old.is_pinned;
+            load.stamp = load.stamp.max(old.stamp);
             self.unpinned.retain(|other| *other != sha);
             self.by_position.remove(&position);
         } else {
@@ -132,7 +132,8 @@ impl Cache {
             self.evict_unpinned(&mut spared);
             self.unpinned.push_back(sha);
         }
-        (self.position, self.last_stamp) = (self.position + 1, self.last_stamp.max(load.stamp));
+        self.position = self.position + 1;
+        self.last_stamp = self.last_stamp.max(load.stamp);
         let (position, hints) = (self.position, RunHints::default());
         self.by_position.insert(position, sha);
         (self.scripts.entry(sha))
@@ -156,7 +157,8 @@ impl Cache {
         }
         self.unpinned.retain(|sha| self.scripts.contains_key(sha));
         if let Some(stamp) = stamp.filter(|stamp| *stamp > self.last_flush.1) {
-            (self.position, self.last_stamp) = (self.position + 1, self.last_stamp.max(stamp));
+            self.position = self.position + 1;
+            self.last_stamp = self.last_stamp.max(stamp);
             self.last_flush = (self.position, stamp);
         }
     }

@@ -185,7 +185,9 @@ impl Scripts {
             let sandbox = self.sandbox.get_or_insert_default();
             let (functions, loaded): (Vec<_>, Vec<_>) =
                 host.run(sandbox, source)?.into_iter().unzip();
-            loaded.into_iter().for_each(|function| sandbox.unload(function));
+            for function in loaded {
+                sandbox.unload(function);
+            }
             check(!functions.is_empty(), "ERR No functions registered")?;
             let library = Library { source, functions };
             edits.insert(name, Some(library.encode().into()));
@@ -206,7 +208,9 @@ impl Scripts {
     }
 
     fn list(&self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        let (mut options, mut with_code, mut pattern) = (args.iter_from(2), false, None);
+        let mut options = args.iter_from(2);
+        let mut with_code = false;
+        let mut pattern = None;
         while let Some(option) = options.next() {
             if !with_code && option.eq_ignore_ascii_case(b"withcode") {
                 with_code = true;

@@ -113,7 +113,8 @@ impl Scripts {
 
     pub fn new_job(&mut self, db: u16, is_out_of_memory: bool) -> Box<Job> {
         let mut job = self.spare_job.take().unwrap_or_default();
-        (job.db, job.lacks_memory) = (db, is_out_of_memory);
+        job.db = db;
+        job.lacks_memory = is_out_of_memory;
         job
     }
 
@@ -139,8 +140,9 @@ impl Scripts {
                     host,
                 )?;
             }
-            (callee, flags, hints) =
-                (Callee::Function(entry.name.clone()), entry.flags, entry.habits);
+            callee = Callee::Function(entry.name.clone());
+            flags = entry.flags;
+            hints = entry.habits;
             function = entry.function.as_ref().ok_or(NOT_FOUND)?;
         } else {
             let sha = script_sha(spec, args).ok_or(NO_SCRIPT)?;
@@ -150,7 +152,9 @@ impl Scripts {
                 self.tell(context, self.load_update(context, script, false, ScriptOrigin::Client));
             }
             let entry = self.cache.get_mut(&sha).ok_or(NO_SCRIPT)?;
-            (callee, flags, hints) = (Callee::Script(sha), entry.script.flags, entry.habits);
+            callee = Callee::Script(sha);
+            flags = entry.script.flags;
+            hints = entry.habits;
             entry.was_used = entry.function.is_some();
             let load = || self.sandbox.get_or_insert_default().load(&entry.script.code);
             function = entry.function.get_or_insert_with(load);
@@ -271,7 +275,8 @@ impl Scripts {
     }
 
     pub fn reset_figures(&mut self) {
-        (self.cache.evicted, self.undone_jobs) = (0, 0);
+        self.cache.evicted = 0;
+        self.undone_jobs = 0;
     }
 
     fn load_update(

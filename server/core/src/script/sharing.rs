@@ -99,8 +99,8 @@ impl Scripts {
                 last_position = cached.position - 1;
                 break;
             }
-            let (ScriptLoad { stamp, is_pinned, origin: source }, text) =
-                (cached.load, &cached.script.source);
+            let ScriptLoad { stamp, is_pinned, origin: source } = cached.load;
+            let text = &cached.script.source;
             let is_wanted = match source {
                 ScriptOrigin::Client => true,
                 ScriptOrigin::Node(from) if from == node && is_tunnelled(cached.position) => {
@@ -124,7 +124,8 @@ impl Scripts {
         }
         let (flush_position, flush_stamp) = cache.last_flush();
         if body.is_empty() && flush_position <= peer.acked {
-            (peer.acked, peer.in_flight) = (last_position, None);
+            peer.acked = last_position;
+            peer.in_flight = None;
             return None;
         }
         peer.in_flight = Some((last_position, now_ns + context.config.election_timeout_ns()));
@@ -144,7 +145,8 @@ impl Scripts {
             let peer = self.sharing.peers.get_mut(&from)?;
             let (sent, _) = peer.in_flight?;
             if (peer.acked + 1..=sent).contains(&position) {
-                (peer.acked, peer.in_flight) = (position, None);
+                peer.acked = position;
+                peer.in_flight = None;
             }
             return None;
         };

@@ -89,7 +89,9 @@ impl Loan {
         let mut shards = Shards::new(store.shards.count(), store.shards.hasher());
         shards.has_slot_cursors = store.shards.has_slot_cursors;
         shards.lead_history.clone_from(&store.shards.lead_history);
-        self.0.into_iter().for_each(|shard| shards.put(shard));
+        for shard in self.0 {
+            shards.put(shard);
+        }
         shards
     }
 
@@ -291,7 +293,9 @@ impl Store {
 
     /// Lets commands use lent shards, until [`Store::close_loan`].
     pub(crate) fn open_loan(&mut self, loan: Loan) {
-        loan.0.into_iter().for_each(|shard| self.shards.put(shard));
+        for shard in loan.0 {
+            self.shards.put(shard);
+        }
     }
 
     /// Takes lent shards out of the store again, if they are still there.
@@ -309,13 +313,15 @@ impl Store {
         assert!(
             self.custody.is_idle() && !self.custody.is_lent.contains(&true) && self.gate.is_idle()
         );
-        let (parents, (_, count), index) =
-            (Loan::from_worker(&mut self.shards), split.counts(), split.point.index);
+        let parents = Loan::from_worker(&mut self.shards);
+        let (_, count) = split.counts();
+        let index = split.point.index;
         self.shards.set_count(count);
         self.transactions.set_shard_count(count);
-        (self.custody, self.away) = (Custody::new(count), Default::default());
-        (self.release, self.released) =
-            (replication::release::ReleaseTracker::new(count), vec![index; count]);
+        self.custody = Custody::new(count);
+        self.away = Default::default();
+        self.release = replication::release::ReleaseTracker::new(count);
+        self.released = vec![index; count];
         for shard in context.local_shards() {
             self.custody.is_lent[usize::from(shard)] = true;
             self.release.resume(ShardId(shard), Index(index));

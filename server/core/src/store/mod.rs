@@ -129,7 +129,8 @@ impl Store {
         };
         self.shards.lead_history = is_per_shard.then(history);
         let count = if is_per_shard { self.shards.count() } else { 0 };
-        (self.frozen, self.shards.hidden) = (vec![true; count], vec![true; count]);
+        self.frozen = vec![true; count];
+        self.shards.hidden = vec![true; count];
     }
 
     /// Used only with per-shard leaders.

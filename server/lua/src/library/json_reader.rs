@@ -72,8 +72,8 @@ impl<'a> Reader<'a> {
             push_wrapped(&mut frame.stack, ARRAY_MARK, Value::Boolean(true));
             frame.stack.set_metatable(table);
         }
-        let (mut next, mut len) =
-            (Some(self.next()).filter(|first| *first != Token::Punct(b']')), 0);
+        let mut next = Some(self.next()).filter(|first| *first != Token::Punct(b']'));
+        let mut len = 0;
         while let Some(token) = next {
             self.push_value(frame, token, depth)?;
             len += 1;

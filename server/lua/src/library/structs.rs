@@ -89,7 +89,9 @@ impl<'a> Format<'a> {
 }
 
 fn pack(frame: &mut Frame<'_>) -> Results {
-    let (mut format, mut out, mut at) = (Format::of(frame)?, Vec::new(), 2);
+    let mut format = Format::of(frame)?;
+    let mut out = Vec::new();
+    let mut at = 2;
     while let Some(Field { letter, size, padding }) = format.next(frame, out.len())? {
         out.resize(out.len() + padding + usize::from(letter == b'x'), 0);
         match letter {

@@ -48,7 +48,8 @@ pub fn start(files: Vec<PathBuf>) -> std::io::Result<()> {
             let current = versions();
             if current != probed || probed_at.elapsed() >= interval {
                 record(run_probe(own_program(), RESTART_PROBE));
-                (probed, probed_at) = (current, Instant::now());
+                probed = current;
+                probed_at = Instant::now();
             }
         }
     };

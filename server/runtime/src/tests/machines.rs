@@ -167,7 +167,9 @@ impl Machine for Echo {
             }
             Input::Shutdown => {
                 let open: Vec<u32> = self.clients.keys().copied().collect();
-                open.into_iter().for_each(|index| self.close(index));
+                for index in open {
+                    self.close(index);
+                }
                 self.stopping = true;
             }
             Input::Mesh { .. } | Input::Log(_) | Input::Connected { .. } => {

@@ -283,7 +283,8 @@ impl<M: Machine> NodeLayer<M> {
         };
         let Some(peer_conn) = find_peer_conn(&mut self.peer_conns, conn) else { return };
         wire.conn = conn;
-        (peer_conn.wire, peer_conn.channel) = (Some(wire), Some(channel));
+        peer_conn.wire = Some(wire);
+        peer_conn.channel = Some(channel);
         self.machine.on_secured(conn, channel);
         self.machine.on_input(Input::Received { conn, bytes: &plain });
         self.on_received(conn, rest);
@@ -318,7 +319,8 @@ impl<M: Machine> NodeLayer<M> {
             Ok(None) => wire.flush(),
             Ok(Some(channel)) => {
                 // The final handshake messages go out with the first data.
-                (peer_conn.handshake, peer_conn.channel) = (None, Some(channel));
+                peer_conn.handshake = None;
+                peer_conn.channel = Some(channel);
                 self.machine.on_secured(conn, channel);
                 if !plain.is_empty() {
                     self.machine.on_input(Input::Received { conn, bytes: &plain });
@@ -346,7 +348,8 @@ impl<M: Machine> NodeLayer<M> {
 
     #[inline(never)]
     fn end_turn_with_peers(&mut self, outputs: &mut Vec<Out<M>>) -> Option<u64> {
-        (self.turn, self.sealed_bytes) = (self.turn + 1, 0);
+        self.turn = self.turn + 1;
+        self.sealed_bytes = 0;
         let mut steps = 0;
         while steps < NODE_HANDSHAKE_STEPS_MAX
             && let Some(conn) = self.ready_handshakes.pop_front()

@@ -112,7 +112,9 @@ impl Wire {
     pub fn begin_send(&mut self, plain: Spliced, await_sent: bool, turn: u64) {
         assert!(self.plain.is_empty(), "a send is already in flight on this connection");
         if !self.is_broken {
-            (self.plain, self.plain_offset, self.await_sent) = (plain, 0, await_sent);
+            self.plain = plain;
+            self.plain_offset = 0;
+            self.await_sent = await_sent;
             self.send_start_turn = turn;
         }
     }
@@ -172,7 +174,9 @@ impl Wire {
 
     /// Replaces the pending plaintext with an alert or `close_notify`.
     pub fn shut(&mut self) {
-        (self.plain, self.plain_offset, self.await_sent) = (Spliced::default(), 0, false);
+        self.plain = Spliced::default();
+        self.plain_offset = 0;
+        self.await_sent = false;
         if !std::mem::replace(&mut self.is_broken, true) {
             self.session.close(&mut self.ciphertext);
         }

@@ -14,7 +14,9 @@ pub struct Hold(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl Hold {
     pub fn take(store: &Arc<dyn ObjectStore>, base: &Base) -> Result<Hold> {
-        let ((sender, ended), thread_store, held) = (channel(), Arc::clone(store), base.clone());
+        let (sender, ended) = channel();
+        let thread_store = Arc::clone(store);
+        let held = base.clone();
         let mut name = write(&*thread_store, &held)?;
         // A hold that cannot be deleted expires.
         let renewer = std::thread::spawn(move || {

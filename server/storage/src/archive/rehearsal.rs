@@ -162,7 +162,9 @@ fn read_local(file: OpenCheckpoint, config: &Config) -> Result<Option<Local>> {
     }
     let has_references = reader.summary().has_references();
     let mut reader = ResolvingReader::new(reader, Some(&values::open(&config.dir, &keyring)?))?;
-    let (mut decoder, mut digest, mut bytes) = (Values::new(random_hasher()), Digest::default(), 0);
+    let mut decoder = Values::new(random_hasher());
+    let mut digest = Digest::default();
+    let mut bytes = 0;
     // A restore into a running database sends each value in pieces.
     let pieces = PieceLimit::of(Some(config.proto_max_bulk_len));
     while let Some(block) = reader.next_block()? {

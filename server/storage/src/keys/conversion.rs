@@ -92,7 +92,9 @@ pub fn check_space(directory: &Path) -> Result<(), StartError> {
     for (folder, bytes) in needs {
         let (needed, free) = (bytes + growth_bytes, volume_of(&folder)?.available_bytes);
         if free < needed {
-            let (folder, needed, free) = (folder.display(), needed.div_ceil(1 << 20), free >> 20);
+            let folder = folder.display();
+            let needed = needed.div_ceil(1 << 20);
+            let free = free >> 20;
             return Err(format!(
                 "encrypting {folder} needs {needed} MiB of free space, and there are {free}. \
                  Nothing was changed"

@@ -232,7 +232,9 @@ fn rewrite_keys_file(directory: &Path, settings: &Encryption, rotates: bool) -> 
     let mut file = KeysFile::new(&keys, &wrapper, true)?;
     check_directory_id(directory, *id)?;
     file.store(directory)?;
-    keys.pop().into_iter().for_each(|key| settings.keyring.add(key));
+    if let Some(key) = keys.pop() {
+        settings.keyring.add(key);
+    }
     let what = if rotates {
         "data key rotated"
     } else {

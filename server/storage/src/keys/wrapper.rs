@@ -38,8 +38,8 @@ pub struct Wrapper {
 
 impl Wrapper {
     pub fn of(settings: &Encryption) -> Option<Wrapper> {
-        let (previous, instance_metadata) =
-            (settings.previous_key.clone(), settings.instance_metadata.clone());
+        let previous = settings.previous_key.clone();
+        let instance_metadata = settings.instance_metadata.clone();
         Some(Wrapper { key: settings.key.clone()?, previous, instance_metadata })
     }
 

@@ -99,8 +99,9 @@ impl CoreLog {
                 Steps::new(steps),
             ));
         }
-        let (files, tail, damage) =
-            (Vec::new(), Tail::default(), vec![Damage::End(broken.describe())]);
+        let files = Vec::new();
+        let tail = Tail::default();
+        let damage = vec![Damage::End(broken.describe())];
         Ok((CoreLog { directory, identity, keyring, files, tail, damage }, Steps::new(Vec::new())))
     }
 

@@ -146,8 +146,8 @@ pub fn write_log(
 
 /// The old shards that have slots of these new ones.
 fn source_shards(new: &Range<usize>, new_count: usize, old_count: usize) -> Range<usize> {
-    let (first, last) =
-        (first_slot_of(new.start, new_count), first_slot_of(new.end, new_count) - 1);
+    let first = first_slot_of(new.start, new_count);
+    let last = first_slot_of(new.end, new_count) - 1;
     shard_of_slot(first, old_count)..shard_of_slot(last, old_count) + 1
 }
 

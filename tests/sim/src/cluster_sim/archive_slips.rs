@@ -36,7 +36,9 @@ impl World {
         let all = (1..=self.machines.len() as u64).map(NodeId);
         cluster.lost = all.filter(|other| *other != cluster.node).collect();
         cluster.nodes.retain(|(other, _)| *other == cluster.node);
-        (cluster.detached, cluster.epoch, cluster.names) = (true, cluster.epoch + 1, Vec::new());
+        cluster.detached = true;
+        cluster.epoch = cluster.epoch + 1;
+        cluster.names = Vec::new();
         let mut copy = match Node::start(&config, node.disk.durable(), &mut self.rng) {
             Err(_) if original.is_rotten => return Ok(()),
             started => started.map_err(|refused| refused.message)?,

@@ -21,7 +21,10 @@ const TIMEOUT_NS: u64 = 20_000 * MS;
 /// Three fault-free nodes with large logs. Clients 0 and 1 connect to the leader if `at_leader`,
 /// otherwise to a follower.
 fn start_cluster(at_leader: bool) -> World {
-    let (nodes, shards, cores, clients) = (3, 1, 1, 2);
+    let nodes = 3;
+    let shards = 1;
+    let cores = 1;
+    let clients = 2;
     let plan = Plan { nodes, shards, cores, clients, operations: 0, kinds: 0, ..plan(1) };
     let mut world = World::new(plan).expect("nodes start");
     for machine in 0..3 {
@@ -53,7 +56,9 @@ pub fn others(machine: usize) -> Vec<usize> {
 /// Connects a client that never times out.
 pub fn connect(world: &mut World, client: usize, machine: usize) {
     let state = &mut world.clients[client];
-    (state.machine, state.scripted, state.patient) = (machine, true, true);
+    state.machine = machine;
+    state.scripted = true;
+    state.patient = true;
     assert!(world.connect_client(client), "the node runs");
 }
 

@@ -68,7 +68,8 @@ impl World {
     pub(super) fn extend_chain(&mut self, connection: u64) -> String {
         let chain = self.probes.chains.chains.entry(connection).or_default();
         let writes = chain.length + 1..=chain.length + [1, 1, 3, 7][self.rng.below(4) as usize];
-        (chain.pipeline_start, chain.length) = (*writes.start(), *writes.end());
+        chain.pipeline_start = *writes.start();
+        chain.length = *writes.end();
         let sets = writes.clone().map(|n| format!("SET chain{connection}:{} {n}", n % KEYS));
         let separator = if self.rng.below(4) == 0 { ";PING;" } else { ";" };
         let text = sets.collect::<Vec<_>>().join(separator);
@@ -125,7 +126,8 @@ impl World {
         let read_order = (0..node.cores()).map(|core| node.core(core).see().read_order()).collect();
         let reader = self.probes.chains.readers.entry(connection).or_default();
         if reader.read_order != read_order {
-            (reader.read_order, reader.seen) = (read_order, BTreeMap::new());
+            reader.read_order = read_order;
+            reader.seen = BTreeMap::new();
             return None;
         }
         Some(reader.read_order.iter().all(|(follows, _)| *follows))

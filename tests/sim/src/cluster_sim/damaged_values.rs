@@ -25,7 +25,8 @@ fn cold_cluster(seed: u64) -> Result<World, String> {
     let mut world = World::new(Plan { shards: 1 + seed as u16 % 2, ..quiet_plan(seed) })?;
     for machine in 0..3 {
         let tiering = &mut world.machines[machine].config.tiering;
-        (tiering.mode, tiering.value_bytes_min) = (Mode::Always, 0);
+        tiering.mode = Mode::Always;
+        tiering.value_bytes_min = 0;
         world.stop(machine, true, 1);
     }
     world.run_until(TIMEOUT_NS, "a leader", |world| world.newest_leader().is_some())?;

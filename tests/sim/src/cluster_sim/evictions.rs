@@ -66,7 +66,8 @@ impl World {
             let before = self.evictions.0.insert((machine, id), after).unwrap_or(after);
             if before.evicted_keys < after.evicted_keys {
                 // A shard that is lent right after an eviction is seen only when it returns.
-                (has_evicted, limit_bytes) = (true, lower(limit_bytes, before.limit_bytes));
+                has_evicted = true;
+                limit_bytes = lower(limit_bytes, before.limit_bytes);
                 counts_all |= before.lacks_tiering;
                 node_bytes = node_bytes.max(before.node_bytes_at_loan.unwrap_or(0));
             }
@@ -168,7 +169,9 @@ mod tests {
             };
             order(&mut world, "NODES BALANCE OFF")?;
             (0..SHARDS).try_for_each(|it| order(&mut world, &format!("NODES LEAD {it} 1")))?;
-            let (writer, tag, value) = (world.open_client(0), key_in(1, SHARDS), "v".repeat(4000));
+            let writer = world.open_client(0);
+            let tag = key_in(1, SHARDS);
+            let value = "v".repeat(4000);
             (0..1200).try_for_each(|it| world.run_ok(writer, &format!("SET {tag}{it} {value}")))?;
             order(&mut world, "CONFIG SET maxmemory 6mb maxmemory-policy allkeys-lru")?;
             world.pass_time(3_000 * MS)?;

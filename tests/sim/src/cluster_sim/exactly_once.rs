@@ -312,12 +312,16 @@ fn backlog_does_not_keep_a_deposed_leader_from_learning_of_an_abort() {
         let [single, pair] = [(); 2].map(|()| world.open_client(first));
         world.wires.cut = others(first).into_iter().map(|other| (other, first)).collect();
         let stalled = stall_peer_links(&mut world, first, 1);
-        let (here, there, value) = (key(0, "here"), key(1, "there"), "v".repeat(2_500));
+        let here = key(0, "here");
+        let there = key(1, "there");
+        let value = "v".repeat(2_500);
         world.send_commands(single, &format!("SET {here} {value}"))?;
         world.pass_time(5 * MS)?;
         world.send_commands(pair, &format!("MSET {here} {value} {there} 1"))?;
         world.pass_time(5 * MS)?;
-        stalled.into_iter().for_each(|wire| world.break_wire(wire));
+        for wire in stalled {
+            world.break_wire(wire);
+        }
         world.cut_off(first);
         world.run_until(TIMEOUT_NS, "another leader", |world| {
             world.newest_leader().is_some_and(|newest| newest != first)

@@ -53,7 +53,9 @@ impl World {
         };
         self.history.note(self.now_ns, || format!("trouble at node {}: {kind:?}", machine + 1));
         let index = Trouble::ALL.iter().position(|known| *known == kind);
-        index.into_iter().for_each(|index| self.outcome.troubles[index] += 1);
+        if let Some(index) = index {
+            self.outcome.troubles[index] += 1;
+        }
         match kind {
             Trouble::Kill => self.kill(machine),
             Trouble::PowerCut => self.cut_power(machine),

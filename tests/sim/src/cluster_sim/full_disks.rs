@@ -21,7 +21,10 @@ fn write_for(world: &mut World, ns: u64, until: impl Fn(&World) -> bool) -> Resu
 }
 
 fn fill_leader(seed: u64) -> Result<(), String> {
-    let (nodes, shards, cores, kinds) = (3, 2, 1, 0);
+    let nodes = 3;
+    let shards = 2;
+    let cores = 1;
+    let kinds = 0;
     let mut world = World::new(Plan { nodes, shards, cores, kinds, ..plan(seed) })?;
     write_for(&mut world, 1_500 * MS, |_| false)?;
     let full = leader(&world);

@@ -101,14 +101,17 @@ mod tests {
         world.hosts.store().end_faults();
         world.keep_spread();
         for settings in world.machines.iter_mut().map(|machine| &mut machine.config.archive) {
-            (settings.cut_ms, settings.every_ms, settings.log_bytes) = (1_000, 500, 1 << 30);
+            settings.cut_ms = 1_000;
+            settings.every_ms = 500;
+            settings.log_bytes = 1 << 30;
             settings.policy.window_ms = u64::MAX;
         }
         let operations = std::mem::take(&mut world.left);
         world.start_all_again()?;
         world.run_until(60_000 * MS, "shards in their places", World::is_placed)?;
         world.run_for(3_000 * MS)?;
-        (world.left, world.peer_distance_ns) = (operations, round_trip_ms * MS / 2);
+        world.left = operations;
+        world.peer_distance_ns = round_trip_ms * MS / 2;
         world.wake_clients();
         Ok(world)
     }
@@ -161,7 +164,8 @@ mod tests {
         let mut world = with_round_trip(3, 400).unwrap();
         world.run_for(20_000 * MS).unwrap();
         let uncut = Target::TimeMs(last_cut(&world).time_ms + 5_000);
-        (world.left, world.peer_distance_ns) = (0, 0);
+        world.left = 0;
+        world.peer_distance_ns = 0;
         world.start_all_again().unwrap();
         world.audit_archive().unwrap();
         let catalogue = catalogue(&world);

@@ -106,7 +106,10 @@ fn attribute_copies(ops: &mut [ClientOp], writers: &BTreeMap<(Object, u64), usiz
         for index in 0..ops[reader].sights.len() {
             let (object, observation) = &mut ops[reader].sights[index];
             let Observation::Copied { number, of, all: elements } = observation else { continue };
-            let (object, number, of, elements) = (*object, *number, *of, std::mem::take(elements));
+            let object = *object;
+            let number = *number;
+            let of = *of;
+            let elements = std::mem::take(elements);
             let seen = if elements.is_empty() { Vec::new() } else { vec![number] };
             *observation = Observation::All(seen);
             let writer = writers.get(&(object, number)).filter(|_| !elements.is_empty());

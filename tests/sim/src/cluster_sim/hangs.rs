@@ -14,7 +14,10 @@ const HANGS_NS: u64 = 30_000 * MS;
 const FAILOVER_NS_MAX: u64 = 6_000 * MS;
 
 fn hang_leader_disk(seed: u64) -> Result<(), String> {
-    let (nodes, shards, cores, kinds) = (3, 3, 2, 0);
+    let nodes = 3;
+    let shards = 3;
+    let cores = 2;
+    let kinds = 0;
     let operations = 5_000;
     let mut world = World::new(Plan { nodes, shards, cores, kinds, operations, ..plan(seed) })?;
     world.run_for(1_500 * MS)?;

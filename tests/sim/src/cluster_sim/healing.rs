@@ -104,7 +104,9 @@ impl World {
             self.machines[victim].is_lost = true;
             self.stop(victim, true, 1);
         }
-        let (began_ns, was_unreachable, is_being_removed) = (self.now_ns, false, false);
+        let began_ns = self.now_ns;
+        let was_unreachable = false;
+        let is_being_removed = false;
         Some(Incident {
             victim,
             kind,

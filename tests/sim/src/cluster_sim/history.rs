@@ -181,10 +181,9 @@ impl History {
         let mut write_counts: BTreeMap<(Object, u64), usize> = BTreeMap::new();
         for record in &self.records {
             if let Operation::Transaction(transaction) = record.operation {
-                transaction
-                    .puts()
-                    .into_iter()
-                    .for_each(|element| *write_counts.entry(element).or_default() += 1);
+                for element in transaction.puts() {
+                    *write_counts.entry(element).or_default() += 1;
+                }
             }
         }
         let done =

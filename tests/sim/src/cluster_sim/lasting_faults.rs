@@ -89,7 +89,9 @@ impl World {
         }
         self.history.note(self.now_ns, || format!("cut for good, counted from 0: {cut:?}"));
         self.cut_for_good(cut);
-        restarted.into_iter().for_each(|machine| self.stop(machine, false, downtime_ns));
+        if let Some(machine) = restarted {
+            self.stop(machine, false, downtime_ns);
+        }
         let mut served_ns = self.now_ns + restarted.map_or(0, |_| downtime_ns);
         let (until_ns, mut longest_ns) = (served_ns + LINK_TIMEOUT_NS, 0);
         let mut waiting_since_ns = 0;
@@ -154,7 +156,8 @@ impl World {
                 let open = prober.client.filter(|client| self.clients[*client].wire.is_some());
                 let client = open.unwrap_or_else(|| self.open_client(prober.machine));
                 self.send_commands(client, "SET {probe} 1")?;
-                (prober.client, prober.asked_ns) = (Some(client), Some(self.now_ns));
+                prober.client = Some(client);
+                prober.asked_ns = Some(self.now_ns);
             }
         }
         self.pass_time(PROBE_PERIOD_NS).map(|()| is_served)

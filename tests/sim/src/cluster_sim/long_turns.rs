@@ -74,7 +74,8 @@ mod tests {
 
     fn pause(world: &mut World, machine: usize, core: u16, ms: u64, is_busy: bool) {
         let host = &mut world.machines[machine];
-        (host.stops_in_turn_ns, host.is_next_pause_busy) = (ms * MS, is_busy);
+        host.stops_in_turn_ns = ms * MS;
+        host.is_next_pause_busy = is_busy;
         let core = core % host.cores();
         world.schedule_turn(machine, core, world.now_ns);
     }

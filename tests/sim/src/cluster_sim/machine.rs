@@ -451,15 +451,18 @@ impl Machine {
         self.has_marker_file = false;
         self.barred_behind = None;
         if let Some((disk, metadata, timeout_ms)) = self.original_directory.take() {
-            (self.state, self.metadata) = (State::Down(disk), metadata);
-            (self.recorded_timeout_ms, self.has_waited) = (timeout_ms, false);
+            self.state = State::Down(disk);
+            self.metadata = metadata;
+            self.recorded_timeout_ms = timeout_ms;
+            self.has_waited = false;
         }
     }
 
     pub fn set_shards(&mut self, shards: u16) {
         let shards = usize::from(shards);
         self.config.shards = Some(shards);
-        (self.compared, self.voids) = (vec![(0, 0); shards], vec![0; shards]);
+        self.compared = vec![(0, 0); shards];
+        self.voids = vec![0; shards];
         self.versions = vec![(0, Version(1)); shards];
     }
 

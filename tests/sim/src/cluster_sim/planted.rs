@@ -238,7 +238,9 @@ pub(crate) fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         // The timeout change alone separates the old leader from its peers best.
         Fault::ShorterAtOnce => {
             let only = Some(Trouble::PartitionsEnd);
-            let (shards, cores, election_timeout_ms) = (1, 1, 1_000);
+            let shards = 1;
+            let cores = 1;
+            let election_timeout_ms = 1_000;
             Plan { only, shards, cores, election_timeout_ms, retimed: true, ..longer }
         }
         Fault::EmitsUnraised => Plan { upgrades: true, ..longer },

@@ -19,7 +19,9 @@ fn subscriber_is_disconnected_if_a_link_breaks_with_its_message() {
         world.wires.cut = [(0, 1)].into_iter().collect();
         world.run_command(publisher, "PUBLISH news lost")?;
         world.pass_time(10 * MS)?;
-        world.wires.cut_ones().into_iter().for_each(|wire| world.break_wire(wire));
+        for wire in world.wires.cut_ones() {
+            world.break_wire(wire);
+        }
         world.mend()?;
         world.pass_time(6_000 * MS)?;
         if world.clients[subscriber].wire.is_some() && world.take_reply(subscriber)?.is_none() {

@@ -203,7 +203,9 @@ fn returning_leader_gets_the_script_that_never_ran_there() {
         let client = world.open_client(follower);
         world.run_ok(client, "SET a 0")?;
         world.wires.cut = [(first, follower), (follower, first)].into();
-        world.wires.cut_ones().into_iter().for_each(|wire| world.break_wire(wire));
+        for wire in world.wires.cut_ones() {
+            world.break_wire(wire);
+        }
         world.pass_time(5 * MS)?;
         world.send_commands(client, "EVAL return(redis.call('INCR','a')) 0")?;
         hand_over(&mut world, second)?;
@@ -323,7 +325,9 @@ fn incomplete_database_serves_only_its_loader_through_failovers_and_restarts() {
             expect_loading(&mut world, client)?;
         }
         for stopped in [vec![leader(&world)], vec![0, 1, 2]] {
-            stopped.into_iter().for_each(|machine| world.stop(machine, false, 1_000 * MS));
+            for machine in stopped {
+                world.stop(machine, false, 1_000 * MS);
+            }
             world.pass_time(4_000 * MS)?;
             for machine in 0..3 {
                 let [application, loader] = [machine; 2].map(|it| world.open_client(it));

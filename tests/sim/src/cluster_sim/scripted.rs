@@ -29,7 +29,9 @@ impl World {
     /// Connects a new client, which never times out or reconnects.
     pub(super) fn open_client(&mut self, machine: usize) -> usize {
         let mut client = Client::listener();
-        (client.listens, client.machine, client.transcript) = (false, machine, Some(Vec::new()));
+        client.listens = false;
+        client.machine = machine;
+        client.transcript = Some(Vec::new());
         self.clients.push(client);
         assert!(self.connect_client(self.clients.len() - 1), "the node runs");
         self.clients.len() - 1

@@ -51,8 +51,9 @@ impl World {
     }
 
     pub(super) fn shared_step(&mut self, client: usize) {
-        let (now_ns, is_busy, is_new) =
-            (self.now_ns, self.left > 0, self.clients[client].wire.is_none());
+        let now_ns = self.now_ns;
+        let is_busy = self.left > 0;
+        let is_new = self.clients[client].wire.is_none();
         let wants_step =
             |it: &mut SharedRole| it.refusal.is_none() && it.client.wants_step(now_ns, is_busy);
         if !self.shared_role(client).is_some_and(wants_step) || !self.connect_client(client) {
@@ -66,7 +67,9 @@ impl World {
             if let Some(role) = self.shared_role(client) {
                 (role.leader_changes, role.doubt_disconnects) = counts;
             }
-            self.machines[machine].node_mut().into_iter().for_each(|it| it.reply_ages.watch(conn));
+            if let Some(it) = self.machines[machine].node_mut() {
+                it.reply_ages.watch(conn);
+            }
         }
         let (conditions, node) = (self.conditions(), self.clients[client].machine + 1);
         let Some(role) = self.shared_role(client) else { return };

@@ -113,7 +113,8 @@ mod tests {
         let plan = Plan { nodes: 3, shards: 1, cores: 1, operations: 1_000, only, ..plan(seed) };
         let mut world = World::new(plan)?;
         for machine in &mut world.machines {
-            (machine.config.catch_up_log_bytes, machine.config.catch_up_memory_bytes) = (0, 1);
+            machine.config.catch_up_log_bytes = 0;
+            machine.config.catch_up_memory_bytes = 1;
             machine.config.checkpoint_log_bytes = 2_000;
         }
         (0..3).for_each(|machine| world.stop(machine, false, 1));

@@ -43,8 +43,8 @@ impl World {
         *wants_single_leader ^= acts_randomly
             && is_reached
             && rng.below(if *wants_single_leader { 2 } else { 12 }) == 0;
-        let (shard, [from, to]) =
-            (rng.below(shards) as u16, [(); 2].map(|()| NodeId(1 + rng.below(machines))));
+        let shard = rng.below(shards) as u16;
+        let [from, to] = [(); 2].map(|()| NodeId(1 + rng.below(machines)));
         let command = match (layout.is_spread(), rng.below(8)) {
             (true, _) if *wants_single_leader && *is_steady && excess_node.is_some() => {
                 excess_node.map(MembershipChange::Remove)
@@ -79,7 +79,8 @@ impl World {
 
     /// The operator spreads the leaders, and leaves the rest to the balancer.
     pub fn keep_spread(&mut self) {
-        (self.operator.is_steady, self.operator.wants_single_leader) = (true, false);
+        self.operator.is_steady = true;
+        self.operator.wants_single_leader = false;
     }
 
     /// After the faults: awaits placement and reads all shards, repeats that after a full restart,

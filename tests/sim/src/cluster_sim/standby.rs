@@ -153,8 +153,8 @@ impl Pair {
         primary.left = 0;
         swap(&mut primary.history, &mut standby.history);
         swap(&mut primary.transactions, &mut standby.transactions);
-        (standby.last_value, standby.last_connection) =
-            (primary.last_value, primary.last_connection);
+        standby.last_value = primary.last_value;
+        standby.last_connection = primary.last_connection;
         standby.inherited_events_len_max = crate::sim::events::len_max(primary.plan.seed);
         swap(primary, standby);
         self.is_promotion_ordered = false;
@@ -204,7 +204,8 @@ impl Pair {
     /// Only the start can read the seal; the archiver sees it long after the first election.
     fn restart_replaced_primary(&mut self) -> Result<(), String> {
         self.primary.hosts.store().is_seal_unreadable.store(true, Relaxed);
-        (self.primary.written_ns, self.primary.calm_since_ns) = (None, self.primary.now_ns);
+        self.primary.written_ns = None;
+        self.primary.calm_since_ns = self.primary.now_ns;
         for machine in 0..self.primary.machines.len() {
             let start = self.primary.machines[machine].start;
             self.primary.after(0, Event::Boot { machine, start });
@@ -270,7 +271,8 @@ impl Pair {
             _ => Ok(Step::Wait("the seal".into())),
         })?;
         (0..100).try_for_each(|_| self.tick())?;
-        (self.primary.written_ns, self.primary.calm_since_ns) = (None, self.primary.now_ns);
+        self.primary.written_ns = None;
+        self.primary.calm_since_ns = self.primary.now_ns;
         (0..50).try_for_each(|_| self.tick())?;
         self.primary.written_ns.map_or(Ok(()), |_| Err("a sealed primary takes a write".into()))
     }

@@ -18,7 +18,10 @@ const STOP_NS_MAX: u64 = 8_000 * MS;
 
 /// Keys expire while the stopping node still has shards to checkpoint.
 fn stop_without_successor(seed: u64) -> Result<(), String> {
-    let (nodes, shards, cores, kinds) = (3, 3, 1, 0);
+    let nodes = 3;
+    let shards = 3;
+    let cores = 1;
+    let kinds = 0;
     let mut world = World::new(Plan { nodes, shards, cores, kinds, ..plan(seed) })?;
     world.run_for(1_500 * MS)?;
     world.left = 0;

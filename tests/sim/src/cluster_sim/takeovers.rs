@@ -58,7 +58,10 @@ pub(super) fn stall_peer_links(world: &mut World, machine: usize, core: u16) -> 
 /// first entry takes a lost part's index. A follower that has this entry only in a checkpoint must
 /// then resolve the transactions. Returns whether the seed reached this scenario.
 fn lose_transaction_parts(seed: u64) -> Result<bool, String> {
-    let (nodes, shards, cores, operations) = (3, 2, 2, 1_000);
+    let nodes = 3;
+    let shards = 2;
+    let cores = 2;
+    let operations = 1_000;
     let (kinds, transactions_percent) = (0, 100);
     let plan = Plan { nodes, shards, cores, operations, kinds, ..plan(seed) };
     let mut world = World::new(Plan { transactions_percent, ..plan })?;
@@ -72,7 +75,9 @@ fn lose_transaction_parts(seed: u64) -> Result<bool, String> {
     }
     let stalled = stall_peer_links(&mut world, first, 0);
     world.run_for(PARTIAL_REPLICATION_NS)?;
-    stalled.into_iter().for_each(|wire| world.break_wire(wire));
+    for wire in stalled {
+        world.break_wire(wire);
+    }
     world.stop(first, false, DOWNTIME_NS / 4);
     let is_elected = |world: &World| leader_of(world, 0).is_some_and(|(_, leader)| leader != first);
     world.run_until(ELECTION_NS_MAX, "another leader", is_elected)?;

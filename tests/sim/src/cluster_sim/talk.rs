@@ -202,7 +202,9 @@ impl World {
     fn send_operation(&mut self, client: usize, operation: Operation) {
         let (now_ns, since) = (self.now_ns, self.since(operation));
         let state = &mut self.clients[client];
-        let (connection, stale, machine) = (state.connection, state.reader, state.machine);
+        let connection = state.connection;
+        let stale = state.reader;
+        let machine = state.machine;
         let Some(wire) = state.wire else { return };
         let record = Record {
             operation,
@@ -461,7 +463,9 @@ impl World {
             .any(|reply| matches!(reply, Reply::Error(text) if text == IN_DOUBT))
         {
             self.outcome.in_doubt += 1;
-            pending.record.into_iter().for_each(|record| self.history.cut(record));
+            if let Some(record) = pending.record {
+                self.history.cut(record);
+            }
             self.record_unknown(client, pending);
             return Ok(Some(IN_DOUBT.into()));
         }

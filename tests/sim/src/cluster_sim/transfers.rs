@@ -40,7 +40,10 @@ type Scenario = fn(&mut World) -> Result<bool, String>;
 
 /// Three nodes with little log retention, one shard, and clients that write all the time.
 fn start_cluster(seed: u64) -> Result<World, String> {
-    let (nodes, shards, cores, operations) = (3, 1, 1, usize::MAX / 2);
+    let nodes = 3;
+    let shards = 1;
+    let cores = 1;
+    let operations = usize::MAX / 2;
     let kinds = 0;
     let plan = Plan { nodes, shards, cores, operations, kinds, forgetful: true, ..plan(seed) };
     let mut world = World::new(plan)?;
@@ -248,7 +251,8 @@ fn disk_is_too_small(seed: u64) -> Result<(), String> {
     let mut world = World::new(Plan { forgetful: true, ..quiet_plan(seed) })?;
     for machine in &mut world.machines {
         let tiering = &mut machine.config.tiering;
-        (tiering.mode, tiering.value_bytes_min) = (Mode::Always, 0);
+        tiering.mode = Mode::Always;
+        tiering.value_bytes_min = 0;
     }
     world.start_all_again()?;
     world.pass_time(3_000 * MS)?;
@@ -260,7 +264,9 @@ fn disk_is_too_small(seed: u64) -> Result<(), String> {
         world.run_ok(writer, &format!("SET {key} {}", letters.collect::<String>()))?;
     }
     world.pass_time(2_000 * MS)?;
-    world.wires.of_machine(follower).into_iter().for_each(|wire| world.break_wire(wire));
+    for wire in world.wires.of_machine(follower) {
+        world.break_wire(wire);
+    }
     let machine = &mut world.machines[follower];
     machine.capacity_bytes = machine.node().map(|node| node.disk.used_bytes() + 400_000);
     world.mend()?;
@@ -286,7 +292,8 @@ fn checkpoint_that_cannot_fit_is_refused_until_the_disk_has_room() {
 fn follower_dies_while_the_other_lags(seed: u64) -> Result<(), String> {
     let mut world = World::with_leader(Plan { forgetful: true, ..quiet_plan(seed) })?;
     for machine in &mut world.machines {
-        (machine.config.catch_up_log_bytes, machine.config.catch_up_memory_bytes) = (0, 0);
+        machine.config.catch_up_log_bytes = 0;
+        machine.config.catch_up_memory_bytes = 0;
     }
     world.start_all_again()?;
     world.pass_time(4 * world.plan.election_timeout_ms * MS)?;

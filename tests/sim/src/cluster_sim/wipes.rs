@@ -54,8 +54,8 @@ impl World {
 
     /// Whether a start finds a marker file, and no directory. The operator tries again.
     pub fn awaits_directory(&mut self, machine: usize) -> bool {
-        let (is_marked, start) =
-            (self.machines[machine].has_marker_file, self.machines[machine].start);
+        let is_marked = self.machines[machine].has_marker_file;
+        let start = self.machines[machine].start;
         if is_marked {
             self.after(RESTART_NS, Event::Boot { machine, start });
         }

@@ -44,7 +44,9 @@ fn check(image: &Image, flips: &[Flip]) -> Counts {
     for counts in counted {
         // The thread's panic has printed the cause.
         let counts = counts.expect("every flip has the outcome that it should");
-        counts.into_iter().for_each(|(outcome, count)| *sum.entry(outcome).or_default() += count);
+        for (outcome, count) in counts {
+            *sum.entry(outcome).or_default() += count;
+        }
     }
     sum
 }

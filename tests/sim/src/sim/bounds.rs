@@ -341,7 +341,10 @@ fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
     assert_eq!(driver.replies(0), KEYS + 2);
     driver.send(0, encode_line(&format!("SETBIT big {} 1", ADDED_BYTES * 8)));
     let evicted = |driver: &ManualDriver| driver.node.core(0).see().keys_gone().1 as usize;
-    let (mut before, mut waited, mut turns, mut turns_before) = (evicted(&driver), 0, 0, 0);
+    let mut before = evicted(&driver);
+    let mut waited = 0;
+    let mut turns = 0;
+    let mut turns_before = 0;
     loop {
         driver.turn(0);
         let now = evicted(&driver);

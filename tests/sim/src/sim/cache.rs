@@ -106,7 +106,8 @@ impl Cache {
         let commands = match self.session.mode {
             None => {
                 let mode = MODES[self.rng.below(MODES.len() as u64) as usize];
-                (self.session.mode, self.session.name) = (Some(mode), self.rng.next_u64());
+                self.session.mode = Some(mode);
+                self.session.name = self.rng.next_u64();
                 // A subscriber is disconnected at a failover anyway, so not all subscribe.
                 let last = if self.subscribes() { "SUBSCRIBE __keyevent@0__:set" } else { "PING" };
                 let commands = ["HELLO 3", &format!("CLIENT TRACKING ON{mode}"), last];

@@ -173,7 +173,8 @@ impl Checker {
             Operation::CountTokens => self.on_tokens(reply, span),
             Operation::Push { queue, item } => {
                 let entry = self.items.entry(*item).or_default();
-                (entry.queue, entry.pushed) = (*queue, Some(span));
+                entry.queue = *queue;
+                entry.pushed = Some(span);
                 if matches!(reply, Reply::Integer(1..)) { Ok(()) } else { Err("a length".into()) }
             }
             Operation::Pop { .. } => self.on_pop(reply, span),

@@ -83,7 +83,8 @@ impl Client {
     /// Returns the operations in flight, whose outcome is unknown.
     pub fn disconnect(&mut self) -> Vec<PendingOperation> {
         self.connected = None;
-        (self.ended, self.gone) = (false, false);
+        self.ended = false;
+        self.gone = false;
         self.received.clear();
         self.cache.iter_mut().for_each(Cache::on_disconnect);
         self.shared.iter_mut().for_each(SharedClient::on_disconnect);

@@ -76,7 +76,8 @@ fn operation(rng: &mut Rng) -> String {
 fn compare(seed: u64) -> Result<(), String> {
     let rng = &mut Rng::new(seed);
     let mut tiered = config(1 + seed as usize % 3);
-    (tiered.tiering.mode, tiered.tiering.value_bytes_min) = (Mode::Always, 0);
+    tiered.tiering.mode = Mode::Always;
+    tiered.tiering.value_bytes_min = 0;
     let mut nodes = [config(1), tiered].map(|config| ManualDriver::start(config, 3));
     let mut is_blocked = false;
     for _ in 0..OPERATIONS {

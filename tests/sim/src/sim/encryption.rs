@@ -53,8 +53,8 @@ impl Keys {
     /// `used` has the labels of all starts on this disk.
     pub fn watch(&mut self, core: u16, operation: &StorageOperation, used: &mut HashSet<Label>) {
         if let StorageOperation::Log(LogOperation::Write { buffer, .. }) = operation {
-            let (start, mut rest) =
-                (LogIdentity { core, ..self.node }.checksum_start(), buffer.bytes());
+            let start = LogIdentity { core, ..self.node }.checksum_start();
+            let mut rest = buffer.bytes();
             while let Ok((header, stored, _)) = RecordHeader::read(rest, start) {
                 assert!(header.is_encrypted, "a record is written in the clear");
                 Feature::Encryption.mark_active();

@@ -50,8 +50,8 @@ impl Journal {
 
     /// Creates an empty file for a start.
     pub fn begin(&mut self, cores: usize) -> Option<Arc<Device>> {
-        let (slow_write_ns, header) =
-            (self.slow_write_ns?, JournalHeader::new(1, 1, FILE_BYTES, 1));
+        let slow_write_ns = self.slow_write_ns?;
+        let header = JournalHeader::new(1, 1, FILE_BYTES, 1);
         let mut file = header.encode();
         file.resize(FILE_BYTES as usize, 0);
         self.file = Arc::new(file);

@@ -53,8 +53,13 @@ impl ManualDriver {
         let node = Node::start(&config, disk, &mut Rng::new(5));
         let node = node.map_err(|refusal| refusal.message).expect("it starts");
         let (received, messages) = (BTreeMap::new(), BTreeMap::new());
-        let (disk, paused, closed) = (Vec::new(), Vec::new(), Vec::new());
-        let (now_ns, operations, unread, sending) = (1, 0, false, Vec::new());
+        let disk = Vec::new();
+        let paused = Vec::new();
+        let closed = Vec::new();
+        let now_ns = 1;
+        let operations = 0;
+        let unread = false;
+        let sending = Vec::new();
         let mut driver = ManualDriver {
             node,
             now_ns,
@@ -152,7 +157,8 @@ impl ManualDriver {
         let (mut used, mut count) = (0, 0);
         while let Some((reply, len)) = parse(&bytes[used..]).expect("replies") {
             assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
-            (used, count) = (used + len, count + 1);
+            used = used + len;
+            count = count + 1;
         }
         assert_eq!(used, bytes.len(), "whole replies");
         count

@@ -272,7 +272,9 @@ impl Node {
         let shared = Arc::default();
         match Node::recover(config, &mut disk, rng, world, &shared) {
             Ok((sim_cores, keys)) => {
-                let (mesh_waiting, wall_ahead_ms, hosts) = (0, 0, Hosts::default());
+                let mesh_waiting = 0;
+                let wall_ahead_ms = 0;
+                let hosts = Hosts::default();
                 let mut holders = Holders::default();
                 sim_cores.iter().for_each(|it| holders.count_core(&it.core, 1));
                 Ok(Node {
@@ -305,8 +307,9 @@ impl Node {
         let hasher = Hasher64::new(seeds);
         let config = &crate::tiering::configure(config, disk, rng)?;
         let recovered = recover_disk(config, disk, hasher)?;
-        let (identity, seed, mut config) =
-            (identity_of(config).log(0), rng.next_u64(), config.clone());
+        let identity = identity_of(config).log(0);
+        let seed = rng.next_u64();
+        let mut config = config.clone();
         // Manually stepped tests give every start the same generator.
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());

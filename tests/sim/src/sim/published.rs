@@ -29,7 +29,9 @@ fn publishers_wait_while_much_is_under_way() {
         const MESSAGES: usize = 40;
         let mut driver = start(1, 2);
         driver.send(0, commands.repeat(MESSAGES));
-        let (mut published, mut received, mut turns) = (0, 0, 0);
+        let mut published = 0;
+        let mut received = 0;
+        let mut turns = 0;
         while received < MESSAGES {
             driver.turn(0);
             turns += 1;

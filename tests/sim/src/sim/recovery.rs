@@ -37,8 +37,8 @@ impl EntryStream for Entries {
 }
 
 pub fn identity_of(config: &Config) -> Identity {
-    let (shards, keyring) =
-        (config.shards.unwrap_or(config.cores), config.encryption.keyring.clone());
+    let shards = config.shards.unwrap_or(config.cores);
+    let keyring = config.encryption.keyring.clone();
     match &config.cluster {
         None => {
             let LogIdentity { cluster, node, .. } = IDENTITY;

@@ -47,8 +47,8 @@ fn denials_by_an_index_or_a_pattern_are_logged_and_foreseen() {
         [("FT.SEARCH i *", "i"), ("SORT NEAR BY w*", "NEAR"), ("TS.MGET FILTER m=sum", "FAR")]
     {
         assert!(run(driver, 0, command).starts_with('-'), "{command}");
-        let (entry, object) =
-            (run(driver, 0, "ACL LOG 1"), run(driver, 0, &format!("ECHO {object}")));
+        let entry = run(driver, 0, "ACL LOG 1");
+        let object = run(driver, 0, &format!("ECHO {object}"));
         assert!(entry.contains(&format!("object {object}")), "{entry}");
     }
     for command in ["FT.SEARCH i *", "SORT NEAR BY w*"] {

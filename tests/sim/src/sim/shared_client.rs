@@ -156,7 +156,8 @@ impl SharedClient {
 
     /// Makes the client read all keys that it has ever used.
     pub fn begin_audit(&mut self) {
-        (self.unaudited, self.is_auditing) = ((0..self.key_sets.len()).collect(), true);
+        self.unaudited = (0..self.key_sets.len()).collect();
+        self.is_auditing = true;
         self.end_pause();
     }
 
@@ -192,7 +193,9 @@ impl SharedClient {
         let second = (first + 1 + rng.below(KEYS as u64 - 1) as usize) % KEYS;
         self.last_value += VALUE_STEP;
         let Conditions { now_ns: sent_ns, clock, .. } = conditions;
-        let (value, keys, replies) = (self.last_value, Vec::new(), Vec::new());
+        let value = self.last_value;
+        let keys = Vec::new();
+        let replies = Vec::new();
         let mut request = Request { form, key_set, keys, value, sent_ns, clock, replies };
         let bytes = request.encode(&self.name, [first, second]);
         self.in_flight.push_back(request);

@@ -186,8 +186,8 @@ fn pause_during_round(setup: &str) -> (ManualDriver, String) {
 
 /// As [`pause_during_round`], for any commands. PAUSED is a key of the paused core.
 fn pause_during(setup: &str, commands: &str) -> (ManualDriver, String) {
-    let (mut driver, tag) =
-        (ManualDriver::start(config(3), 2), format!("{{{}}}", key_among_three(1)));
+    let mut driver = ManualDriver::start(config(3), 2);
+    let tag = format!("{{{}}}", key_among_three(1));
     driver.node.add(1, QueuedInput::Accepted(client(2)));
     run(&mut driver, 0, &setup.replace('@', &tag));
     send(&mut driver, 0, &commands.replace('@', &tag).replace("PAUSED", &key_among_three(2)));

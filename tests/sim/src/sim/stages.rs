@@ -68,14 +68,16 @@ fn a_transaction_waits_at_the_quorum_for_the_log_of_another_core() {
     for _ in 0..10 {
         let core_0_operations: Vec<_> =
             driver.disk.extract_if(.., |(core, _)| *core == 0).collect();
-        core_0_operations
-            .into_iter()
-            .for_each(|(core, operation)| driver.node.finish_disk(core, operation));
+        for (core, operation) in core_0_operations {
+            driver.node.finish_disk(core, operation);
+        }
         (0..2).for_each(|core| _ = driver.turn(core));
     }
     driver.now_ns += 50 * MS;
     driver.send(1, encode(&["INFO", "stages"]));
-    [0, 1, 0].into_iter().for_each(|core| _ = driver.turn(core));
+    for core in [0, 1, 0] {
+        _ = driver.turn(core);
+    }
     let info = driver.text(1);
     assert!(info.contains("stage_log_wait_ms:50\r\nstage_quorum_wait_ms:50\r\n"), "{info}");
     driver.settle();

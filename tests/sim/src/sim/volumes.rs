@@ -49,7 +49,10 @@ impl SmallDiskNode {
 
     fn start_with(config: Config, size_bytes: u64, is_cow: bool) -> SmallDiskNode {
         let driver = ManualDriver::start(config, 1);
-        let (others_bytes, completed, fills_at, rng) = (0, 0, u64::MAX, Rng::new(1));
+        let others_bytes = 0;
+        let completed = 0;
+        let fills_at = u64::MAX;
+        let rng = Rng::new(1);
         let node = SmallDiskNode {
             driver,
             size_bytes,
@@ -104,9 +107,9 @@ impl SmallDiskNode {
             let (paced, ready): (Vec<_>, Vec<_>) =
                 in_flight.into_iter().partition(|at| disk.awaits_writes(at.0, at.1));
             let mut did_work = !ready.is_empty();
-            ready
-                .into_iter()
-                .for_each(|(core, operation)| self.complete_operation(core, operation));
+            for (core, operation) in ready {
+                self.complete_operation(core, operation);
+            }
             self.driver.disk.extend(paced);
             did_work |= self.driver.turn(0);
             if !did_work {

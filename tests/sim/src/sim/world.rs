@@ -272,7 +272,8 @@ impl World {
         while !done(self) {
             self.step()?;
             if self.outcome.operations > answered {
-                (answered, since_ns) = (self.outcome.operations, self.now_ns);
+                answered = self.outcome.operations;
+                since_ns = self.now_ns;
             } else if self.now_ns > since_ns + STUCK_NS {
                 return Err(format!("stuck; {}", self.describe_pending()));
             }
@@ -443,7 +444,9 @@ impl World {
         }
         let rot = self.rng.below(3) == 0;
         let flipped = if rot { disk.acknowledged_bit(&mut self.rng) } else { None };
-        flipped.into_iter().for_each(|bit| disk.flip(bit));
+        if let Some(bit) = flipped {
+            disk.flip(bit);
+        }
         if flipped.is_none()
             && self.outcome.checkpoints_rotten == 0
             // After a full disk, only one checkpoint may exist.

@@ -71,7 +71,9 @@ fn hello_case(random: &mut Random) {
     assert!(read.ok().flatten().is_none_or(|read| read == remote));
 
     let mut corrupt = damaged_in_place(&remote.encode(), random);
-    [0..96, 100..124].into_iter().for_each(|checked| mend_checksum(&mut corrupt, checked));
+    for checked in [0..96, 100..124] {
+        mend_checksum(&mut corrupt, checked);
+    }
     if let Ok(Some(corrupt)) = Hello::read(&corrupt) {
         assert_eq!(Hello::read(&corrupt.encode()), Ok(Some(corrupt)));
         match local.agree(&corrupt) {
@@ -148,7 +150,9 @@ fn members_case(random: &mut Random) {
         members.encode(&mut bytes);
         bytes
     };
-    let (voters, learners, roster) = (nodes(random), nodes(random), roster(random));
+    let voters = nodes(random);
+    let learners = nodes(random);
+    let roster = roster(random);
     let members = Members { voters, learners, roster, ..Members::default() };
     assert_eq!(Members::decode(&encode(&members)).as_ref(), Some(&members));
     let corrupt = damaged(&encode(&members), random);
@@ -159,7 +163,9 @@ fn members_case(random: &mut Random) {
 
 /// The frames read are a prefix of those sent. A declared length allocates nothing.
 fn frames_case(random: &mut Random) {
-    let (seed, mut intact, mut sent) = (random.next_u64() as u32, Vec::new(), Vec::new());
+    let seed = random.next_u64() as u32;
+    let mut intact = Vec::new();
+    let mut sent = Vec::new();
     let mut writer = FrameWriter::new(seed);
     for shard in (0..=random.below(4) as u16).map(ShardId) {
         let payload = bytes::<64>(random)[..random.below(65)].to_vec();
@@ -167,7 +173,9 @@ fn frames_case(random: &mut Random) {
         sent.push((shard, payload));
     }
     let stream = if random.percent(10) { intact.clone() } else { damaged(&intact, random) };
-    let (mut reader, mut read, pieces) = (FrameReader::new(seed), 0, pieces(&stream, random));
+    let mut reader = FrameReader::new(seed);
+    let mut read = 0;
+    let pieces = pieces(&stream, random);
     within(64 + 4 * stream.len(), || {
         for piece in pieces {
             reader.receive(piece);

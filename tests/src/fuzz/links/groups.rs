@@ -56,7 +56,9 @@ fn group<const N: usize>(node: NodeId, voters: [NodeId; N]) -> Group {
 /// An election, entries of each kind, a new roster, and a checkpoint for a lagging node.
 fn record() -> (Vec<Vec<u8>>, Vec<Entry>) {
     let mut groups = VOTERS.map(|node| group(node, VOTERS));
-    let (mut messages, mut entries, mut has_checkpoint) = (Vec::new(), Vec::new(), false);
+    let mut messages = Vec::new();
+    let mut entries = Vec::new();
+    let mut has_checkpoint = false;
     for tick in 0..150 {
         let running = if tick < 120 { 2 } else { 3 };
         if let Some(leader) = groups.iter_mut().find(|group| group.role() == Role::Leader) {

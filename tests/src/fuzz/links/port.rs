@@ -43,7 +43,9 @@ pub fn case(random: &mut Random) {
         1 => {
             let purpose = *random.pick(&[Purpose::Link, Purpose::Client]);
             let mut hello = damaged_in_place(&Hello { purpose, ..hello() }.encode(), random);
-            [0..96, 100..124].into_iter().for_each(|checked| mend_checksum(&mut hello, checked));
+            for checked in [0..96, 100..124] {
+                mend_checksum(&mut hello, checked);
+            }
             let mut question = damaged_in_place(&question(random).encode(), random);
             mend_checksum(&mut question, 0..96);
             let first = random.pick(&[&hello[..], &question]).to_vec();
@@ -172,8 +174,8 @@ impl Port {
             ..Config::default()
         };
         let [peer, local] = [1, 2].map(|node| Credential::Key(Fingerprint([node; 32])));
-        let (peers, rng) =
-            (Arc::new(InMemoryPeers::new(DIRECTORY)), &mut Rng::new(random.next_u64()));
+        let peers = Arc::new(InMemoryPeers::new(DIRECTORY));
+        let rng = &mut Rng::new(random.next_u64());
         let (disk, clock) = (Disk::default(), TurnClock::default());
         let node = Node::start_among_peers(&config, disk, rng, clock, peers, Some(local));
         let node = node.map_err(|refusal| refusal.message).expect("it starts");

@@ -53,7 +53,8 @@ impl SegmentSource for Disk {
 
 /// Recovers a log's entries and its append position.
 pub fn recover_all(disk: &mut Disk) -> Result<(Entries, Tail), RecoveryError> {
-    (disk.read_bytes, disk.largest_read) = (0, 0);
+    disk.read_bytes = 0;
+    disk.largest_read = 0;
     let mut entries = Entries::new();
     let mut payload_bytes = 0;
     let disk_bytes = disk.bytes();

@@ -118,7 +118,9 @@ fn break_networks(cores: usize) {
             std::thread::sleep(Duration::from_millis(rng.below(800)));
         }
         drop(stopped);
-        clients.into_iter().for_each(|client| client.join().unwrap());
+        for client in clients {
+            client.join().unwrap();
+        }
         movers.into_iter().flat_map(|mover| mover.join().unwrap()).collect::<Vec<_>>()
     });
     check(&nodes, &shared, &transfers, &mut rng);

@@ -27,7 +27,9 @@ pub struct Transfer {
 /// Transfers between accounts, and checks each time that the balances sum to zero.
 pub fn transfer(shared: &Shared, seed: u64, first: u64) -> Vec<Transfer> {
     let mut rng = Rng::new(seed);
-    let (mut done, mut node, mut id) = (Vec::new(), 0, first);
+    let mut done = Vec::new();
+    let mut node = 0;
+    let mut id = first;
     while !shared.stop.load(Ordering::Relaxed) {
         let address = shared.addresses.lock().unwrap()[node];
         node = rng.below(NODES as u64) as usize;

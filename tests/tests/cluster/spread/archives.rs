@@ -196,7 +196,9 @@ fn lost_shards_are_restored_alone_and_their_old_nodes_stay_out() {
     (0..SHARDS).for_each(|shard| drop(run(&nodes, shard, &format!("SET KEY {value}"))));
     mark(&nodes, "before");
     assert!(nodes.ask(1, "NODES RESTORE 1").contains("shard 1 is not"));
-    [3, 4].into_iter().for_each(|place| nodes.cluster.kill(place).unwrap());
+    for place in [3, 4] {
+        nodes.cluster.kill(place).unwrap();
+    }
     assert_eq!(run(&nodes, 3, "SET KEY newer"), "OK");
 
     let restore = format!("restore-shard {archive} --wait 60 --lost-nodes 4");
@@ -214,7 +216,9 @@ fn lost_shards_are_restored_alone_and_their_old_nodes_stay_out() {
     nodes.restart(1);
     assert!((0..3).all(|shard| run(&nodes, shard, "GET KEY") == value));
 
-    [4, 5].into_iter().for_each(|node| nodes.launch(node));
+    for node in [4, 5] {
+        nodes.launch(node);
+    }
     for node in [4, 5] {
         await_that("an old node learns of its removal", || {
             let Ok(mut client) = Client::connect(nodes.address(node)) else { return false };

@@ -33,7 +33,9 @@ fn commands_go_by_slot_and_follow_a_lead_that_moves() {
 
 /// DBSIZE waits for a script in one shard, while another shard of its node moves away.
 fn check_keyspace_command_ends(nodes: &Nodes) {
-    [2, 3].into_iter().for_each(|shard| lead(nodes, shard, 3));
+    for shard in [2, 3] {
+        lead(nodes, shard, 3);
+    }
     assert_eq!(nodes.ask(3, "CONFIG SET busy-reply-threshold 600000"), "OK");
     let [mut looper, mut counter, mut operator] = [(); 3].map(|()| nodes.client(3));
     let script = "redis.call('GET',KEYS[1]) while true do end";
@@ -95,7 +97,10 @@ fn check_keyspace_adds_up(nodes: &Nodes) {
 
 fn check_slots(nodes: &Nodes) {
     let client = &mut nodes.client(1);
-    let (own, same, near, far) = (key_of(0, "a"), key_of(0, "b"), key_of(3, "a"), key_of(1, "a"));
+    let own = key_of(0, "a");
+    let same = key_of(0, "b");
+    let near = key_of(3, "a");
+    let far = key_of(1, "a");
     assert_eq!(run(client, &format!("MSET {own} 1 {same} 2")), "OK");
     for other in [&near, &far] {
         assert!(run(client, &format!("MSET {own} 3 {other} 3")).starts_with("CROSSSLOT "));

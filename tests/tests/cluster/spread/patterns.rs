@@ -9,7 +9,9 @@ use super::nodes::{Nodes, key_of};
 fn pattern_with_a_tag_counts_as_a_key() {
     let nodes = Nodes::start_spread(3, STEADY_MS, 3);
     nodes.order("balance off");
-    [1, 2, 3].into_iter().for_each(|shard| nodes.move_lead(shard, 2));
+    for shard in [1, 2, 3] {
+        nodes.move_lead(shard, 2);
+    }
     let (tag, other) = (key_of(3, ""), key_of(1, ""));
     let client = &mut nodes.client(2);
     client.await_reply(&format!("MSET {tag}wa 2 {tag}wb 1"), "OK").unwrap();
@@ -31,8 +33,8 @@ fn pattern_with_a_tag_counts_as_a_key() {
         ("MULTI; KEYS *", "not allowed inside a transaction"),
         ("MULTI; GET @wa; KEYS %*; EXEC", "CROSSSLOT"),
     ] {
-        let (client, commands) =
-            (&mut nodes.client(2), commands.replace('@', &tag).replace('%', &other));
+        let client = &mut nodes.client(2);
+        let commands = commands.replace('@', &tag).replace('%', &other);
         let reply = commands.split("; ").map(|it| client.run(it).unwrap().flat()).last().unwrap();
         assert!(reply.contains(error), "{commands}: {reply}");
     }

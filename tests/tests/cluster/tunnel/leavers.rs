@@ -48,7 +48,9 @@ fn who_leaves_while_no_node_leads_takes_nothing() {
         // A busy machine may cause an election at any time.
         cluster.await_reply(follower, "SET k 1", "OK").unwrap();
         // Prevent an election until they have left: at a leader the disconnect would race the push.
-        [leader, third].into_iter().for_each(|place| cluster.pause(place).unwrap());
+        for place in [leader, third] {
+            cluster.pause(place).unwrap();
+        }
         let resume = |place: usize| cluster.servers[place].as_ref().unwrap().signal(libc::SIGCONT);
         let mut leaving: Vec<Client> = (0..3).map(|_| client(&cluster, follower)).collect();
         let queue = format!("queue:{round}");

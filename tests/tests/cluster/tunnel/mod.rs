@@ -35,7 +35,9 @@ fn start() -> (Cluster, usize, usize) {
     let leader = cluster.leader().unwrap();
     let follower = (leader + 1) % 3;
     // Many tests use the third node too.
-    [follower, (leader + 2) % 3].into_iter().for_each(|place| cluster.await_close(place).unwrap());
+    for place in [follower, (leader + 2) % 3] {
+        cluster.await_close(place).unwrap();
+    }
     (cluster, leader, follower)
 }
 

@@ -54,7 +54,9 @@ fn clients_of_followers_outlive_the_leader() {
         panic!("a list")
     };
     let mut times: BTreeMap<String, usize> = BTreeMap::new();
-    all.into_iter().for_each(|value| *times.entry(text(value)).or_default() += 1);
+    for value in all {
+        *times.entry(text(value)).or_default() += 1;
+    }
     assert!(times.values().all(|count| *count == 1), "something was done twice");
     for (c, (acknowledged, _)) in pushed.iter().enumerate() {
         for n in acknowledged {
@@ -70,7 +72,9 @@ fn push(
     stop: &AtomicBool,
     done: &AtomicU64,
 ) -> (Vec<u64>, usize) {
-    let (mut acknowledged, mut closed, mut next) = (Vec::new(), 0, 0);
+    let mut acknowledged = Vec::new();
+    let mut closed = 0;
+    let mut next = 0;
     while !stop.load(Ordering::Relaxed) {
         let mut client = Client::connect(address).unwrap();
         while !stop.load(Ordering::Relaxed) {
@@ -189,7 +193,9 @@ fn a_scan_outlives_its_primary() {
     let mut here = client(&cluster, follower);
     (0..500).for_each(|n| here.send(&["SET", &format!("key:{n}"), "x"]).unwrap());
     (0..500).for_each(|_| assert_eq!(here.read().unwrap(), Value::ok()));
-    let (mut cursor, mut found, mut turns) = ("0".to_owned(), BTreeSet::new(), 0);
+    let mut cursor = "0".to_owned();
+    let mut found = BTreeSet::new();
+    let mut turns = 0;
     loop {
         let Value::Array(page) = here.run(&format!("SCAN {cursor} COUNT 20")).unwrap() else {
             panic!("a page")

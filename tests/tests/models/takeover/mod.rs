@@ -105,7 +105,8 @@ impl Takeover {
         let term = state.nodes.iter().map(|n| n.replicas[shard].term).max().unwrap_or(0) + 1;
         for id in [by, node] {
             let replica = &mut state.nodes[id].replicas[shard];
-            (replica.term, replica.leads) = (term, false);
+            replica.term = term;
+            replica.leads = false;
         }
         let point = state.nodes[node].release.point(shard_id(shard));
         let replica = &mut state.nodes[node].replicas[shard];
@@ -121,10 +122,12 @@ impl Takeover {
         if follower.term > leader.term {
             let follower_term = follower.term;
             let leader = &mut state.nodes[from].replicas[shard];
-            (leader.term, leader.leads) = (follower_term, false);
+            leader.term = follower_term;
+            leader.leads = false;
             return;
         }
-        (follower.term, follower.leads) = (leader.term, false);
+        follower.term = leader.term;
+        follower.leads = false;
         let same = leader.log.iter().zip(&follower.log).take_while(|(a, b)| a.term == b.term);
         let mut same = same.count();
         while let Some(next) = leader.log.get(same) {
@@ -232,7 +235,8 @@ impl Takeover {
             replica.leads = false;
             let decided = replica.decided;
             let (applied, ended) = replica.read(decided).map_err(|_| "a log with a hole")?;
-            (replica.committed, replica.taken) = (decided.0 as usize, decided.0 as usize);
+            replica.committed = decided.0 as usize;
+            replica.taken = decided.0 as usize;
             release.resume(shard_id(shard), decided);
             if !self.breaks(Broken::EndNotRead) {
                 release.resume_ended(shard_id(shard), ended);

@@ -278,6 +278,8 @@ pub fn first_state(collects: bool) -> State {
     }
     let fates = std::array::from_fn(|_| vec![Some((1, true))]);
     let (last, transactions) = ([0; SHARDS], Vec::new());
-    let (wrong, restarts, takeovers) = (None, 0, 0);
+    let wrong = None;
+    let restarts = 0;
+    let takeovers = 0;
     State { nodes, last, transactions, fates, wrong, restarts, takeovers }
 }

@@ -80,8 +80,8 @@ impl Site {
 #[ignore = "needs openssl"]
 fn archive_over_tls_outlasts_faults_expires_and_restores() {
     let ca = Authority::create().unwrap();
-    let (site, keys) =
-        (Site::new(Some(&ca)), format!("{KEYS} AWS_CA_BUNDLE={}", ca.path("ca.crt")));
+    let site = Site::new(Some(&ca));
+    let keys = format!("{KEYS} AWS_CA_BUNDLE={}", ca.path("ca.crt"));
     site.mock.state().objects.insert("a&b+c/log/".into(), Vec::new());
     let server = site.start(&keys);
     let mut client = server.client().unwrap();

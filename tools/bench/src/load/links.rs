@@ -60,7 +60,9 @@ pub struct Links<'a> {
 impl<'a> Links<'a> {
     pub fn new(shared: &'a Shared, clients: usize) -> Links<'a> {
         let (links, dirty, closing, plain, outcomes) = Default::default();
-        let (failure, disconnects, has_news) = (None, 0, false);
+        let failure = None;
+        let disconnects = 0;
+        let has_news = false;
         Links {
             shared,
             clients,

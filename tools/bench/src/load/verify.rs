@@ -101,7 +101,8 @@ impl<'a> Ledger<'a> {
         let near = request.key - request.key % threads + self.thread_index;
         let key = if near < self.shared.workload.key_count { near } else { near - threads };
         let (sent, floor) = &mut self.versions[(key / threads) as usize];
-        (request.key, request.floor) = (key, *floor);
+        request.key = key;
+        request.floor = *floor;
         let operation = &self.shared.workload.operations[request.operation as usize];
         if operation.commands[0].shape == WRITE {
             *sent += 1;

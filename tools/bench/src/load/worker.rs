@@ -397,7 +397,9 @@ impl<'a> Worker<'a> {
         }
         if TRANSIENT_ERRORS.contains(&words[0]) {
             self.tally.retries += 1;
-            self.ledger.iter_mut().for_each(|ledger| ledger.doubt(&request));
+            if let Some(ledger) = &mut self.ledger {
+                ledger.doubt(&request);
+            }
             return self.parked.push(request);
         }
         let ["MOVED" | "ASK", slot, address] = words[..] else {
@@ -410,7 +412,9 @@ impl<'a> Worker<'a> {
         if words[0] == "MOVED" {
             self.routes.assign(slot, redirect);
         }
-        self.in_use.get_mut(redirect).into_iter().for_each(|is_used| *is_used = true);
+        if let Some(is_used) = self.in_use.get_mut(redirect) {
+            *is_used = true;
+        }
         self.tally.redirects += 1;
         request.redirects = request.redirects.saturating_add(1);
         match request.redirects % REDIRECTS_MAX {

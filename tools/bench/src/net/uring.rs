@@ -139,7 +139,9 @@ impl Net for Uring {
     fn open(&mut self, fd: OwnedFd, owner: usize) -> io::Result<usize> {
         // The ring waits where the socket would block.
         rustix::io::ioctl_fionbio(&fd, false)?;
-        let (sending, waiting, owner) = (Vec::new(), Vec::new(), Some(owner));
+        let sending = Vec::new();
+        let waiting = Vec::new();
+        let owner = Some(owner);
         let socket = Socket { fd, owner, is_receiving: false, sending, sent: 0, waiting };
         Ok(insert(&mut self.sockets, &mut self.free, socket))
     }

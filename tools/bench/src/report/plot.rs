@@ -153,15 +153,18 @@ impl Plot {
     }
 
     fn grid(&self, xs: &Ruler, ys: &Ruler) -> String {
-        let (mut svg, mut row, right) =
-            (String::new(), LabelRow::at(BOTTOM + 17.0, xs), xs.pixels.1);
+        let mut svg = String::new();
+        let mut row = LabelRow::at(BOTTOM + 17.0, xs);
+        let right = xs.pixels.1;
         for tick in &xs.ticks {
             let x = xs.to_pixel(*tick);
             svg += &format!("<path class='grid' d='M{x} {TOP}V{BOTTOM}'/>");
             svg += &row.label(x, &(self.x.show)(*tick), "currentColor");
         }
         for tick in &ys.ticks {
-            let (x, y, text) = (LEFT - 6.0, ys.to_pixel(*tick), (self.y.show)(*tick));
+            let x = LEFT - 6.0;
+            let y = ys.to_pixel(*tick);
+            let text = (self.y.show)(*tick);
             svg += &format!("<path class='grid' d='M{LEFT} {y}H{right}'/>");
             svg += &format!("<text x='{x}' y='{y}' dy='4' text-anchor='end'>{text}</text>\n");
         }
@@ -254,8 +257,8 @@ impl Axis {
 
 impl Line {
     fn stroke(&self) -> String {
-        let (colour, dash) =
-            (COLOURS[self.colour % COLOURS.len()], DASHES[self.dash % DASHES.len()]);
+        let colour = COLOURS[self.colour % COLOURS.len()];
+        let dash = DASHES[self.dash % DASHES.len()];
         format!("fill='none' stroke='{colour}' stroke-width='2' stroke-dasharray='{dash}'")
     }
 }

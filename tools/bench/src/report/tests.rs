@@ -36,7 +36,9 @@ fn run(stages: &[(Option<f64>, f64)]) -> Run {
 
 fn silence(run: &mut Run, points: std::ops::Range<usize>) {
     for point in &mut run.timeline[points] {
-        (point.per_second, point.p99_us, point.max_us) = (0.0, None, None);
+        point.per_second = 0.0;
+        point.p99_us = None;
+        point.max_us = None;
     }
 }
 

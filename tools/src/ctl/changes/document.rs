@@ -8,14 +8,18 @@ use super::operation::text;
 /// `None` if the bytes are invalid.
 pub fn edits(mut bytes: &[u8]) -> Option<Vec<Json>> {
     json::check_edits(bytes).ok()?;
-    let (rest, mut path, mut edits) = (&mut bytes, Vec::new(), Vec::new());
+    let rest = &mut bytes;
+    let mut path = Vec::new();
+    let mut edits = Vec::new();
     while let Some(&tag) = rest.split_off_first() {
         let mut edit = match tag {
             0xf0 => json!({"op": "set", "value": print(take_value(rest)?)}),
             0xf1 => json!({"op": "remove"}),
             0xf2 => {
                 let mut count = || u64::try_from(take_value(rest)?.as_number()?.as_integer()?).ok();
-                let (index, count, value) = (count()?, count()?, print(take_value(rest)?));
+                let index = count()?;
+                let count = count()?;
+                let value = print(take_value(rest)?);
                 json!({"op": "splice", "index": index, "count": count, "value": value})
             }
             0xf3 => json!({"op": "append", "value": print(take_value(rest)?)}),

@@ -117,7 +117,8 @@ impl Source {
                 eprintln!("warning: cannot read the archive, retrying: {error}");
             }
             std::thread::sleep(pause);
-            (pause, reported) = (RETRY_PAUSE_MAX.min(pause * 2), error);
+            pause = RETRY_PAUSE_MAX.min(pause * 2);
+            reported = error;
         }
     }
 
@@ -168,7 +169,8 @@ impl Tail {
         let cut = self.source.request(|store| self.reader.next_cut(store).map(|it| it.cloned()));
         let object = cut.as_ref().ok().and_then(|cut| Some(cut.as_ref()?.point.object));
         if !self.source.ignores_seal && (object.is_none() || object != self.checked_object) {
-            (self.seal, self.checked_object) = (self.source.request(Seal::fetch)?, object);
+            self.seal = self.source.request(Seal::fetch)?;
+            self.checked_object = object;
         }
         if let Some(seal) = self.seal.filter(|seal| seal.cut <= self.point.number) {
             return Ok(Next::Sealed(seal));

@@ -120,7 +120,8 @@ impl Health {
     pub fn fail(&mut self) {
         self.has_failure = true;
         if self.level > Warn {
-            (self.level, self.title) = (Warn, "Degraded");
+            self.level = Warn;
+            self.title = "Degraded";
         }
     }
 

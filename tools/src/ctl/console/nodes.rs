@@ -57,8 +57,8 @@ impl Nodes {
     fn open_at(seed: Server) -> Result<Nodes> {
         let mut peer = Peer { server: Some(seed.clone()), ..Peer::default() };
         let (info, roster) = (peer.fetch_info()?, peer.fetch_roster()?);
-        let (cluster, peers) =
-            (info.text("master_replid")?.into(), [(node_of(&info), peer)].into());
+        let cluster = info.text("master_replid")?.into();
+        let peers = [(node_of(&info), peer)].into();
         Ok(Nodes { seed, cluster, peers, roster, source: None })
     }
 

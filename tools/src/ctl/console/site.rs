@@ -146,7 +146,9 @@ impl Site {
                 return Ok(response(403, "text/html").body(self.pages.login(&format!("{why:#}"))?)?);
             }
         };
-        let (token, now, mut logins) = (random_token()?, Instant::now(), lock(&self.logins));
+        let token = random_token()?;
+        let now = Instant::now();
+        let mut logins = lock(&self.logins);
         let idlest =
             logins.values().map(|it| it.used).min().filter(|_| logins.len() >= SESSIONS_MAX);
         logins.retain(|_, login| Some(login.used) != idlest);

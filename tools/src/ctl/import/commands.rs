@@ -69,10 +69,13 @@ impl Key<'_> {
         } else if !self.encoding.is_string() {
             outlet.send(&[b"DEL", self.name])?;
         }
-        let (mut length_command, mut sent, mut has_deadlines) = ("", 0, false);
+        let mut length_command = "";
+        let mut sent = 0;
+        let mut has_deadlines = false;
         self.for_each_item(|item| {
             let (command, length) = measure(&item);
-            (length_command, sent) = (command, sent + length);
+            length_command = command;
+            sent = sent + length;
             has_deadlines |= matches!(item, Item::Field { deadline_ms: Some(_), .. });
             self.send_item(item, outlet)
         })?;
@@ -100,8 +103,8 @@ impl Key<'_> {
         outlet: &mut impl Outlet,
     ) -> Result<Arrival> {
         if self.is_small(expanded_bytes) {
-            let (at_ms, payload) =
-                (self.expires_at_ms.map_or(0, |it| it.max(1)).to_string(), self.payload());
+            let at_ms = self.expires_at_ms.map_or(0, |it| it.max(1)).to_string();
+            let payload = self.payload();
             let args = [b"RESTORE", self.name, at_ms.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
             return outlet.send(&args[..5 + usize::from(replaces)]).map(|()| Arrival::Complete);
         }

@@ -40,8 +40,8 @@ pub fn import(
         directory.iter().try_for_each(|it| it.remove_values())?;
         return accepted.map(|_| false);
     }
-    let (directory, parent) =
-        (directory.map_or_else(begin, Ok)?, options.file.display().to_string());
+    let directory = directory.map_or_else(begin, Ok)?;
+    let parent = options.file.display().to_string();
     destination::finish(directory, path, vec![packer], &parent, out).map(|()| true)
 }
 
@@ -51,8 +51,9 @@ fn pack(
     mut appender: Option<Appender>,
 ) -> Result<FileSummary> {
     let (settings, hashers) = (Settings::default(), [random_hasher(), random_hasher()]);
-    let (mut summary, mut key_hashes, mut libraries) =
-        (FileSummary::default(), Vec::new(), Vec::new());
+    let mut summary = FileSummary::default();
+    let mut key_hashes = Vec::new();
+    let mut libraries = Vec::new();
     let (built, mut support) = (Cell::new(None), Support::of(None)?);
     let build = |input: &mut Input<'_>, encoding| {
         let value = rdb::build(input, encoding, &settings.encoding, &hashers[0])?;
@@ -82,7 +83,9 @@ fn pack(
         }
         Ok(())
     })?;
-    support.add_indexes(source).into_iter().for_each(|it| summary.count_unsupported(it));
+    for it in support.add_indexes(source) {
+        summary.count_unsupported(it);
+    }
     appender.as_mut().map(Appender::flush).transpose().map_err(Error::msg)?;
     key_hashes.sort_unstable();
     ensure!(key_hashes.windows(2).all(|pair| pair[0] != pair[1]), "duplicate key in the file");

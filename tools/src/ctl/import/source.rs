@@ -160,12 +160,14 @@ impl Source {
         let mut input = Input::new(&window, 0);
         let header = self.expansion.unwrap_or(Ok(())).and_then(|()| reader::header(&mut input));
         let version = header.map_err(|error| Unreadable { offset: 0, error, key: None })?;
-        let (mut window_offset, mut at, mut database) = (0, input.offset(), 0);
+        let mut window_offset = 0;
+        let mut at = input.offset();
+        let mut database = 0;
         let mut templates = Templates::default();
         self.search = SearchState::default();
         loop {
-            let (mut input, offset) =
-                (Input::new(&window[at..], u64::MAX), window_offset + at as u64);
+            let mut input = Input::new(&window[at..], u64::MAX);
+            let offset = window_offset + at as u64;
             let unread = self.len.saturating_sub(window_offset + window.len() as u64);
             let mut key = None;
             let command_count = self.search.commands.len();
@@ -187,7 +189,8 @@ impl Source {
                     digest.update(window.drain(..at).as_slice());
                     let more = READ_BYTES + missing_bytes.max(window.len() as u64);
                     ensure!(self.extend(offset, &mut window, more)?, "the file became shorter");
-                    (window_offset, at) = (offset, 0);
+                    window_offset = offset;
+                    at = 0;
                     bar.set_position(offset);
                     continue;
                 }

@@ -132,12 +132,15 @@ pub fn subscribe(mut link: Link) -> Result<Arc<Mutex<Events>>> {
 }
 
 fn receive_events(mut link: Link, events: &Arc<Mutex<Events>>) -> Result<()> {
-    let (mut sent, mut sent_at, mut last_received) = (0, Instant::now(), Instant::now());
+    let mut sent = 0;
+    let mut sent_at = Instant::now();
+    let mut last_received = Instant::now();
     while Arc::strong_count(events) > 1 {
         let requested = lock(events).requested_ping;
         if requested != sent || sent_at.elapsed() > PING_EVERY {
             link.send(&["PING", &requested.to_string()])?;
-            (sent, sent_at) = (requested, Instant::now());
+            sent = requested;
+            sent_at = Instant::now();
         }
         if link.poll()? {
             let message = link.read()?.items()?;

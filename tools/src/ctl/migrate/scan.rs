@@ -82,7 +82,8 @@ impl Scan {
     }
 
     fn end_pass(&mut self) {
-        (self.earlier_write_count, self.pass) = (self.write_count() + 1, None);
+        self.earlier_write_count = self.write_count() + 1;
+        self.pass = None;
     }
 
     fn try_step(&mut self, replay: &mut Replay) -> Result<bool> {

@@ -42,7 +42,9 @@ pub fn run(shadow: &mut Shadow, target: &mut Target) -> Result<u64> {
 }
 
 fn delete_extra(shadow: &mut Shadow, target: &mut Target, db: u16) -> Result<u64> {
-    let (mut cursor, mut count, mut space) = ("0".to_owned(), 0, shadow.database(db));
+    let mut cursor = "0".to_owned();
+    let mut count = 0;
+    let mut space = shadow.database(db);
     target.link.ask(&["SELECT", &db.to_string()])?;
     require_visible(target.link.ask(&SCAN_PROBE))?;
     loop {

@@ -45,7 +45,9 @@ pub fn value_of(entry: &Entry) -> ValueRef<'_> {
 impl Shadow {
     pub fn new(restored: Vec<Box<Shard>>, hasher: Hasher64) -> Shadow {
         let mut shards = Shards::new(restored.len(), hasher);
-        restored.into_iter().for_each(|shard| shards.put(shard));
+        for shard in restored {
+            shards.put(shard);
+        }
         let placeholder = format!("{MARKER}:{:x}{:x}", shards.hash(b"0"), shards.hash(b"1"));
         let (settings, dirty) = Default::default();
         Shadow {
@@ -107,8 +109,9 @@ impl Shadow {
 
     pub fn check_counts(&self, cut: &Cut) -> Result<()> {
         for shard in self.shards.held() {
-            let (id, actual, expected) =
-                (shard.id(), shard.key_count(), cut.keys[shard.id() as usize]);
+            let id = shard.id();
+            let actual = shard.key_count();
+            let expected = cut.keys[shard.id() as usize];
             ensure!(
                 actual == expected,
                 "shard {id} has {actual} keys, and the leader had {expected}"

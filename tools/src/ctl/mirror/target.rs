@@ -212,7 +212,9 @@ impl Target {
             }
         }
         ensure!(now_ms < self.deadline_ms, io::Error::other("a key expired during a stall"));
-        (self.batch, self.command_count, self.deadline_ms) = (Vec::new(), 0, i64::MAX);
+        self.batch = Vec::new();
+        self.command_count = 0;
+        self.deadline_ms = i64::MAX;
         self.clock = (now_ms.max(self.clock.0), Instant::now());
         Ok(())
     }

@@ -110,7 +110,9 @@ fn write_rdb<'e>(
 ) -> Result<()> {
     let (now_ms, mut cold) = (time::now_ms(), Vec::new());
     let mut writer = FileWriter::new(Format::Redis88, now_ms, Contents::default());
-    libraries.into_iter().for_each(|records| writer.add_libraries(records));
+    if let Some(records) = libraries {
+        writer.add_libraries(records);
+    }
     let mut add = |db, entry: &Entry| {
         let head = Head { db, expires_at_ms: entry.expires_at_ms(), key: entry.key() };
         entry.with_value(|value| writer.add(head, value)).map_err(Error::msg)?;

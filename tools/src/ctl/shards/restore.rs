@@ -305,7 +305,9 @@ fn encode(
 fn upload(server: &Server, identity: CheckpointIdentity, file: &DataFile) -> Result<()> {
     let CheckpointIdentity { shard: ShardId(shard), term: Term(term), index: Index(index), .. } =
         identity;
-    let (mut link, mut next_offset, len) = (Link::open(server)?, Some(0), file.size_bytes()?);
+    let mut link = Link::open(server)?;
+    let mut next_offset = Some(0);
+    let len = file.size_bytes()?;
     let (mut furthest, mut progressed_at) = (None, Instant::now());
     while progressed_at.elapsed() < STALL_MAX {
         let (offset, rest) = next_offset.map_or((0, 0), |at| (at, len.saturating_sub(at)));
@@ -318,7 +320,8 @@ fn upload(server: &Server, identity: CheckpointIdentity, file: &DataFile) -> Res
             other => other.parse().ok(),
         };
         if next_offset > furthest {
-            (furthest, progressed_at) = (next_offset, Instant::now());
+            furthest = next_offset;
+            progressed_at = Instant::now();
         } else {
             std::thread::sleep((progressed_at.elapsed() / 2).min(POLL_PERIOD));
         }

@@ -143,10 +143,12 @@ pub(crate) fn encode(centroids: &[Centroid]) -> Vec<u8> {
 fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
     let (fields, centroids) = flushed(Sketch::of(value));
     out.double(fields[COMPRESSION] as f64);
-    extremes(&fields).into_iter().for_each(|it| out.double(it));
-    [capacity(&fields), fields[NODES], 0, fields[PASSES]]
-        .into_iter()
-        .for_each(|it| out.unsigned(it));
+    for it in extremes(&fields) {
+        out.double(it);
+    }
+    for it in [capacity(&fields), fields[NODES], 0, fields[PASSES]] {
+        out.unsigned(it);
+    }
     out.double(fields[WEIGHT] as f64);
     out.double(0.0);
     centroids.iter().for_each(|it| out.double(it.mean));
@@ -154,7 +156,9 @@ fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
 }
 
 fn read_rdb(input: &mut ModuleReader<'_, '_>, _: u16) -> rdb::Result<Extension> {
-    let (compression, min, max) = (input.double()? as u64, input.double()?, input.double()?);
+    let compression = input.double()? as u64;
+    let min = input.double()?;
+    let max = input.double()?;
     let (_capacity, merged) = (input.unsigned()?, input.unsigned()?);
     let (unmerged, passes) = (input.unsigned()?, input.unsigned()?);
     let (total, mut centroids) = (input.double()? + input.double()?, Vec::new());

@@ -13,7 +13,9 @@ fn covers(bases: Bases) -> impl Fn(ShardId, Index) -> bool {
 
 /// The uncovered records, the number of covered ones that were read, and the tail.
 fn read(disk: &mut Disk, bases: Bases, summary: Option<LogSummary>) -> (Vec<String>, usize, Tail) {
-    let (is_covered, mut records, mut covered_count) = (covers(bases), Vec::new(), 0);
+    let is_covered = covers(bases);
+    let mut records = Vec::new();
+    let mut covered_count = 0;
     let covered = (&is_covered as IsCovered<'_>, summary);
     let tail = recover_uncovered(disk, IDENTITY, &Keyring::default(), covered, &mut |entry, _| {
         let is_membership = matches!(entry.content, Content::Members { .. });

@@ -54,8 +54,12 @@ impl Setting {
         get: fn(&Config) -> String,
         set: Set,
     ) -> Setting {
-        let (change, default_note, variable) = (Change::Never, None, None);
-        let (second_name_of, ignored_at_start, is_cluster_wide) = (None, None, false);
+        let change = Change::Never;
+        let default_note = None;
+        let variable = None;
+        let second_name_of = None;
+        let ignored_at_start = None;
+        let is_cluster_wide = false;
         Setting {
             name,
             form,

@@ -165,8 +165,8 @@ impl NodeSettings {
     /// another.
     pub fn apply_password(&self, config: &mut Config, users: &mut Users) {
         let Some(shared) = self.cluster.value(PASSWORD) else { return };
-        let (file_value, plaintext) =
-            (value_or_default(&self.file, PASSWORD), config.requirepass.as_deref());
+        let file_value = value_or_default(&self.file, PASSWORD);
+        let plaintext = config.requirepass.as_deref();
         let is_local = config.is_local(PASSWORD)
             && plaintext.is_some()
             && !config.overrides.is_password_outdated;

@@ -78,19 +78,25 @@ fn order_outlives_restarts_and_replacements_until_files_change_or_a_reset() {
     nodes.order((2, 11), "timeout", Some("9"));
     nodes.order((1, 10), "timeout", Some("8"));
     nodes.electorate.voters = vec![1, 2, 4];
-    [4, 1, 2].into_iter().for_each(|node| nodes.start(node, "timeout=1"));
+    for node in [4, 1, 2] {
+        nodes.start(node, "timeout=1");
+    }
     assert_eq!(nodes.timeout(), ("9", vec![]));
     nodes.order((1, 12), "timeout", None);
     assert_eq!(nodes.timeout(), ("1", vec![]));
     nodes.order((1, 13), "timeout", Some("9"));
-    [4, 1, 2].into_iter().for_each(|node| nodes.start(node, "timeout=2"));
+    for node in [4, 1, 2] {
+        nodes.start(node, "timeout=2");
+    }
     assert_eq!(nodes.timeout(), ("2", vec![]));
 }
 
 #[test]
 fn value_that_lost_is_adopted_once_the_other_files_change_to_it() {
     let mut nodes = Nodes::found(&["timeout=5", "", ""], false);
-    [2, 3].into_iter().for_each(|node| nodes.start(node, "timeout=5"));
+    for node in [2, 3] {
+        nodes.start(node, "timeout=5");
+    }
     assert_eq!(nodes.timeout(), ("5", vec![]));
 }
 
@@ -144,12 +150,18 @@ fn membership_changes_keep_the_founder_s_settings() {
 fn kept_value_yields_to_a_reset_or_to_a_new_value_in_all_files() {
     let mut nodes = Nodes::found(&["timeout=7"], false);
     nodes.electorate.voters = vec![2, 3];
-    [2, 3].into_iter().for_each(|node| nodes.start(node, ""));
+    for node in [2, 3] {
+        nodes.start(node, "");
+    }
     assert_eq!(nodes.timeout(), ("7", vec![2, 3]));
-    [2, 3].into_iter().for_each(|node| nodes.start(node, "timeout=8"));
+    for node in [2, 3] {
+        nodes.start(node, "timeout=8");
+    }
     assert_eq!(nodes.timeout(), ("8", vec![]));
     nodes.electorate.voters = vec![4, 5];
-    [4, 5].into_iter().for_each(|node| nodes.start(node, ""));
+    for node in [4, 5] {
+        nodes.start(node, "");
+    }
     nodes.order((4, 10), "timeout", None);
     assert_eq!(nodes.timeout(), ("0", vec![]));
 }

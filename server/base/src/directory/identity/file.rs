@@ -89,7 +89,9 @@ impl File {
         let mut text = format!("{format} {cluster} {node} {shards}");
         self.key.iter().for_each(|key| text += &format!(" key {key}"));
         self.keys_before.iter().for_each(|key| text += &format!(" before {key}"));
-        self.encrypted_keys.iter().for_each(|keys| text += &format!(" encrypted {keys}"));
+        if let Some(keys) = &self.encrypted_keys {
+            text += &format!(" encrypted {keys}");
+        }
         voters.iter().for_each(|voter| text += &format!(" {voter}"));
         directory.iter().for_each(|directory| text += &format!(" directory {directory}"));
         met.iter().for_each(|(node, directory)| text += &format!(" met {node} {directory}"));
@@ -222,7 +224,8 @@ impl Identity {
             let keys = Keys::of(plain.as_chunks().0.iter().copied().map(Key));
             self.keys = Some(keys.ok_or(format!("{FILE} has no key of the cluster"))?);
         }
-        (self.keyring, self.encrypted_keys) = (keyring, None);
+        self.keyring = keyring;
+        self.encrypted_keys = None;
         Ok(())
     }
 

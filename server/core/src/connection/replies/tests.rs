@@ -145,7 +145,9 @@ fn any_order_of_events_gives_the_replies_in_order() {
     for _ in 0..300 {
         let mut replies = Replies::default();
         let (mut said, mut sent) = (Vec::new(), Vec::new());
-        let (mut tickets, mut released, mut ticket) = (Vec::new(), 0, 0);
+        let mut tickets = Vec::new();
+        let mut released = 0;
+        let mut ticket = 0;
         for step in 0..200u64 {
             let text = format!("{step};").repeat(rng.below(4) as usize + 1).into_bytes();
             match rng.below(6) {

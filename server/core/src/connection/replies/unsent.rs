@@ -6,11 +6,14 @@ use crate::connection::tunnel::scanner::{ScanResult, Scanner};
 
 /// The offset at which each reply in these parts ends.
 fn reply_ends<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<usize> {
-    let (mut scanner, mut offset, mut ends) = (Scanner::default(), 0, Vec::new());
+    let mut scanner = Scanner::default();
+    let mut offset = 0;
+    let mut ends = Vec::new();
     for mut rest in parts {
         while !rest.is_empty() {
             let (used, kind) = scanner.scan(rest);
-            (rest, offset) = (&rest[used..], offset + used);
+            rest = &rest[used..];
+            offset = offset + used;
             ends.extend(matches!(kind, ScanResult::Reply { .. }).then_some(offset));
         }
     }

@@ -254,7 +254,8 @@ impl Queue {
             part_bytes => part_bytes.min(unsent_bytes),
         };
         let bytes = self.buffer[self.sent..][..due_bytes.min(bytes_max)].to_vec();
-        (self.sent, self.unsent_part_bytes) = (self.sent + bytes.len(), due_bytes - bytes.len());
+        self.sent = self.sent + bytes.len();
+        self.unsent_part_bytes = due_bytes - bytes.len();
         bytes
     }
 
@@ -398,7 +399,8 @@ impl Queue {
     /// Prepares to resend all commands to a new leader. They must be unexecuted or safe to repeat.
     /// Returns whether a future EXEC has lost its watches; a queued one fails as if keys changed.
     pub fn rewind(&mut self) -> bool {
-        (self.sent, self.unsent_part_bytes) = (self.answered, 0);
+        self.sent = self.answered;
+        self.unsent_part_bytes = 0;
         self.results = ReplyResults::default();
         self.commands.iter_mut().for_each(|item| item.replies_to_skip = item.hidden);
         if !std::mem::take(&mut self.watches_at_front) || Fault::WatchForgotten.is_injected() {
@@ -437,7 +439,8 @@ impl Queue {
         item.harmless = true;
         self.logged_count -= usize::from(std::mem::take(&mut item.is_logged));
         item.after = Vec::new();
-        (item.hidden, item.replies_to_skip) = (0, 0);
+        item.hidden = 0;
+        item.replies_to_skip = 0;
     }
 
     /// The session state to send first to a new leader.

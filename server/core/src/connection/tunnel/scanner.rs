@@ -185,7 +185,9 @@ mod tests {
 
     /// Scans a stream in chunks of `piece` bytes.
     fn scan(stream: &[u8], piece: usize) -> Vec<(Vec<u8>, ScanResult)> {
-        let (mut scanner, mut all, mut open) = (Scanner::default(), Vec::new(), Vec::new());
+        let mut scanner = Scanner::default();
+        let mut all = Vec::new();
+        let mut open = Vec::new();
         for bytes in stream.chunks(piece) {
             let mut rest = bytes;
             while !rest.is_empty() {

@@ -32,8 +32,8 @@ pub(super) fn initialize(Core { context, store, checkpoints, replication, .. }: 
         || replication.roster().version >= Version::ONLINE_SPLITS;
     checkpoints.resume_split(context);
     let state = &mut replication.split;
-    (state.is_bound, state.node.history) =
-        (context.splits.promised.is_some(), context.splits.clone());
+    state.is_bound = context.splits.promised.is_some();
+    state.node.history = context.splits.clone();
     if state.is_bound || context.splits.needs_parents {
         state.wake();
     }
@@ -70,8 +70,8 @@ pub(super) fn on_step(core: &mut Core, step: SplitMessage) {
     state.wake();
     match step {
         SplitMessage::Order(Order::Divide(target)) => {
-            (state.target, state.percents) =
-                (target, context.local_shards().map(|it| (it, 0)).collect());
+            state.target = target;
+            state.percents = context.local_shards().map(|it| (it, 0)).collect();
         }
         SplitMessage::Order(Order::Poll(poll, goal)) => {
             state.was_busy |= state.goal.replace(goal).is_none();
@@ -100,7 +100,8 @@ pub(super) fn on_step(core: &mut Core, step: SplitMessage) {
 }
 
 fn resume(core: &mut Core) {
-    (core.replication.split.goal, core.replication.split.poll) = (None, None);
+    core.replication.split.goal = None;
+    core.replication.split.poll = None;
     core.release_barrier(Reason::Split);
     for shard in core.context.local_shards() {
         if core.replication.is_spread() {

@@ -42,7 +42,8 @@ pub(super) fn run(core: &mut Core, split: &OnlineSplit, parents: &[Parent]) {
         tracing::info!(from = parents.len(), to = count, "serving the new shards");
     }
     context.homes = (0..count).map(|shard| home_of(shard, count, cores)).collect();
-    (context.config.shards, context.splits) = (Some(count), context.splits.after(split.clone()));
+    context.config.shards = Some(count);
+    context.splits = context.splits.after(split.clone());
     context.take_local_updates();
     let mut children = store.split_shards(context, split);
     for owner in 0..cores as u16 {
@@ -52,11 +53,15 @@ pub(super) fn run(core: &mut Core, split: &OnlineSplit, parents: &[Parent]) {
     replication.start_child_groups(context, store, split, parents);
     store.set_per_shard_leaders(context, checkpoints.incarnation.0, replication.is_spread());
     for shard in 0..count as u16 {
-        replication.shard_state(shard).into_iter().for_each(|it| store.set_access(shard, it));
+        if let Some(it) = replication.shard_state(shard) {
+            store.set_access(shard, it);
+        }
     }
     checkpoints.split(context, store, parents.iter().map(|it| it.files.clone()).collect());
     let state = &mut replication.split;
-    (state.target, state.is_bound, state.stale_cores) = (None, false, (0..cores as u16).collect());
+    state.target = None;
+    state.is_bound = false;
+    state.stale_cores = (0..cores as u16).collect();
     (state.goal, state.percents) = Default::default();
     let early_messages = std::mem::take(&mut state.early_messages);
     core.memory.split(count);

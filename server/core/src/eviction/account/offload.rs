@@ -34,7 +34,8 @@ pub(crate) struct Offload {
 
 impl Offload {
     pub fn on_new_limit(&mut self) {
-        (self.inherited_bytes, self.unsettled_ticks) = (None, SETTLING_TICKS);
+        self.inherited_bytes = None;
+        self.unsettled_ticks = SETTLING_TICKS;
     }
 }
 

@@ -135,7 +135,9 @@ fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
 /// each count of commands, from none on.
 fn parse(input: &[u8], numbers: impl Iterator<Item = u64>) -> (Vec<KeptCommand>, Vec<usize>) {
     let limits = ParseLimits { authenticated: true, bulk_bytes_max: input.len() as i64 };
-    let (mut commands, mut start, mut numbers) = (Vec::new(), 0, numbers.peekable());
+    let mut commands = Vec::new();
+    let mut start = 0;
+    let mut numbers = numbers.peekable();
     let mut ends = vec![0];
     while let Some(&number) = numbers.peek() {
         let mut parser = Parser::default();
@@ -205,7 +207,8 @@ impl FrozenClient {
             connection.db = *db;
         }
         core.unwatch_all(connection);
-        (connection.transaction, connection.watch_lost) = (None, is_watching);
+        connection.transaction = None;
+        connection.watch_lost = is_watching;
         let (_, start) = connection.replies.begin();
         for command in open {
             match (command.server_command(), command.spec) {
@@ -232,7 +235,8 @@ impl FrozenClient {
         connection.parser.reset();
         connection.replies.check.adjust(-(lost.len() as i64));
         connection.replies.order.has_read_ahead |= connection.reads_replica;
-        (connection.needs_bytes, connection.replies.kept.is_frozen) = (false, false);
+        connection.needs_bytes = false;
+        connection.replies.kept.is_frozen = false;
         core.waiting.leave(connection);
         Ok(())
     }

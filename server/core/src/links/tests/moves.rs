@@ -33,7 +33,9 @@ fn hello(from: u64, to: u64) -> Hello {
 
 fn receive(links: &mut Links, conn: ConnId, hello: &Hello) {
     let incoming = links.on_received(conn, &hello.encode());
-    incoming.into_iter().for_each(|incoming| links.on_read(incoming));
+    if let Some(incoming) = incoming {
+        links.on_read(incoming);
+    }
 }
 
 fn elsewhere(node: u64) -> SocketAddr {
@@ -161,7 +163,9 @@ fn link_that_outlives_an_older_address_is_told_of_once_more() {
         links.begin_turn(round * LINK_HELLO_NS_MAX);
         assert_eq!(links.take_reached(), [], "a silent link shows nothing");
         let incoming = links.on_received(conn(8), &[0]);
-        incoming.into_iter().for_each(|incoming| links.on_read(incoming));
+        if let Some(incoming) = incoming {
+            links.on_read(incoming);
+        }
         assert_eq!(links.take_reached(), told);
     }
 }

@@ -364,7 +364,9 @@ impl Net {
 
     fn on_frame(&mut self, at: usize, conn: ConnId, from: NodeId, shard: ShardId, payload: &[u8]) {
         let word = |at: usize| u64::from_le_bytes(payload[8 * at..8 * at + 8].try_into().unwrap());
-        let (number, node, core) = (word(0), word(1), word(2));
+        let number = word(0);
+        let node = word(1);
+        let core = word(2);
         assert_eq!(NodeId(node), from);
         assert_eq!(u64::from(shard.0), number % SHARDS as u64);
         assert!(payload[24..].iter().all(|byte| *byte == number as u8), "it was changed");

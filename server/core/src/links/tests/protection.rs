@@ -46,8 +46,12 @@ fn call(
     let greeting = Greeting { kind: Kind::Token, encrypts, node: 1, to_node: 2, nonce: [3; 32] };
     let mut caller = Caller::new(KEY.into(), greeting, message.to_vec());
     links.on_accepted(conn(0), address_of(1));
-    ends[0].into_iter().for_each(|channel| caller.bind(channel.binding));
-    ends[1].into_iter().for_each(|channel| links.on_secured(conn(0), channel));
+    if let Some(channel) = ends[0] {
+        caller.bind(channel.binding);
+    }
+    if let Some(channel) = ends[1] {
+        links.on_secured(conn(0), channel);
+    }
     let mut said = caller.call();
     loop {
         let mut heard = answer(links, 0, &said);

@@ -38,7 +38,9 @@ fn fields_of_every_form_become_samples() {
 fn buckets_are_cumulative_and_a_sample_counts_for_many() {
     let mut sum = Snapshot::default();
     let get = sum.durations.entry("get").or_default();
-    [(1_000, 64), (1_001, 1), (2_000_000_000, 1)].into_iter().for_each(|(ns, n)| get.add(ns, n));
+    for (ns, n) in [(1_000, 64), (1_001, 1), (2_000_000_000, 1)] {
+        get.add(ns, n);
+    }
     let mut page = Page::default();
     add_histograms(&mut page, &sum);
     let text = page.into_text();

@@ -77,7 +77,8 @@ impl Replication {
                     return send_progress(&mut self.links, from, shard, index, offset);
                 }
                 receiving.offset += chunk.len() as u64;
-                (receiving.chunk, receiving.size) = (chunk, receiving.size.min(size));
+                receiving.chunk = chunk;
+                receiving.size = receiving.size.min(size);
                 receiving.step = receiving.step_for_chunk();
                 self.catch_up.submit_receive_step(context, );
             }

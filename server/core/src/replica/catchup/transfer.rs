@@ -122,7 +122,9 @@ impl Replication {
             }
             // The read is retried later, unless verification finds the file corrupt.
             Err(error) => {
-                let (core, shard_number, node) = (context.id, shard.0, to.0);
+                let core = context.id;
+                let shard_number = shard.0;
+                let node = to.0;
                 tracing::error!(
                     core,
                     shard = shard_number,
@@ -168,8 +170,9 @@ impl Replication {
             return;
         }
         let mut transfer = replica.transfers.swap_remove(position);
-        (transfer.offset, transfer.last_attempt_ns, transfer.last_progress_ns) =
-            (offset, Some(now_ns), now_ns);
+        transfer.offset = offset;
+        transfer.last_attempt_ns = Some(now_ns);
+        transfer.last_progress_ns = now_ns;
         self.catch_up.read_chunk(context, shard, &transfer);
         if let Some(replica) = self.replicas.get_mut(shard.0) {
             replica.transfers.push(transfer);
@@ -259,7 +262,8 @@ impl CatchUp {
             && self.queues.get(&transfer.to).is_none_or(|queue| queue.may_run(&transfer.stream))
         {
             let now_ns = context.now.mono_ns;
-            (transfer.last_attempt_ns, transfer.last_progress_ns) = (Some(now_ns), now_ns);
+            transfer.last_attempt_ns = Some(now_ns);
+            transfer.last_progress_ns = now_ns;
             self.read_chunk(context, shard, transfer);
         }
     }

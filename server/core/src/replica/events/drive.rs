@@ -125,8 +125,8 @@ impl Replication {
 
     fn observe(&mut self, context: &Context, archive: &ArchiveStats) -> Option<ClusterState> {
         let group = &self.replicas.get(SYSTEM_SHARD)?.group;
-        let (members, were_unresponsive) =
-            (group.members(), std::mem::take(&mut self.events.unresponsive));
+        let members = group.members();
+        let were_unresponsive = std::mem::take(&mut self.events.unresponsive);
         let mut nodes = BTreeMap::new();
         for entry in &members.roster.nodes {
             let is_responsive =

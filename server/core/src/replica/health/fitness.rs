@@ -114,8 +114,8 @@ impl Replication {
     }
 
     fn rank_nodes(&self, context: &Context) -> FitnessRanking {
-        let (local_node, unfit_peers) =
-            (NodeId(context.node.node), &self.membership.fitness.unfit_peers);
+        let local_node = NodeId(context.node.node);
+        let unfit_peers = &self.membership.fitness.unfit_peers;
         let mut unfit: BTreeMap<_, _> =
             unfit_peers.iter().map(|(node, it)| (*node, it.0)).collect();
         // Give peers time to report too, so that an archive outage on all nodes moves no leader.

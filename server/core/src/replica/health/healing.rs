@@ -49,8 +49,8 @@ impl Replication {
             silence.duration_ns = if has_majority { silence.duration_ns + elapsed_ns } else { 0 };
             if silence.last_node == 0 || !is_current && silence.last_node != self.roster().last_node
             {
-                (silence.cluster_size, silence.last_node) =
-                    (self.effective_cluster_size(context), self.roster().last_node);
+                silence.cluster_size = self.effective_cluster_size(context);
+                silence.last_node = self.roster().last_node;
             }
         }
         self.membership.health.silences = silences;

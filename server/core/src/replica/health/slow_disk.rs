@@ -36,7 +36,8 @@ impl LatencyMeter {
                 + ended_ns.saturating_sub(began_ns).min(SLOW_TURN_NS_MAX);
             if durable >= awaited {
                 self.add_wait();
-                (self.awaited_lsn, self.waited_ns) = (None, 0);
+                self.awaited_lsn = None;
+                self.waited_ns = 0;
             }
         }
         self.awaited_lsn = self.awaited_lsn.or((appended > durable).then_some(appended));
@@ -49,7 +50,9 @@ impl LatencyMeter {
             self.add_wait();
             let mean_us = self.sum_of_squares.checked_div(self.sum_us);
             self.latency_us = mean_us.map(|us| us.try_into().unwrap_or(u32::MAX));
-            (self.sum_us, self.sum_of_squares, self.period_ends_ns) = (0, 0, now_ns + GOSSIP_NS);
+            self.sum_us = 0;
+            self.sum_of_squares = 0;
+            self.period_ends_ns = now_ns + GOSSIP_NS;
         }
         self.latency_us
     }

@@ -137,7 +137,8 @@ impl Replication {
         let node_ids = local_health.unreachable.iter().flat_map(|node| node.0.to_le_bytes());
         let message: Vec<u8> =
             node_ids.chain([local_health.state as u8, is_locating.into(), HEALTH]).collect();
-        (health.announced, health.next_gossip_ns) = (local_health, now_ns + GOSSIP_NS);
+        health.announced = local_health;
+        health.next_gossip_ns = now_ns + GOSSIP_NS;
         for (node, _) in self.links.peers_supporting(Version::SETTINGS) {
             self.links.send(node, ShardId(0), &message);
         }

@@ -141,8 +141,10 @@ impl Replication {
         match step {
             GrowthStep::Hold { attempt } => {
                 growth.reports.retain(|report| report.attempt >= attempt);
-                (growth.attempt, growth.poll) = (attempt, 0);
-                (growth.was_busy, growth.final_entry_count) = (true, None);
+                growth.attempt = attempt;
+                growth.poll = 0;
+                growth.was_busy = true;
+                growth.final_entry_count = None;
                 self.handover.paused_since_ns = context.now.mono_ns;
                 return self.handover.enter(Stage::Growing);
             }

@@ -50,8 +50,8 @@ impl Handover {
         let (now_ns, handover) = (context.now.mono_ns, self.shards.entry(shard).or_default());
         match (handover.stage, handover.target) {
             (Stage::Idle, _) if !spread.is_configured => {
-                (handover.stage, handover.target) =
-                    (Stage::Draining { deadline_ns: now_ns + HANDOVER_DRAIN_NS_MAX }, None);
+                handover.stage = Stage::Draining { deadline_ns: now_ns + HANDOVER_DRAIN_NS_MAX };
+                handover.target = None;
                 replicas.schedule(shard);
                 true
             }
@@ -71,7 +71,8 @@ impl Handover {
                 }
                 if now_ns >= deadline_ns {
                     handover.not_before_ns = now_ns + 4 * pause_timeout_ns(handover.failures);
-                    (handover.stage, handover.failures) = (Stage::Idle, handover.failures + 1);
+                    handover.stage = Stage::Idle;
+                    handover.failures = handover.failures + 1;
                 }
                 false
             }
@@ -110,8 +111,8 @@ impl Replication {
             })
             .collect();
         let Some(replica) = self.replicas.get(shard) else { return };
-        let (now_ns, handover) =
-            (context.now.mono_ns, self.handover.shards.entry(shard).or_default());
+        let now_ns = context.now.mono_ns;
+        let handover = self.handover.shards.entry(shard).or_default();
         if ready.is_empty() || now_ns < handover.not_before_ns || !replica.group.can_change() {
             return;
         }

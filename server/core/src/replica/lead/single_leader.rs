@@ -96,8 +96,9 @@ impl Replication {
             reported.last_number += 1;
             reported.ready = fingerprints.map(|fingerprints| (reported.last_number, fingerprints));
         }
-        (reported.epoch, reported.leased_until_ns, reported.is_sent) =
-            (self.leadership.epoch, leased_until_ns, true);
+        reported.epoch = self.leadership.epoch;
+        reported.leased_until_ns = leased_until_ns;
+        reported.is_sent = true;
         let number = reported.ready.as_ref().map(|(number, _)| *number);
         let ready = number.map(|number| ReadyReport {
             number,
@@ -245,7 +246,8 @@ impl Replication {
     ) -> bool {
         let epoch = self.leadership.epoch;
         self.leadership.epoch = epoch.next();
-        (self.leadership.is_epoch_open, self.leadership.must_resign) = (false, false);
+        self.leadership.is_epoch_open = false;
+        self.leadership.must_resign = false;
         if notify_cores {
             context.notify_other_cores(&CoordinatorMessage::Ended { period: epoch });
         }

@@ -110,7 +110,8 @@ impl Replication {
         match (step, wait) {
             (SubscriberStep::Depart(term), _) => subscribers.departure = Some((epoch, term)),
             (SubscriberStep::Accept(term), _) => {
-                (subscribers.accepted, subscribers.held_epoch) = (Some((epoch, term)), epoch);
+                subscribers.accepted = Some((epoch, term));
+                subscribers.held_epoch = epoch;
                 if !Fault::SubscribersUnawaited.is_injected() {
                     self.handover.barrier.hold(Reason::Subscribers);
                     self.handover.barrier.apply_to(&mut context.pause);

@@ -44,17 +44,22 @@ impl Replication {
         shard: ShardId,
         replica: &mut Replica,
     ) {
-        let (term, applied, last) = (replica.group.term(), replica.applied, replica.group.last());
+        let term = replica.group.term();
+        let applied = replica.applied;
+        let last = replica.group.last();
         invariant!(applied == last, "{shard:?} begins to serve at {applied:?}, before {last:?}");
         replica.enter(ReplicaState::Serving { term });
         self.replicas.set_executing(shard.0, true);
-        (replica.append_failed, replica.last_proposed) = (false, last);
+        replica.append_failed = false;
+        replica.last_proposed = last;
         if self.leadership.mode() != Mode::PerShard {
             replica.dependencies.clear();
         }
         sync_next_index(store, shard, replica);
         apply_cluster_version(context, store, shard.0, replica);
-        let (core, shard, node) = (context.id, shard.0, context.node.node);
+        let core = context.id;
+        let shard = shard.0;
+        let node = context.node.node;
         tracing::info!(core, shard, node, term = term.0, "became shard leader");
     }
 

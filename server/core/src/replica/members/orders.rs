@@ -262,8 +262,8 @@ impl Replication {
             let local_node = NodeId(context.node.node);
             let is_reachable =
                 |voter: &&NodeId| **voter == local_node || self.links.is_linked(**voter);
-            let (up_count, voter_count) =
-                (remaining.voters.iter().filter(is_reachable).count(), remaining.voters.len());
+            let up_count = remaining.voters.iter().filter(is_reachable).count();
+            let voter_count = remaining.voters.len();
             return Err(match up_count * 2 > voter_count {
                 true => RefusalKind::Busy.because("the followers lag too far behind"),
                 false => format!(

@@ -136,8 +136,8 @@ impl Replication {
         let newer_nodes = newer_nodes.filter(|member| member.node.0 > first_roster.last_node);
         let nodes: Vec<RosterEntry> =
             member.chain(&first_roster.nodes).chain(newer_nodes).copied().collect();
-        let (peers, gossiped) =
-            (self.membership.effective_addresses(&nodes), self.membership.gossiped_roster.clone());
+        let peers = self.membership.effective_addresses(&nodes);
+        let gossiped = self.membership.gossiped_roster.clone();
         let endpoints = self.membership.endpoints.clone();
         let resolved_addresses = self.membership.dns.resolved.clone();
         let discovery = self.membership.discovery.clone();
@@ -440,7 +440,8 @@ impl Membership {
     /// An outdated node reconnects, so that peers learn the reason. A duplicate process does not,
     /// since it would displace the original when that restarts.
     pub(crate) fn on_exclusion(&mut self, links: &mut Links, reason: ExclusionReason) {
-        (self.exclusion, self.is_removed) = (Some(reason), true);
+        self.exclusion = Some(reason);
+        self.is_removed = true;
         match reason {
             ExclusionReason::Outdated => links.break_all(),
             ExclusionReason::Twin => links.forget_all(),

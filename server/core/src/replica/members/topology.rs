@@ -239,11 +239,11 @@ impl Replication {
         let ineligible = self.ineligible_nodes(context);
         let discovery = &mut self.membership.discovery;
         discovery.has_majority = voters.iter().filter(is_up).count() > voters.len() / 2;
-        (discovery.ineligible, discovery.max_shards_per_node) =
-            (ineligible, self.spread.max_shards_per_node);
+        discovery.ineligible = ineligible;
+        discovery.max_shards_per_node = self.spread.max_shards_per_node;
         let revision = first_replica.group.members().roster.layout.revision;
-        (discovery.responsive, discovery.epoch) =
-            (responsive, (revision << EPOCH_SHIFT) + first_replica.group.term().0);
+        discovery.responsive = responsive;
+        discovery.epoch = (revision << EPOCH_SHIFT) + first_replica.group.term().0;
         discovery.announcements.retain(|node, _| self.membership.peers.contains_key(node));
         discovery.replica_offsets.retain(|node, _| self.membership.peers.contains_key(node));
         discovery.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));

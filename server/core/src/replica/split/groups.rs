@@ -92,10 +92,8 @@ impl Replication {
                 },
             )
         };
-        let (groups, counts) = (
-            context.local_shards().map(start).collect(),
-            (split.point.shards, context.config.cores),
-        );
+        let groups = context.local_shards().map(start).collect();
+        let counts = (split.point.shards, context.config.cores);
         self.replicas = Replicas::new(
             node,
             counts,
@@ -113,7 +111,8 @@ impl Replication {
         self.handover.forget_shards();
         let membership = &mut self.membership;
         membership.view.roster = split.base_of(0, node.0).members.without(&cluster.lost).roster;
-        (membership.plan, membership.is_view_broadcast) = (None, false);
+        membership.plan = None;
+        membership.is_view_broadcast = false;
         membership.plan_progress.fill(None);
         self.for_each_replica(|this, shard, replica| {
             let leader = NodeId(split.groups[split.parent_of(shard.0)].0);

@@ -106,7 +106,8 @@ impl Replication {
         self.split.node.pause.iter_mut().for_each(|pause| pause.deadline_ns = 0);
         self.split.wake();
         lead.not_before_ns = context.now.mono_ns + 4 * lead.timeout_ns();
-        (lead.attempt, lead.failures) = (None, lead.failures + 1);
+        lead.attempt = None;
+        lead.failures = lead.failures + 1;
         if lead.failures == ATTEMPTS_MAX {
             lead.abort_reason.get_or_insert(cause);
         }
@@ -130,8 +131,10 @@ impl Replication {
         }
         let above = |highest: u64, margin: u64| (highest / margin + 2) * margin;
         let mut split = OnlineSplit::default();
-        (split.revision, split.term) = (layout.revision, 1);
-        (split.point.shards, split.point.time_ms) = (count.into(), context.now.unix_ms);
+        split.revision = layout.revision;
+        split.term = 1;
+        split.point.shards = count.into();
+        split.point.time_ms = context.now.unix_ms;
         // With the revision, a copied directory with an earlier promise is seen to be behind.
         split.point.index =
             above(ends.iter().map(|it| it.1.index).max()?, INDEX_MARGIN) + layout.revision;

@@ -52,7 +52,8 @@ impl Replication {
                 RefusalKind::Busy.because("another change is under way")
             }
             _ => {
-                (layout.split, self.membership.split.failure) = (Split::Asked(count), None);
+                layout.split = Split::Asked(count);
+                self.membership.split.failure = None;
                 self.growth.is_splitting = true;
                 self.split.wake();
                 return Ok(());
@@ -142,8 +143,8 @@ impl Replication {
         }
         node.history.needs_parents = false;
         if let Err(error) = store_history(context, &node.history) {
-            (node.history.needs_parents, node.next_settle_ns) =
-                (true, context.now.mono_ns + SETTLE_RETRY_NS);
+            node.history.needs_parents = true;
+            node.next_settle_ns = context.now.mono_ns + SETTLE_RETRY_NS;
             return tracing::error!("{error}. Check the disk");
         }
         tracing::info!(shards = context.shard_count(), "shard split complete");
@@ -161,7 +162,8 @@ impl Replication {
         let is_first_leader = self.serves(0);
         let node = &mut self.split.node;
         if node.capacity.as_ref().map(|it| it.0) != count {
-            (node.capacity, node.vote) = (count.map(|it| (it, check_capacity(context, it))), None);
+            node.capacity = count.map(|it| (it, check_capacity(context, it)));
+            node.vote = None;
         }
         let archive = &archiving.figures;
         // The archive can follow only one split at a time.
@@ -276,7 +278,9 @@ impl Replication {
         let Some(pause) = &mut node.pause else { return };
         node.last_poll += 1;
         order(context, &Order::Poll(node.last_poll, goal.clone()));
-        (pause.goal, pause.pending_cores, pause.was_busy) = (goal, context.config.cores, is_first);
+        pause.goal = goal;
+        pause.pending_cores = context.config.cores;
+        pause.was_busy = is_first;
         pause.parents.clear();
     }
 
@@ -306,7 +310,9 @@ impl Replication {
             Goal::Switchable(split) => {
                 let mut parents = node.pause.take().map(|it| it.parents).unwrap_or_default();
                 parents.sort_unstable_by_key(|parent| parent.shard);
-                (node.target, node.lead, node.standalone.split) = (None, None, Split::None);
+                node.target = None;
+                node.lead = None;
+                node.standalone.split = Split::None;
                 if self.store_decision(context) {
                     order(context, &Order::Switch(split, parents.into()));
                 }
@@ -318,7 +324,8 @@ impl Replication {
 
     fn promise_split(&mut self, context: &Context, split: &OnlineSplit) -> PeerStep {
         let node = &mut self.split.node;
-        (node.history.promised, node.has_fresh_promise) = (Some(split.clone()), true);
+        node.history.promised = Some(split.clone());
+        node.has_fresh_promise = true;
         match self.replicas.is_grouped().then(|| store_history(context, &node.history)) {
             Some(Err(reason)) => PeerStep::Vote(Err(reason)),
             _ => PeerStep::Promised,

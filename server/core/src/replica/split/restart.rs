@@ -312,8 +312,8 @@ fn accept_split_plan(
         return Err(ARCHIVE_VERSION_ERROR.into());
     }
     // A restart may replay the roster of an earlier attempt.
-    let (node_state, revision) =
-        (context.host.acquaintances(), plan.members.roster.layout.revision);
+    let node_state = context.host.acquaintances();
+    let revision = plan.members.roster.layout.revision;
     if node_state.split().is_some_and(|stored| stored.members.roster.layout.revision > revision) {
         return Err("it has agreed to a later split".into());
     }

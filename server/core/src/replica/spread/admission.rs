@@ -129,7 +129,8 @@ impl Spread {
     pub(crate) fn set_local_state(&mut self, shard: u16, state: LocalLeadState) -> LocalLeadState {
         let leadership = &mut self.leaderships[usize::from(shard)];
         if state == LocalLeadState::Serves {
-            (leadership.waiting_since_ns, leadership.is_down) = (None, false);
+            leadership.waiting_since_ns = None;
+            leadership.is_down = false;
         }
         std::mem::replace(&mut leadership.here, state)
     }
@@ -137,8 +138,9 @@ impl Spread {
     pub(crate) fn on_leader_claims(&mut self, claims: &[(u16, LeaderClaim)], now_ns: u64) {
         for (shard, claim) in claims {
             let leadership = &mut self.leaderships[usize::from(*shard)];
-            (leadership.claim, leadership.waiting_since_ns, leadership.is_down) =
-                (Some(*claim), None, false);
+            leadership.claim = Some(*claim);
+            leadership.waiting_since_ns = None;
+            leadership.is_down = false;
             for lost in self.lost_shards.iter_mut().filter(|it| it.0 == *shard && !claim.is_over) {
                 lost.1 = lost.1.min(now_ns + CLAIM_SPREADS_NS);
             }

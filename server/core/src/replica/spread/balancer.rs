@@ -70,8 +70,8 @@ impl Balancer {
                 (smoothed * AVERAGE_WEIGHT as u128 / (2 * mean + u128::from(floor))) as i64
             }
         };
-        let (load, bytes) =
-            (weigher(|it| it.load, LOAD_FLOOR), weigher(|it| it.bytes, BYTES_FLOOR));
+        let load = weigher(|it| it.load, LOAD_FLOOR);
+        let bytes = weigher(|it| it.bytes, BYTES_FLOOR);
         let placement = |report: &&ShardReport| {
             let leader = index_of(&report.claim.node)
                 .filter(|index| nodes[*index].is_up && !report.claim.is_over);
@@ -173,8 +173,9 @@ impl Balancer {
                 .chain([added])
                 .for_each(|index| self.copies_in_flight[*index] += 1);
         }
-        (placement.voters, placement.leader, placement.is_fixed) =
-            (voters, leader.or(placement.leader), true);
+        placement.voters = voters;
+        placement.leader = leader.or(placement.leader);
+        placement.is_fixed = true;
         self.add_weights(shard, 1);
     }
 
@@ -317,8 +318,8 @@ impl Balancer {
         let mut targets: Vec<usize> =
             (0..self.nodes.len()).filter(|index| self.accepts_replicas(*index)).collect();
         targets.sort_by_key(|index| self.replica_weight[*index]);
-        let (lightest, mut best) =
-            (self.replica_weight[*targets.first()?], (tolerance(&self.replica_weight), None));
+        let lightest = self.replica_weight[*targets.first()?];
+        let mut best = (tolerance(&self.replica_weight), None);
         for (shard, placement, leader) in self.movable() {
             for &from in placement.voters.iter().filter(|index| **index != leader) {
                 let gain = |target_weight: i64| {
@@ -344,8 +345,8 @@ impl Balancer {
     fn balance_leaders_by_copy(&self) -> Option<PlannedMove> {
         let targets = (0..self.nodes.len())
             .filter(|index| self.accepts_replicas(*index) && self.can_lead(*index));
-        let (to, tolerance) =
-            (targets.min_by_key(|index| self.leader_load[*index])?, tolerance(&self.leader_load));
+        let to = targets.min_by_key(|index| self.leader_load[*index])?;
+        let tolerance = tolerance(&self.leader_load);
         let choices = self.movable().filter_map(|(shard, placement, leader)| {
             let gain = self.leader_load[leader] - self.leader_load[to] - placement.load;
             if gain <= tolerance || !self.may_copy(leader, to) {

@@ -61,8 +61,8 @@ impl Replication {
             let zone = self.zone_of(context, id).or((!is_up).then_some(""))?.into();
             let takes_replicas =
                 voters.contains(&id) && !self.membership.view.discovery.ineligible.contains(&id);
-            let (is_leaving, may_lead) =
-                (member.duty == Duty::Leaving, self.should_lead(context, id));
+            let is_leaving = member.duty == Duty::Leaving;
+            let may_lead = self.should_lead(context, id);
             Some(Node { id, zone, is_up, is_leaving, takes_replicas, may_lead })
         };
         let nodes = self.roster().nodes.iter().map(node).collect::<Option<_>>()?;
@@ -144,7 +144,8 @@ impl Replication {
         if was_sent_recently && shard_move.goal.revision == revision {
             return;
         }
-        (shard_move.goal.revision, shard_move.last_sent) = (revision, Some((claim.term, now_ns)));
+        shard_move.goal.revision = revision;
+        shard_move.last_sent = Some((claim.term, now_ns));
         if claim.node.0 == context.node.node {
             let owner = context.owner_of(shard_move.goal.shard);
             context.send_spread_update(owner, SpreadMessage::Goal(shard_move.goal.clone()));

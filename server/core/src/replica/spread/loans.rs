@@ -36,7 +36,8 @@ fn compute_allowances(reports: &[Option<&ShardReport>], target_bytes: u64) -> Ve
     for report in reports.iter().flatten() {
         for node in report.members() {
             let (bytes, count) = usage_by_node.entry(node).or_default();
-            (*bytes, *count) = (bytes.saturating_add(report.bytes), *count + 1);
+            *bytes = bytes.saturating_add(report.bytes);
+            *count = *count + 1;
         }
     }
     let allowance_on_node = |report: &ShardReport, (bytes, count): (u64, u64)| match target_bytes

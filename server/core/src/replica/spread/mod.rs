@@ -145,7 +145,9 @@ impl Spread {
 
     pub(crate) fn on_voters(&mut self, changes: Vec<(u16, Vec<NodeId>)>) {
         self.voters.resize(self.leaderships.len(), Vec::new());
-        changes.into_iter().for_each(|(shard, voters)| self.voters[usize::from(shard)] = voters);
+        for (shard, voters) in changes {
+            self.voters[usize::from(shard)] = voters;
+        }
     }
 
     pub(crate) fn is_configured(&self) -> bool {

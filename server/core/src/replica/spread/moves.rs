@@ -191,7 +191,8 @@ impl Replication {
             replica.group.vacate(log_position, members);
             replica.drop_pending_through(log_position.1);
             replica.unsynced_writes.clear();
-            (replica.applied, replica.offered_checkpoint) = (log_position.1, None);
+            replica.applied = log_position.1;
+            replica.offered_checkpoint = None;
             store.release.reset(ShardId(shard), log_position.1);
             this.replicas.discard_shard(
                 context,

@@ -65,7 +65,8 @@ impl Replication {
             return is_proposed;
         }
         if now_ns >= state.report_due_ns && replica.applied.0 > state.members_since_index {
-            (report.index, state.report_due_ns) = (replica.applied.0, now_ns + GOSSIP_NS);
+            report.index = replica.applied.0;
+            state.report_due_ns = now_ns + GOSSIP_NS;
             if let Some(data) = data {
                 sample_shard_stats(data, report, &mut state.last_load_sample, now_ns);
                 // Placement counts only the memory that tiering cannot free.
@@ -179,8 +180,8 @@ impl Spread {
         context: &Context,
         replica: &Replica,
     ) {
-        let (members, state) =
-            (replica.group.members(), &mut self.local_shards[usize::from(shard)]);
+        let members = replica.group.members();
+        let state = &mut self.local_shards[usize::from(shard)];
         if !state.report.as_ref().is_some_and(|report| has_same_members(report, replica)) {
             let (node, term) = (NodeId(context.node.node), replica.group.term().0);
             let [keys, bytes, load] =
@@ -197,7 +198,8 @@ impl Spread {
                 learners: members.learners.clone(),
             });
             // A removed node may have all entries so far, and drops its log only at a later index.
-            (state.members_since_index, state.report_due_ns) = (replica.group.last().0, 0);
+            state.members_since_index = replica.group.last().0;
+            state.report_due_ns = 0;
         }
     }
 

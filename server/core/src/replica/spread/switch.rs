@@ -33,8 +33,8 @@ impl Replication {
         self.with_replica(0, |_, first_replica| {
             let Members { voters, learners, mut roster, .. } =
                 first_replica.group.members().clone();
-            (roster.layout.leaders, roster.layout.revision) =
-                (Leaders::Spread, roster.layout.revision + 1);
+            roster.layout.leaders = Leaders::Spread;
+            roster.layout.revision = roster.layout.revision + 1;
             is_proposed = first_replica.group.can_change()
                 && first_replica.group.step_to(&voters, &learners, &roster).is_ok();
         });

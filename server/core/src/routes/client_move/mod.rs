@@ -69,7 +69,9 @@ pub(crate) fn hand_over(core: &mut Core) {
         let mut taken = core.clients.connections.take(conn);
         let Some(connection) = taken.take_if(|connection| is_movable(core, connection)) else {
             send(core, to, MoveMessage::Cancel);
-            taken.into_iter().for_each(|connection| resume(core, connection));
+            if let Some(connection) = taken {
+                resume(core, connection);
+            }
             continue;
         };
         core.clients.connections.on_moved_out(&connection);
@@ -90,8 +92,11 @@ pub(crate) fn on_socket(core: &mut Core, conn: ConnId, client_id: u64) {
     auth.tokens.next_expiry_ns = auth.tokens.next_expiry_ns.min(connection.login.expires_ns);
     let may_stay =
         Fault::MovedClientUnchecked.is_injected() || refresh_login(&core.context, &mut connection);
-    (connection.id, connection.waiting) = (conn, Waiting::Nothing);
-    (connection.dirty, connection.runnable, connection.receive_paused) = (false, false, false);
+    connection.id = conn;
+    connection.waiting = Waiting::Nothing;
+    connection.dirty = false;
+    connection.runnable = false;
+    connection.receive_paused = false;
     core.clients.connections.on_moved_in(*connection);
     core.context.counters.add(Counter::ClientsMoved, 1);
     match may_stay {

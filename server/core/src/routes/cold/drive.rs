@@ -77,7 +77,8 @@ fn tick(core: &mut Core) -> bool {
         .clone()
         .filter(|it| has_work || tiering.writable_store().is_some() || it.usage().files > 0)
     else {
-        (cold.wake_ns, store.shards.may_have_cold_values) = (None, false);
+        cold.wake_ns = None;
+        store.shards.may_have_cold_values = false;
         cold.shards.clear();
         return false;
     };
@@ -134,7 +135,9 @@ fn advance_shard(core: &mut Core, id: u16, wanted_bytes: &mut usize) -> bool {
     shard.enable_value_files(&settings.tiering);
     cold.stats.misses += shard.take_thread_misses();
     shard.release_loaded_values();
-    shard.take_wanted_reads().into_iter().for_each(|read| cold.enqueue(read, None));
+    for read in shard.take_wanted_reads() {
+        cold.enqueue(read, None);
+    }
     if context.lifecycle.is_draining() {
         return false;
     }
@@ -146,8 +149,8 @@ fn advance_shard(core: &mut Core, id: u16, wanted_bytes: &mut usize) -> bool {
     let yields = now.mono_ns < schedule.next_upkeep_ns && !shard.is_upkeep_urgent();
     let (upkeep, has_upkeep) = if yields { (None, false) } else { shard.upkeep_slice() };
     let write = shard.take_write_task(&settings.tiering, has_more);
-    (schedule.last_seen_ns, schedule.can_offload) =
-        (now.mono_ns, shard.can_offload(settings.tiering.mode));
+    schedule.last_seen_ns = now.mono_ns;
+    schedule.can_offload = shard.can_offload(settings.tiering.mode);
     write
         .into_iter()
         .chain(upkeep)

@@ -179,7 +179,9 @@ pub(crate) fn read_ahead<'a>(core: &mut Core, db: u16, commands: impl Iterator<I
         if bytes > READ_AHEAD_BYTES_MAX {
             return;
         }
-        begin_loads(&entries).into_iter().for_each(|read| core.cold.enqueue(read, None));
+        for read in begin_loads(&entries) {
+            core.cold.enqueue(read, None);
+        }
     }
 }
 

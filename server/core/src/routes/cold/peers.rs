@@ -52,7 +52,9 @@ pub(super) fn send_hot_keys(core: &mut Core) {
         );
     }
     messages.retain(|shard, _| core.replication.replicas.is_executing(*shard));
-    messages.into_iter().for_each(|(shard, message)| broadcast(core, shard, message));
+    for (shard, message) in messages {
+        broadcast(core, shard, message);
+    }
     core.cold.sample_budget_bytes = if core.replication.replicas.is_grouped() {
         (core.cold.sample_budget_bytes + SAMPLE_BYTES).min(SAMPLE_BURST_BYTES)
     } else {
@@ -98,8 +100,8 @@ pub(super) fn repair(core: &mut Core, id: u16) {
             &context.config,
         ))));
     }
-    let (reads, mut request) =
-        (shard.unreadable_values(previous.as_deref(), REQUEST_MAX), vec![REQUEST]);
+    let reads = shard.unreadable_values(previous.as_deref(), REQUEST_MAX);
+    let mut request = vec![REQUEST];
     schedule.last_repair_key = reads.last().map(|(_, read)| read.key.clone());
     for (db, read) in reads {
         put_key(&mut request, db, &read.key);
@@ -189,7 +191,9 @@ pub(crate) fn on_message(core: &mut Core, from: NodeId, message: &[u8]) {
                 core.cold.rewrites.insert((db, key.into()));
             }
             (HOT_KEYS, Some(entry)) if core.cold.wake_ns.is_some() => {
-                entry.begin_load().into_iter().for_each(|read| core.cold.enqueue(read, None));
+                if let Some(read) = entry.begin_load() {
+                    core.cold.enqueue(read, None);
+                }
                 let Core { context, store, .. } = core;
                 let mut space =
                     Space::new(&mut store.shards, &context.settings, db, context.now.unix_ms);
@@ -211,8 +215,8 @@ pub(super) fn send_copy(core: &mut Core, to: NodeId, entry: &Entry) {
 
 /// `None` for a value that no file can hold, so that it cannot be the wanted one.
 fn copy_of(entry: &Entry) -> Option<Vec<u8>> {
-    let (value, mut message) =
-        (entry.resident().filter(|it| engine::tier::can_store(*it))?, vec![COPY]);
+    let value = entry.resident().filter(|it| engine::tier::can_store(*it))?;
+    let mut message = vec![COPY];
     put_key(&mut message, 0, entry.key());
     image::write(value, &mut message);
     message.push(COLD_VALUES);
@@ -221,9 +225,9 @@ fn copy_of(entry: &Entry) -> Option<Vec<u8>> {
 
 fn send(core: &mut Core, to: NodeId, key: &[u8], message: Option<Vec<u8>>) {
     let shard = ShardId(core.store.shards.shard_of(key) as u16);
-    message
-        .into_iter()
-        .for_each(|it| _ = core.replication.links.send_pieces(to, shard, &[it.into()]));
+    if let Some(it) = message {
+        _ = core.replication.links.send_pieces(to, shard, &[it.into()]);
+    }
 }
 
 fn accept_copy(core: &mut Core, key: Box<[u8]>, image: Vec<u8>) {

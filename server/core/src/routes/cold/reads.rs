@@ -58,7 +58,9 @@ pub(super) fn on_done(core: &mut Core, mut request: ValueRead) {
         }
     }
     install(core, read);
-    delegations.into_iter().for_each(|delegation| core.accept_delegation(delegation));
+    for delegation in delegations {
+        core.accept_delegation(delegation);
+    }
 }
 
 /// Gives a result to its shard. A message to its owner arrives before the retried command does.
@@ -80,7 +82,9 @@ pub(crate) fn install(core: &mut Core, read: Read) {
 
 /// Call when shards have returned.
 pub(crate) fn install_finished(core: &mut Core) {
-    std::mem::take(&mut core.cold.finished_reads).into_iter().for_each(|read| install(core, read));
+    for read in std::mem::take(&mut core.cold.finished_reads) {
+        install(core, read);
+    }
 }
 
 pub(super) fn on_read_error(core: &mut Core, error: &str) {

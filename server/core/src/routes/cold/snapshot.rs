@@ -54,9 +54,10 @@ pub(crate) fn begin(core: &mut Core, from: u16, head: &ForwardedHead, args: Args
     let keeps_expired = core.keeps_expired(Caller::of_head(head));
     let Core { context, store, cold, .. } = core;
     let mut space = Space::new(&mut store.shards, &context.settings, head.db, context.now.unix_ms);
-    (space.notes_access, space.keeps_expired) = (!head.no_touch, keeps_expired);
-    let (read, fence) =
-        (space.read(key).and_then(Entry::begin_load), store.fence_of(context, head.shard));
+    space.notes_access = !head.no_touch;
+    space.keeps_expired = keeps_expired;
+    let read = space.read(key).and_then(Entry::begin_load);
+    let fence = store.fence_of(context, head.shard);
     let Some(read) = read else { return false };
     let ticket = cold.enqueue_for(
         Waiter::Forwarded { from, head: *head, command: OwnedArgs::copy_of(args) },
@@ -78,7 +79,9 @@ pub(super) fn finish(
     read: &mut Read,
 ) {
     let Core { context, store, cold, .. } = core;
-    let (started, mut out, mut shared) = (context.start_command(head.spec, args), Vec::new(), None);
+    let started = context.start_command(head.spec, args);
+    let mut out = Vec::new();
+    let mut shared = None;
     let mut reply = Reply::new(&mut out, head.protocol);
     if let (Ok(entry), Run::Engine(handler)) =
         (std::mem::replace(&mut read.result, Err(String::new())), head.spec.run)
@@ -96,8 +99,8 @@ pub(super) fn finish(
             Call { args, space, reply, rng: &mut context.rng, block: None, bound, shared: None };
         call::run(handler, true, &mut call);
         shared = call.shared;
-        (read.result, read.is_used) =
-            (Ok(scratch.remove_scratch(&read.key).expect("a read removes no key")), true);
+        read.result = Ok(scratch.remove_scratch(&read.key).expect("a read removes no key"));
+        read.is_used = true;
     } else {
         reply.error(UNREADABLE);
     }

@@ -120,7 +120,9 @@ impl ColdValues {
     pub fn enqueue_for(&mut self, waiter: Waiter, reads: Vec<Read>) -> u64 {
         self.last_ticket += 1;
         self.waiters.insert(self.last_ticket, (reads.len(), waiter));
-        reads.into_iter().for_each(|read| self.enqueue(read, Some(self.last_ticket)));
+        for read in reads {
+            self.enqueue(read, Some(self.last_ticket));
+        }
         self.last_ticket
     }
 

@@ -310,7 +310,9 @@ fn on_result(core: &mut Core, delegation: Delegation) {
                         hints.record_failed_delegation();
                     }
                 }
-                shards.into_iter().for_each(|shard| add_shard(&mut needed, shard));
+                for shard in shards {
+                    add_shard(&mut needed, shard);
+                }
             }
             let reason = match header.period == core.replication.leadership.epoch() {
                 true => Waiting::Trip { command, needed },

@@ -39,9 +39,11 @@ impl Exchange {
             Serving::Everything | Serving::Waits => false,
         };
         let seen_ns = self.leader_seen_ns.filter(|_| is_leaderless).unwrap_or(now_ns);
-        (self.leader_seen_ns, self.wake_ns) = (Some(seen_ns), None);
+        self.leader_seen_ns = Some(seen_ns);
+        self.wake_ns = None;
         if leader.is_none() {
-            (self.awaited_since_ns, self.attempt_since_ns) = (now_ns, now_ns);
+            self.awaited_since_ns = now_ns;
+            self.attempt_since_ns = now_ns;
         }
         let has_waited = |since_ns, timeouts| now_ns > since_ns + timeouts * timeout_ns;
         let fallback = match leader {
@@ -79,7 +81,8 @@ impl Exchange {
             Phase::Idle => {
                 let pairs = context.shard_count().pow(2) / context.config.cores;
                 let interval_ns = QUERY_INTERVAL_NS + pairs as u64 * INTERVAL_NS_PER_SHARD_PAIR;
-                (self.is_wanted, self.next_query_ns) = (false, now_ns + interval_ns);
+                self.is_wanted = false;
+                self.next_query_ns = now_ns + interval_ns;
                 now_ns
             }
             Phase::Asking { asked_ns, repeat_ns } if now_ns >= repeat_ns => asked_ns,
@@ -113,7 +116,9 @@ impl Exchange {
             context,
             &ReadPointMessage::Prepare { attempt: self.attempt, point: point.clone() },
         );
-        let (pending_cores, is_past, has_readers) = (context.config.cores, false, false);
+        let pending_cores = context.config.cores;
+        let is_past = false;
+        let has_readers = false;
         self.phase =
             Phase::Preparing(Preparation { asked_ns, point, pending_cores, is_past, has_readers });
     }

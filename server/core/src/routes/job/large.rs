@@ -239,8 +239,8 @@ pub(crate) fn start(core: &mut Core, mut long_job: LongJob) {
     let (spec, args) = (long_job.spec, long_job.command.as_args());
     let (command, connection) = match long_job.work {
         JobKind::Forwarded { from, head } => {
-            let (args, client) =
-                (long_job.command.clone(), (client_at(from, head.conn), head.is_tracked));
+            let args = long_job.command.clone();
+            let client = (client_at(from, head.conn), head.is_tracked);
             (
                 Some(Invocation {
                     spec,
@@ -262,11 +262,14 @@ pub(crate) fn start(core: &mut Core, mut long_job: LongJob) {
     };
     let is_admitted = check(core, Operation::Job(&long_job, connection.as_deref())).is_ok()
         && !core.job_shards(&long_job).any(|held| core.context.system.is_loading(held));
-    connection.into_iter().for_each(|it| core.clients.connections.put_back(it));
+    if let Some(it) = connection {
+        core.clients.connections.put_back(it);
+    }
     let Some(command) = command.filter(|_| is_admitted) else {
         return abort_and_requeue(core, long_job);
     };
-    (long_job.job.touched, long_job.job.unix_ms) = (long_job.held(), core.context.now.unix_ms);
+    long_job.job.touched = long_job.held();
+    long_job.job.unix_ms = core.context.now.unix_ms;
     run_on_worker(core, &mut long_job, command);
     core.jobs.jobs.push_back(long_job);
 }
@@ -432,7 +435,8 @@ fn take_from_thread(core: &mut Core, trip_id: u64, shards: &mut Shards) -> LongJ
         unreachable!("a job stays while it is on its thread");
     };
     core.store.custody.deposit(Holder::Job(trip_id), Loan::from_worker(shards));
-    (long_job.is_on_thread, core.jobs.is_active) = (false, true);
+    long_job.is_on_thread = false;
+    core.jobs.is_active = true;
     long_job
 }
 

@@ -123,10 +123,8 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let (mut job, missed_shard_before) = (
-            self.new_job(connection.transaction.as_ref(), connection.db),
-            std::mem::take(&mut connection.job_missed_shard),
-        );
+        let mut job = self.new_job(connection.transaction.as_ref(), connection.db);
+        let missed_shard_before = std::mem::take(&mut connection.job_missed_shard);
         job.accepts_copies = crate::dispatch::admission::spread::is_replica_read(connection, spec);
         let client = JobClient::Local(connection);
         let result =
@@ -246,7 +244,9 @@ impl Core {
         if !wanted.is_empty() {
             let initial =
                 self.initial_job_shards(connection, long_job.spec, long_job.command.as_args());
-            initial.into_iter().for_each(|shard| add_shard(&mut wanted, shard));
+            for shard in initial {
+                add_shard(&mut wanted, shard);
+            }
             long_job.hand = ShardHold::Wants(wanted);
         }
     }
@@ -290,7 +290,9 @@ impl Core {
                 self.complete_operation(reply, &job.touched);
             }
         }
-        linked.into_iter().for_each(|before| self.store.transactions.linked = before);
+        if let Some(before) = linked {
+            self.store.transactions.linked = before;
+        }
         if !job.publications.is_empty() {
             self.pubsub.transaction_messages = std::mem::take(&mut job.publications);
             self.pubsub.publish_after_commit(
@@ -306,8 +308,8 @@ impl Core {
     /// As [`Core::commit_job`] for a large edit of system records, whose reply waits for all nodes.
     fn commit_edit(&mut self, connection: &mut Connection, job: Box<Job>) {
         self.drop_undo_logs(&job.touched);
-        let (ticket, part) =
-            (system::begin_edits(self, connection), connection.replies.begin_part());
+        let ticket = system::begin_edits(self, connection);
+        let part = connection.replies.begin_part();
         connection.reply(|reply| reply.raw(&job.replies));
         self.complete_operation(HeldReply::Group { connection, part }, &job.touched);
         system::end_edits(self, connection, ticket);
@@ -338,6 +340,8 @@ impl Core {
             start = end;
         }
         self.complete_operation(HeldReply::Group { connection, part }, &job.touched);
-        edit_ticket.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
+        if let Some(ticket) = edit_ticket {
+            system::end_edits(self, connection, ticket);
+        }
     }
 }

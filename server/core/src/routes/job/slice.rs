@@ -136,7 +136,8 @@ impl<'a> JobSlice<'a> {
             result = self.roll_back(transaction.is_some(), db);
         }
         if let JobClient::Local(connection) = &mut self.client {
-            (connection.transaction, connection.reply_mode) = (taken, reply_mode);
+            connection.transaction = taken;
+            connection.reply_mode = reply_mode;
         }
         self.core.context.settings.is_in_job = false;
         self.client.set_db(db);
@@ -145,8 +146,8 @@ impl<'a> JobSlice<'a> {
     }
 
     fn run_transaction(&mut self, transaction: &Transaction) -> Result<(), Halt> {
-        let (commands, large_elements) =
-            (transaction.commands(), self.core.context.config.large.command_elements);
+        let commands = transaction.commands();
+        let large_elements = self.core.context.config.large.command_elements;
         let is_long = transaction.is_long(large_elements);
         if is_long && self.held.is_none() {
             // Make the job pause at its first keyed command, before there is anything to undo.
@@ -228,8 +229,8 @@ impl<'a> JobSlice<'a> {
                     self.feed_monitors(spec, args);
                 }
                 self.run_script(spec, args)?;
-                let (bytes, client) =
-                    (self.job.replies.len().saturating_sub(start), self.client.logged());
+                let bytes = self.job.replies.len().saturating_sub(start);
+                let client = self.client.logged();
                 self.core.context.complete_command(started, (spec, args), bytes, client);
             }
             Run::Server(Function | Script) if spec.has(ALLOW_BUSY) => {}
@@ -239,7 +240,8 @@ impl<'a> JobSlice<'a> {
                 self.feed_monitors(spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);
                 let result = self.execute(spec, args, false, &mut replies);
-                (self.job.replies, self.job.db) = (replies, self.client.db());
+                self.job.replies = replies;
+                self.job.db = self.client.db();
                 result?;
             }
             // These cannot be undone, and touch no key: they run at the job's end.
@@ -300,7 +302,8 @@ impl<'a> JobSlice<'a> {
         let pace = sandbox.resume(&mut run, self, &mut Reply::new(&mut replies, protocol));
         self.core.context.settings.is_in_script = false;
         self.core.scripts.sandbox = Some(sandbox);
-        (self.job.run, self.job.replies) = (run, replies);
+        self.job.run = run;
+        self.job.replies = replies;
         self.client.set_protocol(protocol);
         match (pace, self.halt.take()) {
             (Pace::Go, None) => Ok(()),
@@ -630,7 +633,9 @@ impl JobSlice<'_> {
             false => Err(Halt::Failed(CommandError::new(USER_DELETED))),
         };
         if let JobClient::Local(connection) = &mut self.client {
-            before.into_iter().for_each(|change| connection.change_session(change));
+            for change in before {
+                connection.change_session(change);
+            }
         }
         result
     }
@@ -657,8 +662,9 @@ impl JobSlice<'_> {
 
     #[cold]
     fn measure_memory(&mut self, buffered_bytes: usize) -> Result<(), CommandError> {
-        let (job, context, shards) =
-            (&mut *self.job, &self.core.context, &mut self.core.store.shards);
+        let job = &mut *self.job;
+        let context = &self.core.context;
+        let shards = &mut self.core.store.shards;
         // This keeps the cost per command independent of the number of shards.
         if job.unmeasured_commands * COMMANDS_PER_MEASUREMENT < job.touched.len()
             && buffered_bytes < UNCHECKED_BYTES_MAX
@@ -675,7 +681,8 @@ impl JobSlice<'_> {
             return Err(CommandError::new(NO_MEMORY));
         }
         context.settings.check_growth(job.memory_bytes, bytes)?;
-        (job.unmeasured_commands, job.memory_bytes) = (0, bytes.max(job.memory_bytes));
+        job.unmeasured_commands = 0;
+        job.memory_bytes = bytes.max(job.memory_bytes);
         Ok(())
     }
 }
@@ -709,12 +716,9 @@ impl JobSlice<'_> {
         self.core.undo_job(self.job, db);
         self.enlist_shards(&rollback.shards, true)?;
         for shard in rollback.shards.iter().filter(|_| !Fault::RollbackUnfenced.is_injected()) {
-            self.core
-                .store
-                .shards
-                .get_mut((*shard).into())
-                .into_iter()
-                .for_each(|it| it.observe_all());
+            if let Some(it) = self.core.store.shards.get_mut((*shard).into()) {
+                it.observe_all();
+            }
         }
         let prefix = rollback_prefix(rollback.command_number);
         let prefix = if is_transaction { prefix.as_bytes() } else { b"" };

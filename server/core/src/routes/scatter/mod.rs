@@ -66,9 +66,11 @@ pub(super) fn send(
     let next = scatters.spare_builders.pop().unwrap_or_default();
     let mut builder = std::mem::replace(&mut scatters.builders[usize::from(writes)], next);
     let outgoing = &mut builder.scatter;
-    (outgoing.origin, outgoing.id, outgoing.has_writes) =
-        (context.id, context.next_ticket(), writes);
-    (outgoing.epoch, outgoing.unix_ms) = (epoch, context.now.unix_ms);
+    outgoing.origin = context.id;
+    outgoing.id = context.next_ticket();
+    outgoing.has_writes = writes;
+    outgoing.epoch = epoch;
+    outgoing.unix_ms = context.now.unix_ms;
     let sent = builder.finish(context, &mut scatters.spare_parts);
     let scatter = || Arc::clone(&sent.scatter);
     if writes {
@@ -124,7 +126,8 @@ fn resume_client(connection: &mut Connection, sent: &SentScatter, batch: &Batch)
     if !matches!(connection.waiting, Waiting::Scatter { .. }) {
         return;
     }
-    (connection.waiting, connection.transaction) = (Waiting::Nothing, None);
+    connection.waiting = Waiting::Nothing;
+    connection.transaction = None;
     if batch.input_commands > 0 && !connection.closing {
         connection.query.consume(batch.input_bytes);
         connection.count_commands(batch.input_commands as u64);

@@ -60,7 +60,9 @@ impl Core {
             let is_held = shards.iter().all(|shard| self.store.shards.holds((*shard).into()));
             return if is_held { read(self) } else { self.read_suspended(read) };
         }
-        let (id, from, refusal) = (scatter.id, self.context.id, Some(Refusal::Busy));
+        let id = scatter.id;
+        let from = self.context.id;
+        let refusal = Some(Refusal::Busy);
         let replies = PartReplies { id, from, refusal, ..PartReplies::default() };
         self.context.outbox.send(scatter.origin, Message::PartReplies(replies));
     }
@@ -197,7 +199,8 @@ impl Core {
                     );
                 }
                 if part.operation != operation {
-                    (operation, operation_start) = (part.operation, start);
+                    operation = part.operation;
+                    operation_start = start;
                 }
                 // Length placeholder. It ends in CRLF, since errors are found at line starts.
                 out.extend_from_slice(b"\0\0\r\n");

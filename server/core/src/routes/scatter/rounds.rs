@@ -93,9 +93,9 @@ fn send_round(core: &mut Core, mut open_round: OpenRound) {
         scatters,
         transaction,
     });
-    receivers
-        .into_iter()
-        .for_each(|to| context.outbox.send(to, Message::Round(Arc::clone(&round))));
+    for to in receivers {
+        context.outbox.send(to, Message::Round(Arc::clone(&round)));
+    }
     for request in links {
         let shard = request.delegation.head.shard;
         let index = round.transaction.as_ref().and_then(|it| it.index_in(ShardId(shard)));
@@ -137,7 +137,9 @@ fn select_links(core: &mut Core, open_round: &OpenRound) -> Vec<LinkRequest> {
 /// admission may no longer hold.
 fn select_scatters(core: &mut Core, open_round: &OpenRound) -> Vec<Arc<Scatter>> {
     let bytes_max = ROUND_BYTES_MAX.min(core.context.config.entry.closed_bytes);
-    let (mut selected, mut parts, mut bytes) = (Vec::new(), 0, 0);
+    let mut selected = Vec::new();
+    let mut parts = 0;
+    let mut bytes = 0;
     for (position, scatter) in
         std::mem::take(&mut core.scatters.round_queue).into_iter().enumerate()
     {
@@ -146,13 +148,14 @@ fn select_scatters(core: &mut Core, open_round: &OpenRound) -> Vec<Arc<Scatter>>
         // A claim (reservation request) is ordered only after commands forwarded before it. A
         // scatter queued later could overtake its client's commands, so it waits a round.
         let is_in_order = is_claimed || !scatter.follows_commands;
-        let (total_parts, total_bytes) =
-            (parts + scatter.parts.len(), bytes + scatter.args.bytes());
+        let total_parts = parts + scatter.parts.len();
+        let total_bytes = bytes + scatter.args.bytes();
         let fits = parts == 0 || total_parts <= ROUND_PARTS_MAX && total_bytes <= bytes_max;
         let is_admitted =
             check(core, Operation::Scatter(&scatter, (total_bytes, total_parts))).is_ok();
         if is_admitted && has_shards && is_in_order && fits {
-            (parts, bytes) = (total_parts, total_bytes);
+            parts = total_parts;
+            bytes = total_bytes;
             selected.push(scatter);
         } else if !is_admitted || is_claimed && !has_shards {
             core.context.outbox.send(scatter.origin, Message::ScatterRejected { id: scatter.id });

@@ -94,7 +94,9 @@ impl<'a> ReplyCursors<'a> {
             Merge::Ok => reply.ok(),
             Merge::Sum => {}
         }
-        let (mut sum, mut bytes, mut error) = (0, 0, None);
+        let mut sum = 0;
+        let mut bytes = 0;
+        let mut error = None;
         for owner in owners {
             match self.next_reply(*owner) {
                 [b'*', b'1', _, _, element @ ..] => {

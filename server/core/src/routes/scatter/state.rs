@@ -231,15 +231,16 @@ impl ScatterBuilder {
                 }
             }
             let count = if has_exec { commands.len() + 1 } else { 1 };
-            (at, distance) = (at + count, distance + count as i64);
+            at = at + count;
+            distance = distance + count as i64;
         }
     }
 
     /// Groups the parts by owner. `spare_parts` is exchanged for their first buffer.
     pub fn finish(self, context: &Context, spare_parts: &mut Vec<Part>) -> SentScatter {
         let ScatterBuilder { mut scatter, mut layout, .. } = self;
-        let (mut ends, mut last_shards) =
-            (vec![0; context.config.cores + 1], vec![u16::MAX; context.config.cores]);
+        let mut ends = vec![0; context.config.cores + 1];
+        let mut last_shards = vec![u16::MAX; context.config.cores];
         layout
             .owners
             .extend(scatter.parts.iter().map(|part| context.owner_of(part.key_location.shard)));

@@ -52,7 +52,8 @@ impl Core {
         let account = &memory.account;
         let mut available_bytes =
             account.spare_bytes(account.limit_bytes() / OVERSHOOT_DIVISOR) as usize;
-        (searches.is_indexing_behind, searches.backfill_needs_memory) = (false, false);
+        searches.is_indexing_behind = false;
+        searches.backfill_needs_memory = false;
         searches.first_shard = (searches.first_shard + 1) % local_shards.len().max(1);
         for shard in
             local_shards.clone().cycle().skip(searches.first_shard).take(local_shards.len())

@@ -274,7 +274,9 @@ pub fn cancel_overdue(core: &mut Core) {
     };
     let overdue: Vec<_> =
         core.searches.pending.iter().filter_map(error).take(CANCELS_PER_TICK_MAX).collect();
-    overdue.into_iter().for_each(|(id, error)| finish(core, id, Err(error.into())));
+    for (id, error) in overdue {
+        finish(core, id, Err(error.into()));
+    }
 }
 
 /// Whether the client still waits for this query. A leader change may have ended the wait.
@@ -330,8 +332,9 @@ pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
             connection.reply(|reply| reply.error(text));
         }
         Err(Failure::Retry) => {
-            args.into_iter()
-                .for_each(|args| core.waiting.enter(&mut connection, Waiting::for_release(args)));
+            if let Some(args) = args {
+                core.waiting.enter(&mut connection, Waiting::for_release(args));
+            }
         }
     }
     core.reschedule_connection(connection);

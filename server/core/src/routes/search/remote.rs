@@ -70,7 +70,8 @@ pub fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mu
     if now_ns < call.sent_ns + call.backoff_ns {
         return;
     }
-    (call.sent_ns, call.backoff_ns) = (now_ns, (2 * call.backoff_ns).clamp(RETRY_NS.0, RETRY_NS.1));
+    call.sent_ns = now_ns;
+    call.backoff_ns = (2 * call.backoff_ns).clamp(RETRY_NS.0, RETRY_NS.1);
     let mut message = call.id.to_le_bytes().to_vec();
     if std::mem::replace(&mut call.is_outstanding, true) {
         Cell::Null.put(&mut message);
@@ -100,7 +101,9 @@ pub fn send_result(
     let error = match result {
         Ok(Partial { counts, chunks }) => {
             let mut pieces = vec![id.to_le_bytes().to_vec()];
-            counts.into_iter().for_each(|it| Cell::Number(it).put(&mut pieces[0]));
+            for it in counts {
+                Cell::Number(it).put(&mut pieces[0]);
+            }
             pieces.extend(chunks);
             return send(&mut core.replication, (node, shard), pieces, SEARCH_RESULT);
         }
@@ -150,7 +153,8 @@ fn on_result(core: &mut Core, id: u64, mut body: Vec<u8>) {
     let rows_offset = body.len() - rest.0.len();
     let result = match (rest.next(), rest.next()) {
         (Some(Cell::Null), Some(error)) if error.text() == RETRY_ERROR.as_bytes() => {
-            (call.is_outstanding, call.backoff_ns) = (false, TICK_NS);
+            call.is_outstanding = false;
+            call.backoff_ns = TICK_NS;
             return;
         }
         (Some(Cell::Null), Some(error)) => Err(String::from_utf8_lossy(error.text()).into()),

@@ -135,8 +135,9 @@ impl Task {
         Core { context, store, memory, searches, .. }: &mut Core,
         budget: &mut Budget,
     ) -> Result<(), Failure> {
-        let (is_available, shard_count, settings) =
-            (store.is_available(self.shard), store.shards.count(), &mut context.settings);
+        let is_available = store.is_available(self.shard);
+        let shard_count = store.shards.count();
+        let settings = &mut context.settings;
         let Some(shard) = store.shards.get_mut(self.shard.into()).filter(|_| is_available) else {
             return Ok(());
         };

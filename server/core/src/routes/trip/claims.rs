@@ -205,7 +205,9 @@ impl Core {
     /// Ends all reservations and puts suspended shards back. Returns the reserved shards' IDs.
     pub(crate) fn end_reservations(&mut self) -> ShardSet {
         let suspended = self.store.custody.withdraw(Holder::Round);
-        self.attach(suspended).into_iter().for_each(|shard| self.waiting.wake_line(shard));
+        for shard in self.attach(suspended) {
+            self.waiting.wake_line(shard);
+        }
         self.store.custody.take_reserved()
     }
 }

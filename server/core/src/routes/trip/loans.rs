@@ -46,7 +46,8 @@ impl Core {
             .then(|| self.context.now.mono_ns + self.trips.patience_ns());
         let id = self.trips.request(purpose);
         let mut gather = Gather::new(self.context.id, id, wanted.to_vec(), epoch);
-        (gather.collected, gather.accepts_copies) = (kept.into_message(), accepts_copies);
+        gather.collected = kept.into_message();
+        gather.accepts_copies = accepts_copies;
         self.claim_shards(gather, deadline_ns);
         id
     }
@@ -168,8 +169,8 @@ impl Core {
         let is_open = |(shard, index): &(u16, u64)| {
             self.store.shards.get((*shard).into()).is_some_and(|held| held.open_index() == *index)
         };
-        let (needs_open_entry, waiter) =
-            (fences.iter().any(is_open), Waiter::Gathering { core: self.context.id, id });
+        let needs_open_entry = fences.iter().any(is_open);
+        let waiter = Waiter::Gathering { core: self.context.id, id };
         !fences.is_empty() && self.store.gate.wait(waiter, &fences, needs_open_entry).is_ok()
     }
 
@@ -244,7 +245,9 @@ impl Core {
         }
         self.close_large_entries(&returned);
         self.waiting.wake_keys(&self.store.shards, &returned);
-        returned.into_iter().for_each(|shard| self.expire_returned_shard(shard));
+        for shard in returned {
+            self.expire_returned_shard(shard);
+        }
     }
 
     /// Collects pending notifications when one of this core's shards leaves or returns.

@@ -182,8 +182,8 @@ impl Core {
 
     /// Runs a client's next commands until one must wait, or the turn's budget is spent.
     fn run_pipeline(&mut self, connection: &mut Connection, held: &[u16]) {
-        let (mut ahead, mut query) =
-            (std::mem::take(&mut self.clients.ahead), std::mem::take(&mut connection.query));
+        let mut ahead = std::mem::take(&mut self.clients.ahead);
+        let mut query = std::mem::take(&mut connection.query);
         let (mut commands, mut may_continue) = (0, true);
         while may_continue && !query.is_empty() && commands < COMMANDS_PER_CLIENT_AND_TURN_MAX {
             let bytes = query.as_slice();
@@ -202,13 +202,15 @@ impl Core {
             if let (None, Next::Inline { consumed }) = (first_not_run, next)
                 && with_inline_args(connection, |client, args| self.run_in_trip(client, args, held))
             {
-                (used_bytes, may_continue) = (used_bytes + consumed, true);
+                used_bytes = used_bytes + consumed;
+                may_continue = true;
             }
             connection.parser.reset();
             query.consume(used_bytes);
             commands += ahead.count() + 1;
         }
-        (self.clients.ahead, connection.query) = (ahead, query);
+        self.clients.ahead = ahead;
+        connection.query = query;
     }
 
     /// Runs a pipelined command in the current trip, or returns false. The hold on the pipeline's

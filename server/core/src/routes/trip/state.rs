@@ -126,7 +126,8 @@ impl Trips {
     }
 
     pub fn record_aligned(&mut self, shards: &ShardSet) {
-        (self.aligned, self.unaligned_ns) = (shards.clone(), None);
+        self.aligned = shards.clone();
+        self.unaligned_ns = None;
     }
 
     pub fn is_running(&self) -> bool {

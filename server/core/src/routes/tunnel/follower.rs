@@ -149,7 +149,9 @@ impl Tunnels {
             write_command(text, [&b"PING"[..]].into_iter());
         });
         waiting.leave(connection);
-        connection.tunnel.iter_mut().for_each(|tunnel| tunnel.observer.is_caching_given = false);
+        if let Some(tunnel) = &mut connection.tunnel {
+            tunnel.observer.is_caching_given = false;
+        }
     }
 
     /// Ends the client's watches at the leader, and drops the reply.

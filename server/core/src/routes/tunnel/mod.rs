@@ -221,8 +221,9 @@ impl Core {
                 connection.replies.begin().0.extend_from_slice(&output);
             });
         }
-        let (is_idempotent, protocol, local_reply) =
-            (true, connection.protocol, Some(output.into()));
+        let is_idempotent = true;
+        let protocol = connection.protocol;
+        let local_reply = Some(output.into());
         let proxied = ProxiedCommand {
             harmless: is_idempotent,
             protocol,
@@ -305,7 +306,9 @@ impl Core {
         tunnels.enqueue_for_leader(context, waiting, connection, proxied, |text| {
             write_transaction(text, commands)
         });
-        connection.tunnel.iter_mut().for_each(|tunnel| tunnel.observer.is_caching_given = false);
+        if let Some(tunnel) = &mut connection.tunnel {
+            tunnel.observer.is_caching_given = false;
+        }
         for command in commands.iter() {
             if let Some(spec) = spec_of(command) {
                 self.cache_proxied_script(spec, command.as_args());
@@ -555,8 +558,8 @@ impl Core {
             return self.tunnels.follower_liveness = Default::default();
         }
         for (node, _) in self.replication.membership.other_nodes().collect::<Vec<_>>() {
-            let (heard_ns, now_ns) =
-                (self.replication.links.heard_ns(node), self.context.now.mono_ns);
+            let heard_ns = self.replication.links.heard_ns(node);
+            let now_ns = self.context.now.mono_ns;
             // Only a member of the first shard's group sends this core a message in each heartbeat.
             let members = self.replication.replicas.first_shard_members();
             let is_busy = [node, NodeId(self.context.node.node)]

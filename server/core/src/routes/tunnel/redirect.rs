@@ -67,8 +67,8 @@ pub(crate) fn redirect_to_core(
     {
         return None;
     }
-    let (slot, local_endpoint) =
-        (slot_of_command(spec, args)?, replication.topology(context, connection.local).own);
+    let slot = slot_of_command(spec, args)?;
+    let local_endpoint = replication.topology(context, connection.local).own;
     Some(match Fault::MovedToOwnCore.is_injected() {
         true => moved_error(slot, &local_endpoint.for_core(context.id)),
         false => moved_error(slot, &local_endpoint.for_slot(slot, context.shard_count())),

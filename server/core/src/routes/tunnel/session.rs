@@ -126,7 +126,8 @@ fn set_origin(context: &Context, connection: &mut Connection, args: Args<'_>) ->
     let (first_id, term) = (number(1)?, Term(number(2)?));
     connection.replies.origin = Origin { binding: Some((first_id, term)), ..Origin::default() };
     if term != context.first_shard_term {
-        (connection.farewell, connection.closing) = (Some(GO_ON), true);
+        connection.farewell = Some(GO_ON);
+        connection.closing = true;
     }
     Some(())
 }

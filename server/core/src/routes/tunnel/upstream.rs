@@ -50,7 +50,8 @@ impl Tunnels {
             Serving::Everything => return self.retire_tunnel(context, waiting, connection, silent),
         };
         let Some(tunnel) = &mut connection.tunnel else { return };
-        (tunnel.is_scheduled, tunnel.is_retiring) = (false, false);
+        tunnel.is_scheduled = false;
+        tunnel.is_retiring = false;
         let has_no_leader = leader.is_none() || tunnel.failures > 0;
         if connection.ended && has_no_leader && tunnel.queue.will_wait_for_key() {
             // A blocked client has disconnected or half-closed. End the wait, as the leader would.
@@ -150,7 +151,8 @@ impl Tunnels {
             self.disconnect_upstream(context, waiting, connection, false);
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
-        (tunnel.waits_since_ns, tunnel.expired_bytes_in) = (None, Some(connection.bytes_in));
+        tunnel.waits_since_ns = None;
+        tunnel.expired_bytes_in = Some(connection.bytes_in);
         tunnel.resubscription = Vec::new();
         fail_proxied_commands(context, connection, NO_LEADER_ERROR);
         // Abandon a handshake that is still pending, so that it can be retried.

@@ -19,7 +19,9 @@ fn talk(
     let mut ends = [caller.connect(([127, 0, 0, 1], 1).into())?, called.accept()?];
     let mut heard = [Vec::new(), Vec::new()];
     for flight in 0..4 {
-        let (from, to, mut bytes) = (flight % 2, 1 - flight % 2, Vec::new());
+        let from = flight % 2;
+        let to = 1 - flight % 2;
+        let mut bytes = Vec::new();
         ends[from].send(if flight < 2 { b"" } else { b"word" }, &mut bytes);
         change(flight, &mut bytes);
         ends[to].receive(&bytes, |plain| heard[to].extend_from_slice(plain))?;
@@ -30,7 +32,9 @@ fn talk(
 
 #[test]
 fn both_ends_see_the_other_key_and_one_secret_also_when_resumed() {
-    let (caller, called, mut bindings) = (node(), node(), Vec::new());
+    let caller = node();
+    let called = node();
+    let mut bindings = Vec::new();
     for round in 0..3 {
         let (ends, heard) = talk([&caller, &called], |_, _| {}).unwrap();
         let (here, there) = (caller.admit(&ends[0]).unwrap(), called.admit(&ends[1]).unwrap());
@@ -43,7 +47,9 @@ fn both_ends_see_the_other_key_and_one_secret_also_when_resumed() {
 
 #[test]
 fn changed_flights_end_the_session_or_change_nothing() {
-    let (caller, called, mut refused) = (node(), node(), 0);
+    let caller = node();
+    let called = node();
+    let mut refused = 0;
     for seed in 0..300 {
         let mut rng = Rng::new(seed);
         let chosen = rng.below(3) as usize;

@@ -116,7 +116,8 @@ impl Environment {
             let indent = line.len() - line.trim_start().len();
             let line = without_comment(line).trim();
             if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-                (in_section, parent) = (is_wanted(name.trim()), None);
+                in_section = is_wanted(name.trim());
+                parent = None;
                 is_found |= in_section;
             } else if let Some((key, value)) = line.split_once(['=', ':'])
                 && in_section

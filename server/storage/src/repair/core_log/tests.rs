@@ -46,7 +46,9 @@ fn carry_out(log: &mut LogWriter, directory: &Path) {
 fn append(log: &mut LogWriter, directory: &Path, indexes: std::ops::RangeInclusive<u64>) {
     for index in indexes {
         let (index, decided, payload) = (Index(index), Index(index - 1), &[b'x'; 5000]);
-        let (shard, term, transaction) = (SHARD, Term(1), None);
+        let shard = SHARD;
+        let term = Term(1);
+        let transaction = None;
         log.append(EntryRef { shard, term, index, decided, transaction, payload });
         carry_out(log, directory);
     }

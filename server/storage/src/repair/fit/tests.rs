@@ -17,7 +17,9 @@ fn part(shard: u16, counter: u64, parts: &[(u16, u64)]) -> Step {
         Participant { shard, index }
     });
     let participants: Box<[Participant]> = participants.collect();
-    let (node, incarnation, core) = (1, Incarnation(1), CoreId(0));
+    let node = 1;
+    let incarnation = Incarnation(1);
+    let core = CoreId(0);
     let id = TransactionId { node, incarnation, core, counter };
     let transaction = Transaction { id, participants };
     let index = transaction.index_in(ShardId(shard)).unwrap();
@@ -42,7 +44,9 @@ fn whole_logs_stay_as_they_are() {
 /// The end of log 0 is lost: log 1 is truncated, which drops another transaction from log 0.
 #[test]
 fn logs_go_back_until_no_transaction_is_half_there() {
-    let (early, lost, late) = ([(0, 1), (1, 1)], [(0, 3), (1, 2)], [(0, 2), (1, 3)]);
+    let early = [(0, 1), (1, 1)];
+    let lost = [(0, 3), (1, 2)];
+    let late = [(0, 2), (1, 3)];
     let first = vec![part(0, 1, &early), part(0, 3, &late)];
     let second = vec![part(1, 1, &early), part(1, 2, &lost), part(1, 3, &late), plain(1, 4)];
     assert_eq!(fitted(vec![first, second], &[0, 0]), Ok(vec![1, 1]));

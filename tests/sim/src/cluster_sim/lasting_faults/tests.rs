@@ -192,8 +192,8 @@ fn directories_stay_within_their_plan_while_a_follower_is_cut_off() {
         let segment_bytes = replication::log::limits::SEGMENT_BYTES_MIN;
         for machine in 0..3 {
             let config = &mut world.machines[machine].config;
-            (config.log_segment_bytes, config.checkpoint_log_bytes) =
-                (segment_bytes, segment_bytes);
+            config.log_segment_bytes = segment_bytes;
+            config.checkpoint_log_bytes = segment_bytes;
             config.catch_up_log_bytes = 2 * segment_bytes;
             world.stop(machine, false, 1);
         }
@@ -230,9 +230,10 @@ fn slow_catch_up_from_the_log_outlasts_the_release_of_segments() {
         let segment_bytes = replication::log::limits::SEGMENT_BYTES_MIN;
         for machine in 0..3 {
             let config = &mut world.machines[machine].config;
-            (config.log_segment_bytes, config.checkpoint_log_bytes) =
-                (segment_bytes, segment_bytes);
-            (config.catch_up_memory_bytes, config.catch_up_log_bytes) = (1024, 1 << 30);
+            config.log_segment_bytes = segment_bytes;
+            config.checkpoint_log_bytes = segment_bytes;
+            config.catch_up_memory_bytes = 1024;
+            config.catch_up_log_bytes = 1 << 30;
             config.catch_up_bytes_per_second = segment_bytes;
             world.stop(machine, false, 1);
         }

@@ -411,8 +411,8 @@ impl Session {
     /// Runs a command at the reference, and returns its bytes.
     fn predict(&mut self, reference: &mut Reference, line: &str) -> Result<Vec<u8>, String> {
         let command = script::with_prefix(line, &self.prefix);
-        let (frames, was_watching) =
-            (reference.run(self.reference_conn, &command)?, self.is_watching);
+        let frames = reference.run(self.reference_conn, &command)?;
+        let was_watching = self.is_watching;
         let is_ok = frames.front().is_some_and(|it| it.bytes == b"+OK\r\n");
         let is_outside_multi = frames.front().is_some_and(|it| it.contains("without MULTI"));
         self.is_watching = match line.split(' ').next().unwrap_or_default() {

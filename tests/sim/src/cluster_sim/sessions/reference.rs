@@ -31,7 +31,8 @@ pub(super) struct Frame {
 impl Reference {
     pub fn start() -> Result<Reference, String> {
         let mut config = Config { cores: 1, shards: Some(1), ..Config::default() };
-        (config.log_segment_bytes, config.checkpoint_log_bytes) = (64 << 20, 1 << 40);
+        config.log_segment_bytes = 64 << 20;
+        config.checkpoint_log_bytes = 1 << 40;
         // Otherwise a lone server refuses READONLY.
         config.discovery.cluster_enabled = true;
         let start = || Node::start(&config, Disk::default(), &mut Rng::new(5));

@@ -21,7 +21,9 @@ fn pair_without_faults(base_every_ms: u64) -> Result<Pair, String> {
     let plan = (0..).map(super::super::planted::plan).find(is_fit).expect("the range is endless");
     let plan = Plan { nodes: 3, kinds: 0, archives: true, operations: 0, ..plan };
     let pair = Pair::new(plan)?;
-    [&pair.primary, &pair.standby].into_iter().for_each(|it| it.hosts.store().end_faults());
+    for it in [&pair.primary, &pair.standby] {
+        it.hosts.store().end_faults();
+    }
     Ok(pair)
 }
 

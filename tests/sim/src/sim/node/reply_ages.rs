@@ -75,7 +75,8 @@ impl ReplyAges {
             let is_late = *last_turn_ns < now_ns && before.iter().any(has_waited);
             assert!(!is_late, "{VIOLATION}: {conn:?} of core {id} has received more at {now_ns}");
         }
-        (*last_turn_ns, *before) = (now_ns, kept);
+        *last_turn_ns = now_ns;
+        *before = kept;
     }
 }
 

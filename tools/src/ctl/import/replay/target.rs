@@ -160,8 +160,8 @@ impl Target {
     }
 
     fn recover(&mut self, batch: &mut Batch) -> Result<Link> {
-        let (before, after) =
-            (self.marker_value(self.sent_count - 1), self.marker_value(self.sent_count));
+        let before = self.marker_value(self.sent_count - 1);
+        let after = self.marker_value(self.sent_count);
         let link = retry(&mut self.failover, |mut link| {
             if self.rolls_back {
                 link.ask(&ROLLBACK_ON)?;
@@ -255,7 +255,9 @@ impl Batch {
     }
 
     fn describe_failure(&self, index: usize) -> String {
-        let (mut start, mut end, mut ranges) = (0, 0, Vec::new());
+        let mut start = 0;
+        let mut end = 0;
+        let mut ranges = Vec::new();
         for _ in 0..=index {
             start = end;
             end += aof::command(&self.bytes[start..], &mut ranges).unwrap_or_default();

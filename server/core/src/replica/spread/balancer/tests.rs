@@ -65,7 +65,8 @@ impl Model {
                 }
                 report.claim.node = leader.unwrap_or(report.claim.node);
                 assert!(shard != 0 && voters.contains(&report.claim.node));
-                (report.voters, report.learners) = (voters, Vec::new());
+                report.voters = voters;
+                report.learners = Vec::new();
             }
             assert!(incoming.iter().all(|count| *count <= COPIES_PER_NODE_MAX));
         }
@@ -164,7 +165,8 @@ fn any_cluster_comes_to_rest_with_its_replicas_in_all_zones() {
         let mut model = Model::new(nodes, 2 + rng.below(40) as u16, zones);
         model.replicas = 1 + rng.below(5) as usize;
         for report in &mut model.reports[1..] {
-            (report.bytes, report.load) = (1 << rng.below(34), 1 << rng.below(20));
+            report.bytes = 1 << rng.below(34);
+            report.load = 1 << rng.below(20);
             report.learners.extend((rng.below(8) == 0).then_some(NodeId(4)));
         }
         model.nodes[1 + rng.below(2) as usize].may_lead = false;
